@@ -80,6 +80,15 @@ groups:
           description: >-
             A replica may be missing until it ends. `iotdb doctor` has the reason. See docs/recovery.md, A stalled transfer.
 
+      - alert: IotdbMaintenanceOverdue
+        expr: iotdb_maintenance_overdue > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The maintenance job {{ $labels.name }} on {{ $labels.instance }} is blocked or keeps failing"
+          description: >-
+            The disk may fill up. `iotdb doctor` has the reason. See docs/monitoring.md, Maintenance jobs.
+
       - alert: IotdbScrubOverdue
         expr: iotdb_scrub_overdue > 0
         for: 1h

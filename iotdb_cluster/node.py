@@ -54,6 +54,7 @@ from iotdb_cluster.raft import EntriesLost
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
+from iotdb_cluster.runtime.maintenance import MaintenanceRunner
 from iotdb_cluster.runtime.tasks import Tasks, cancel_and_wait
 from iotdb_cluster.runtime.world import World, make_durable_directories
 from iotdb_cluster.sql import warm_up
@@ -314,6 +315,7 @@ class ClusterNode:
         maintenance.memory_pressure.reconfigure()
         node.driver.start()
         self._meta_changed()
+        node.runner.start(node.tasks)
         cluster_loops = *maintenance.loops, *slot_moves.loops, *membership.loops
         for loop in (*cluster_loops, *self.coordinator.loops, *self._operations.loops):
             node.tasks.start(loop())
@@ -378,6 +380,7 @@ class ClusterNode:
             requests=requests,
             proposals=Proposals(calls, leaders, requests, world.random),
             tasks=self._tasks,
+            runner=MaintenanceRunner(world.clock),
             addresses=known_nodes.addresses,
             fault=self._fault,
             exit_stack=self._exit_stack,

@@ -146,7 +146,8 @@ class Coordinator:
         )
         self.port = ClientPort(node, calls, audit)
         NodeListings(node, self.port.service.idle_times, self.backends.activities)
-        self.loops = [scheduler.run, self._dropped_columns.run, ReceiptExpiry(node).run, *mqtt_clients.loops]
+        ReceiptExpiry(node)
+        self.loops = [scheduler.run, *mqtt_clients.loops]
 
     def _table_executors(
         self,
@@ -162,7 +163,7 @@ class Coordinator:
         self._table_writer = writer = TableWriter(services, self.privileges, writes, attributes)
         self._postgres_writer: PostgresWriter | None = None
         self.table_queries = queries = TableQueries(services, self.queries)
-        self._dropped_columns = DroppedColumnPurger(node, services.catalog, self.changes, attributes)
+        dropped_columns = DroppedColumnPurger(node, services.catalog, self.changes, attributes)
         refreshing = RefreshServices(
             node, scheduler, self.queries, queries, services.catalog, self.changes, writes, self._next_query_id
         )
@@ -171,7 +172,7 @@ class Coordinator:
         definitions = DefinitionStatements(
             services,
             writer.widenings,
-            self._dropped_columns,
+            dropped_columns,
             guard.before_table_change,
             partial(view_field_types, node, queries),
             saved_queries.review_readers,

@@ -26,6 +26,7 @@ from iotdb_cluster.meta import MetaState, NodeRecord
 from iotdb_cluster.operations.client_listing import ClientListing
 from iotdb_cluster.operations.future_devices import FutureDevices
 from iotdb_cluster.operations.link_health import check_links
+from iotdb_cluster.operations.overdue_jobs import overdue_job_findings
 from iotdb_cluster.operations.sickness_report import SicknessReport
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
@@ -126,6 +127,7 @@ class Checkup:
                 *node.copy_failures.findings(),
                 *self._maintenance.scrubber.findings(),
                 *self._maintenance.compaction.findings(),
+                *overdue_job_findings(node),
             ],
             zone_rules=await node.world.workers.run(load_all_rules, pool=Pool.SHORT),
             local_zone=local_region_name(),

@@ -25,6 +25,7 @@ from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.operations.future_devices import FutureDevices
 from iotdb_cluster.operations.pending_expiry import PendingExpiry
 from iotdb_cluster.operations.readiness import Readiness
+from iotdb_cluster.runtime.job_activity import JobActivity
 from iotdb_cluster.tables.line_protocol.counters import ADJUSTMENTS, REMEDIES
 
 Sample: TypeAlias = tuple[Sequence[str], "float | Durations"]
@@ -81,6 +82,7 @@ class MetricsCollector:
             self._log_metrics,
             self._storage_metrics,
             self._scrub_metrics,
+            self._maintenance_metrics,
             self._metadata_metrics,
             self._rollup_metrics,
             self._link_metrics,
@@ -367,6 +369,22 @@ class MetricsCollector:
         yield _scalar("scrub_repairs_total", "Damaged files for which scrubbing has started a repair", scrubber.repairs)
         text = "Shards, checkpoints and logs with damage that scrubbing cannot repair"
         yield _scalar("scrub_unrepaired", text, len(scrubber.progress.unrepaired))
+
+    def _maintenance_metrics(self) -> Iterator[Metric]:
+        clock = self._node.world.clock
+
+        def per_job(suffix: str, text: str, value: Callable[[JobActivity], float]) -> Metric:
+            samples = [((name,), value(activity)) for name, activity in self._node.runner.activities.items()]
+            return Metric(f"maintenance_{suffix}", text, samples, ("name",))  # Prometheus sets the label `job` itself
+
+        def success_s(job: JobActivity) -> float:
+            return 0 if job.success_ms is None else (clock.wall_ms() - clock.monotonic_ms() + job.success_ms) / 1000
+
+        yield per_job("overdue", "1 if the job is blocked or keeps failing, else 0", lambda job: bool(job.delays()))
+        text = "Unix time at which the job last ended a round with nothing failing; 0 if it has not since the start"
+        yield per_job("success_timestamp_seconds", text, success_s)
+        yield per_job("failures_total", "Failed attempts of the job", lambda job: job.failures)
+        yield per_job("busy_seconds_total", "Running time of the job, without pauses", lambda job: job.busy_ms / 1000)
 
     def _memory_metrics(self) -> Iterator[Metric]:
         memory = self._node.memory

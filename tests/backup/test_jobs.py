@@ -112,7 +112,7 @@ def test_idle_backup_copy_is_released_after_a_timeout() -> None:
 
     async def main() -> None:
         backup = BackupSource(lambda: asyncio.sleep(0))
-        sweep = asyncio.ensure_future(backup.copies.run())
+        sweep = asyncio.ensure_future(backup.context.runner.run("abandoned_copies"))
         await backup.open()
         await asyncio.sleep(COPY_IDLE_MS_MAX / 2000)
         assert not backup.released
@@ -127,7 +127,7 @@ def test_idle_backup_copy_is_released_after_a_timeout() -> None:
 def test_idle_timeout_of_a_backup_copy_starts_when_it_is_ready() -> None:
     async def main() -> None:
         backup = BackupSource(lambda: asyncio.sleep(COPY_IDLE_MS_MAX / 1000 - 10))
-        sweep = asyncio.ensure_future(backup.copies.run())
+        sweep = asyncio.ensure_future(backup.context.runner.run("abandoned_copies"))
         await backup.open()
         await asyncio.sleep(60)
         assert not backup.released

@@ -78,7 +78,13 @@ LAYERS: dict[str, set[str]] = {
     },
     "tools": set(),  # wrappers for released `python -m` names
 }
-OTHER_LAYER = {"server.mqtt.listener": "server", "runtime.offload": WORLD}
+OTHER_LAYER = {
+    "server.mqtt.listener": "server",
+    "runtime.offload": WORLD,
+    "runtime.job_activity": WORLD,
+    "runtime.maintenance": WORLD,
+    "runtime.time_share": WORLD,
+}
 # The packages inside `cluster/`, lowest first, with those that they may import.
 CLUSTER_LAYERS: dict[str, set[str]] = {
     "config": set(),

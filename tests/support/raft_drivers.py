@@ -36,6 +36,7 @@ from iotdb_cluster.raft import (
     decode_message,
     encode_message,
 )
+from iotdb_cluster.runtime.maintenance import MaintenanceRunner
 from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
@@ -358,6 +359,7 @@ def context_of(world: Any, **parts: Any) -> NodeContext:
     defaults = dict.fromkeys(field.name for field in fields(NodeContext))
     calls = parts.pop("calls", None) or Calls(1, None)  # type: ignore[arg-type]
     parts.setdefault("proposals", SimpleNamespace())
+    parts.setdefault("runner", MaintenanceRunner(world.clock))
     parts.setdefault("copy_failures", CopyFailures(world))
     parts.setdefault("copy_space", CopySpace(1, getattr(world, "files", None), parts.get("settings")))
     del defaults["write_latencies"], defaults["query_latencies"]

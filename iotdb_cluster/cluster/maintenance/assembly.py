@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.maintenance.expiry import Expiry
 from iotdb_cluster.cluster.maintenance.freezing import stores_view
 from iotdb_cluster.cluster.maintenance.grace_timer import GraceTimer
 from iotdb_cluster.cluster.maintenance.memory_pressure import FreedMemory, MemoryPressure
-from iotdb_cluster.cluster.maintenance.memtable_sorting import sort_memtables
+from iotdb_cluster.cluster.maintenance.memtable_sorting import sorting_job
 from iotdb_cluster.cluster.maintenance.scrubber import Scrubber
 from iotdb_cluster.cluster.replicas import (
     AdmissionControl,
@@ -46,6 +46,7 @@ from iotdb_cluster.cluster.serving import (
 class Maintenance:
     """The background services of a node, wired together. The node runs each function in `loops` as a task.
 
+    The services that have no loop register their jobs with the node's runner.
     `is_leaving(group, replica)` returns whether a replica is about to be removed, and so should not be leader.
     """
 
@@ -99,8 +100,8 @@ class Maintenance:
         leadership = Leadership(
             node.world, node.driver, node.id, health, admission.lacks_space, gossip.has_applied, is_leaving, is_moving
         )
-        expiry = self.expiry = Expiry(node, gossip, health, checkpointer)
-        services = (checkpointer, gossip, self.compaction, leadership, expiry, receiver, links, StepDown(node, links))
+        self.expiry = Expiry(node, gossip, health, checkpointer)
+        GraceTimer(node)
+        node.runner.add(sorting_job(node))
+        services = (gossip, leadership, links, StepDown(node, links), vitals, health, ClockKeeper(node, gossip))
         self.loops = [service.run for service in services]
-        self.loops += [vitals.run, health.run, self.cleanup.run, self.cleanup.resume, comparison.run, self.scrubber.run]
-        self.loops += [ClockKeeper(node, gossip).run, GraceTimer(node).run, partial(sort_memtables, node)]

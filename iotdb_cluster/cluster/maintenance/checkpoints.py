@@ -39,7 +39,9 @@ from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.query.requests import FlushTasksInfo
 from iotdb_cluster.raft import ConfState, RaftSnapshot
-from iotdb_cluster.runtime.tasks import completes_within, gather_all
+from iotdb_cluster.runtime.job_activity import note_failure, note_progress
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
+from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import World, disk_is_full, is_file_damage
 from iotdb_cluster.storage import AnyFlushJob, PinnedShard, ShardId, Store
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
@@ -91,6 +93,7 @@ class DiskWork:
         finally:
             self._running -= 1
             self._progress_ms = self._world.clock.monotonic_ms()
+        note_progress()
 
     def stalled_ms(self) -> float:
         """Return for how long none of the running jobs has ended, or 0 if that is less than `STALL_MS`."""
@@ -138,6 +141,8 @@ class Checkpointer:
         self._requested = asyncio.Event()
         # Pending FLUSH statements: the database ids (None for all), and the future that the caller awaits.
         self._requests: list[tuple[frozenset[int] | None, asyncio.Future[None]]] = []
+        job = MaintenanceJob("checkpoints", self._run_round, ROUND_MS, share=1, wakeup=self._requested)
+        self._activity = node.runner.add(job)
         node.calls.serve(FLUSH, self._handle_flush)
 
     def memory_bytes(self) -> int:
@@ -150,12 +155,10 @@ class Checkpointer:
         working = min(self._flushing, total)
         return FlushTasksInfo(total, working, total - working)
 
-    async def run(self) -> None:
-        """Serve FLUSH statements and run the periodic maintenance, until cancelled."""
-        while True:
-            if await completes_within(self._requested.wait(), ROUND_MS):
-                await self._serve_requests()
-            await self.run_once()
+    async def _run_round(self) -> None:
+        if self._requested.is_set():
+            await self._serve_requests()
+        await self.run_once()
 
     async def _serve_requests(self) -> None:
         """Execute the pending FLUSH statements and wake their callers."""
@@ -188,6 +191,7 @@ class Checkpointer:
                 if not disk_is_full(error):
                     raise
                 logger.warning("group %d: cannot remove all obsolete files yet: %s", group_id, error)
+                note_failure(str(error))
 
     async def run_between_flushes(self, group_id: int, work: Callable[[DataGroup], T]) -> T | None:
         """Call `work` on a worker while a group's replica is neither flushed nor removed. Return None if it is gone."""
@@ -217,7 +221,8 @@ class Checkpointer:
         await self._remove_replaced()
         now = self._node.world.clock.monotonic_ms()
         for group_id in self._due_groups(now):
-            await self.checkpoint(group_id)
+            with self._activity.attempt(f"group {group_id}"):
+                await self.checkpoint(group_id)
         for group in list(self._node.driver.groups.values()):
             if group.id:
                 self._compact_log(group)
@@ -361,6 +366,7 @@ class Checkpointer:
                 if not disk_is_full(error):
                     raise
                 logger.warning("cannot checkpoint the meta group at index %d: %s", snapshot.index, error)
+                note_failure(str(error))
                 return
             self._meta.checkpointed = max(self._meta.checkpointed, snapshot.index)  # a newer snapshot may have arrived
             self._meta.checkpoints_written += 1
@@ -403,6 +409,7 @@ class Checkpointer:
             if not disk_is_full(error):
                 raise
             logger.warning("cannot flush group %d, its data stays in memory: %s", group_id, error)
+            note_failure(str(error))
             self._status(group_id).not_before_ms = self._node.world.clock.monotonic_ms() + DISK_FULL_PAUSE_MS
             return False
         finally:
@@ -729,7 +736,7 @@ class Checkpointer:
     async def _handle_flush(self, request: FlushRequest, deadline: Deadline) -> None:
         """Queue a FLUSH request and wait for its completion.
 
-        The `run` loop executes it, because a flush must outlive its caller and a disk error must stop the node.
+        The job executes it, because a flush must outlive its caller and a disk error must stop the node.
         """
         database_ids = request.database_ids
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()

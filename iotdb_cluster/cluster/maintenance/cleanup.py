@@ -16,7 +16,9 @@ from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.data.cleanup_entries import contains_each
 from iotdb_cluster.meta import DatabaseRecord, TtlRules
-from iotdb_cluster.runtime.tasks import cancel_and_wait
+from iotdb_cluster.runtime.job_activity import note_failure
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
+from iotdb_cluster.runtime.time_share import TimeShare
 from iotdb_cluster.runtime.turns import TurnBudget
 
 logger = logging.getLogger(__name__)
@@ -25,7 +27,7 @@ RESUME_MS = 1_000  # interval between checks for interrupted cleanups
 FULL_SEARCH_MS = HOUR_MS  # failed writes can leave empty shards and devices without any deletion
 DATABASES_PER_TURN = 500
 SEARCHES_MAX = 3  # at a time; they overlap only if one outlasts the cleanup interval
-PAUSE_FACTOR = 10  # repeated fruitless searches of a database take about a tenth of the time
+SEARCH_SHARE = 0.1  # of the time, for a database's searches that remove nothing
 LOCKED_DEVICES_MAX = 100_000  # devices that one cleanup locks
 # A removal makes coordinators resolve all devices again, so a smaller share waits for the next full search.
 EXPIRED_SHARE_MIN = 0.01
@@ -39,8 +41,7 @@ class _SearchState:
     """The state of a leader's cleanup searches in one database."""
 
     full_search_ms: float  # when the next full search is due
-    not_before_ms: float = 0.0
-    fruitless_ms: float = 0.0  # the duration of the last search, if it removed nothing
+    share: TimeShare
     inputs: object = None  # the deletions and settings that the last complete search has seen
     # Hashes of the devices that had points under `inputs`. They keep them until a deletion, which changes `inputs`.
     live_devices: Array = field(default_factory=NO_HASHES.copy)
@@ -59,6 +60,17 @@ class MetadataCleanup:
         self._progress: dict[_Database, _SearchState] = {}
         self._searches: dict[_Database, asyncio.Task[None]] = {}
         self.retired_partitions = self.removed_devices = 0
+        self._activity = node.runner.add(
+            MaintenanceJob(
+                "cleanup",
+                self._start_searches,
+                lambda: node.settings.cleanup_interval_ms,
+                SEARCH_SHARE,
+                paces_itself=True,
+                retried=(CallerError,),
+            )
+        )
+        self._resumption = node.runner.add(MaintenanceJob("interrupted_cleanups", self._resume, RESUME_MS, share=1))
 
     def _databases(self, *, locked_only: bool = False) -> list[_Database]:
         return [
@@ -74,51 +86,39 @@ class MetadataCleanup:
         """Whether the cluster is recovering from data loss, so a shard directory may omit shards with points."""
         return bool(self._node.meta.state.cluster.rolled_back) or self._node.has_unreported_loss
 
-    async def resume(self) -> None:
-        """Finish interrupted cleanups, until cancelled.
+    async def _resume(self) -> None:
+        """Finish interrupted cleanups.
 
         This runs independently of the search for unused metadata, because writes may be waiting for a cleanup's locks.
         """
-        while True:
-            await asyncio.sleep(RESUME_MS / 1000)
-            for key in self._databases(locked_only=True):
-                if (key in self._searches and not self._searches[key].done()) or self._is_recovering:
-                    continue
-                try:
-                    retired = await DatabaseCleanup(self._node, *key).finish()
-                except CallerError as error:
-                    logger.info("the cleanup of database %d is delayed: %s", key[1], error.message)
-                else:
-                    self.retired_partitions += retired
-
-    async def run(self) -> None:
-        """Clean up the databases in which points were deleted, until cancelled."""
-        try:
-            await self._schedule_searches()
-        finally:
-            await cancel_and_wait(*self._searches.values())
-
-    async def _schedule_searches(self) -> None:
-        node = self._node
-        while True:
-            await asyncio.sleep(node.settings.cleanup_interval_ms / 1000)
-            self._collect_searches()
-            first_full_ms = node.world.clock.monotonic_ms() + FULL_SEARCH_MS
-            self._progress = {key: self._progress.get(key) or _SearchState(first_full_ms) for key in self._databases()}
-            if not self._progress:
+        for key in self._databases(locked_only=True):
+            if (key in self._searches and not self._searches[key].done()) or self._is_recovering:
                 continue
-            try:
-                deletions = [
-                    await node.send_to_leader(group, DELETIONS, GroupRequest(group), node.deadline(STEP_TIMEOUT_MS))
-                    for group in node.meta.state.table.counts()
-                ]
-            except CallerError as error:
-                logger.debug("no cleanup begins while a data group is unavailable: %s", error.message)
-                continue
-            turn = TurnBudget(DATABASES_PER_TURN)
-            for key, progress in self._progress.items():
-                await self._search_if_due(key, progress, deletions)
-                await turn.spend()
+            database = self._node.meta.state.database(key[1])
+            with self._resumption.attempt(f"database {key[1]}" if database is None else database.path, CallerError):
+                retired = await DatabaseCleanup(self._node, *key).finish()
+                self.retired_partitions += retired
+
+    async def _start_searches(self) -> None:
+        """Search the databases in which points were deleted. No search begins while a data group is unavailable."""
+        node, clock = self._node, self._node.world.clock
+        self._forget_ended_searches()
+        first_full_ms = clock.monotonic_ms() + FULL_SEARCH_MS
+        self._progress = {
+            key: self._progress.get(key) or _SearchState(first_full_ms, TimeShare(clock, SEARCH_SHARE))
+            for key in self._databases()
+        }
+        if not self._progress:
+            return
+
+        deletions = [
+            await node.send_to_leader(group, DELETIONS, GroupRequest(group), node.deadline(STEP_TIMEOUT_MS))
+            for group in node.meta.state.table.counts()
+        ]
+        turn = TurnBudget(DATABASES_PER_TURN)
+        for key, progress in self._progress.items():
+            await self._search_if_due(key, progress, deletions)
+            await turn.spend()
 
     async def _search_if_due(self, key: _Database, progress: _SearchState, deletions: list[LastDeletions]) -> None:
         node, meta = self._node, self._node.meta.state
@@ -131,19 +131,25 @@ class MetadataCleanup:
         inputs = positions, node.erasure_policy(database).ttl_ms, node.settings.expired_device_removal
         is_full = now_ms >= progress.full_search_ms
         grace_ended = progress.empty_devices is not None and now_ms >= progress.removable_ms
-        if now_ms < progress.not_before_ms or not (inputs != progress.inputs or is_full or grace_ended):
+        if not (inputs != progress.inputs or is_full or grace_ended):
             return
-        search = self._searches[key] = asyncio.create_task(self._search(key, database, progress, inputs, is_full))
+        if not progress.share.is_due:
+            self._activity.postpone(database.path)
+            return
+
+        async def attempt() -> None:
+            with self._activity.attempt(database.path, CallerError):
+                await self._search(key, database, progress, inputs, is_full)
+
+        search = self._searches[key] = node.tasks.start(attempt())
         # A database with thousands of shards can take minutes, and must not hold up the others.
         await asyncio.wait([search], timeout=node.settings.cleanup_interval_ms / 1000)
         if len(self._searches) >= SEARCHES_MAX:
             await asyncio.wait(self._searches.values(), return_when=asyncio.FIRST_COMPLETED)
-        self._collect_searches()
+        self._forget_ended_searches()
 
-    def _collect_searches(self) -> None:
-        """Forget the searches that have ended, and raise any unexpected error of theirs."""
-        for key in [key for key, search in self._searches.items() if search.done()]:
-            self._searches.pop(key).result()
+    def _forget_ended_searches(self) -> None:
+        self._searches = {key: search for key, search in self._searches.items() if not search.done()}
 
     async def _search(
         self, key: _Database, database: DatabaseRecord, progress: _SearchState, inputs: object, is_full: bool
@@ -153,24 +159,20 @@ class MetadataCleanup:
         if inputs != progress.inputs:
             progress.live_devices = NO_HASHES
         steps = DatabaseCleanup(node, *key)
-        try:
-            retired = await steps.finish() + await steps.retire_partitions()
-            self.retired_partitions += retired
-            removed = await self._remove_devices(steps, database, progress, is_full)
-        except CallerError as error:
-            logger.info("the cleanup of %s will be retried: %s", database.path, error.message)
-            return
+        retired = await steps.finish() + await steps.retire_partitions()
+        self.retired_partitions += retired
+        removed = await self._remove_devices(steps, database, progress, is_full)
+
         progress.inputs = None if steps.is_incomplete else inputs
         if is_full:
             progress.full_search_ms = now_ms + FULL_SEARCH_MS
         if retired or removed:
             logger.info("%s: retired %d empty partitions and removed %d devices", database.path, retired, removed)
-            progress.fruitless_ms = 0.0
+            progress.share.reset()
         else:
-            duration_ms = node.world.clock.monotonic_ms() - now_ms
-            # A single slow search may only have waited for busy workers.
-            progress.not_before_ms = now_ms + PAUSE_FACTOR * min(duration_ms, progress.fruitless_ms)
-            progress.fruitless_ms = duration_ms
+            progress.share.charge_if_repeated(now_ms)
+            if steps.is_incomplete:
+                note_failure("the shards could not be read while writes were waiting")
 
     async def _remove_devices(
         self, steps: DatabaseCleanup, database: DatabaseRecord, progress: _SearchState, is_full: bool

@@ -32,6 +32,7 @@ from iotdb_cluster.data.cleanup_entries import (
 from iotdb_cluster.data.entries import EntryHeader
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import DatabaseState
+from iotdb_cluster.runtime.job_activity import note_progress
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.turns import paced_batches
 from iotdb_cluster.runtime.world import Pool
@@ -113,7 +114,9 @@ class DatabaseCleanup:
 
     async def propose(self, group: int, body: EntryBody[Outcome_co], slot: int = 0, epoch: int = 0) -> Outcome_co:
         header = EntryHeader(NO_REQUEST, self._database_id, slot, epoch)
-        return await self._node.proposals.propose_body(group, header, body, self._node.deadline(STEP_TIMEOUT_MS))
+        outcome = await self._node.proposals.propose_body(group, header, body, self._node.deadline(STEP_TIMEOUT_MS))
+        note_progress()
+        return outcome
 
     def _requests(self, keys: Iterable[int]) -> Iterator[ShardsRequest]:
         """Yield requests that cover the given shards, each for one owner and at most `SHARDS_PER_STEP` shards."""
@@ -133,6 +136,7 @@ class DatabaseCleanup:
         empty: set[int] = set()
         for request in self._requests(self.state.directory):
             empty.update(await self._find_empty_shards(request, CENSUS_TIMEOUT_MS))
+            note_progress()
         candidates, retired = list(filter(empty.__contains__, self.state.partitions())), 0
         for start in range(0, len(candidates), SHARDS_PER_STEP):
             state, step = self.state, candidates[start : start + SHARDS_PER_STEP]
@@ -169,6 +173,7 @@ class DatabaseCleanup:
             calls = (node.send_to_leader(request.group, LIVE_HASHES, request, deadline) for request in requests)
             for live in await gather_all(calls):
                 hashes = hashes[~await node.world.workers.run(contains_each, np.frombuffer(live, HASH), hashes)]
+            note_progress()
         return hashes
 
     def _latest_partitions_first(self) -> list[int]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -26,7 +27,9 @@ from iotdb_cluster.common.shard_keys import key_text
 from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.query.requests import MergeInfo
-from iotdb_cluster.runtime.tasks import completes_within
+from iotdb_cluster.runtime.job_activity import note_failure, note_progress
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
+from iotdb_cluster.runtime.time_share import TimeShare
 from iotdb_cluster.runtime.world import disk_is_full, is_file_damage
 from iotdb_cluster.storage import AnyCompactionJob, MergeRequest, ShardId, Store
 
@@ -36,10 +39,10 @@ PAUSE_MS = 200  # pause after a round that ran a job
 IDLE_MS = 2_000  # pause after a round that found no work
 WAITING_MS = 500  # the same, if a shard's wait ends within `WAITING_HORIZON_MS`; its next flush may shorten that
 WAITING_HORIZON_MS = 120_000
-CONVERSION_PAUSE_FACTOR = 4  # conversions take at most about a quarter of the time
+CONVERSION_SHARE = 0.25  # of the time
 LAST_FLUSH_MARGIN_MS = 600_000  # beyond the maximum age of memtables, until a partition that has ended is in files
 STEP_BYTES = 1 * MIB
-SURVEY_PAUSE_FACTOR = 10  # surveys of deletions take at most about a tenth of the time
+SURVEY_SHARE = 0.1  # of the time, for each group's surveys of deletions
 BACKUP_WAIT_MS_MAX = 240_000  # well within the time for which a backup waits for a group, and keeps the others pinned
 BACKUP_POLL_MS = 100
 BACKUP_STEP_SHARDS = 256  # examined at a time on the event loop
@@ -57,8 +60,9 @@ class Compaction:
     def __init__(self, node: NodeContext, checkpoints: Checkpointer, free_bytes: Callable[[], int]) -> None:
         """Register the MERGE handler. `free_bytes` returns the node's free disk space, as last measured."""
         self._free_bytes = free_bytes
-        self._convert_from_ms = -math.inf
-        self._survey_from_ms: dict[int, float] = {}  # by group: earliest time of the next survey
+        self._conversion_share = TimeShare(node.world.clock, CONVERSION_SHARE)
+        self._survey_shares = defaultdict[int, TimeShare](lambda: TimeShare(node.world.clock, SURVEY_SHARE))  # by group
+        self._interval_ms = 0  # before the next round
         self._node = node
         self._checkpoints = checkpoints
         self._requested = asyncio.Event()
@@ -69,20 +73,23 @@ class Compaction:
         self._priority = QueryPriority(node.query_budget, node.world.clock)
         self.runs = Durations()
         self.written_bytes = 0
+        self._activity = node.runner.add(
+            MaintenanceJob("compaction", self._run_round, lambda: self._interval_ms, share=1, wakeup=self._requested)
+        )
         node.calls.serve(MERGE, self._handle_merge)
 
-    async def run(self) -> None:
-        """Run compaction jobs and remove obsolete files, until cancelled."""
-        while True:
-            busy = False
-            await self._apply_request()
-            for group_id, machine in list(self._node.machines.items()):
-                if self._node.machines.get(group_id) is machine and self._is_survey_due(group_id):
+    async def _run_round(self) -> None:
+        """Run one compaction job of each group, and remove obsolete files."""
+        busy = False
+        await self._apply_request()
+        for group_id, machine in list(self._node.machines.items()):
+            with self._activity.attempt(f"group {group_id}"):
+                if self._node.machines.get(group_id) is machine and self._survey_shares[group_id].is_due:
                     await self._survey(group_id, machine.data.store)
                 if self._node.machines.get(group_id) is machine:
                     busy |= await self._compact(group_id, machine.data.store)
-            busy |= await self._convert()
-            await completes_within(self._requested.wait(), PAUSE_MS if busy else self._idle_ms())
+        busy |= await self._convert()
+        self._interval_ms = PAUSE_MS if busy else self._idle_ms()
 
     async def _compact(self, group_id: int, store: Store) -> bool:
         """Run a store's next job, and return whether it may have more work."""
@@ -91,7 +98,8 @@ class Compaction:
         self._update_current_partition(store)
         job = store.compaction.pick(self._node.world.clock.monotonic_ms(), self._room_bytes())
         if job is not None:
-            await self._run_job(store, job)
+            with self._activity.attempt(f"shard {job.shard}"):
+                await self._run_job(store, job)
         if self._room_bytes() > 0:
             await self._shorten_manifests(group_id, store)
         if store.has_garbage:  # also after drops, and after the last reader of a replaced file has closed
@@ -117,19 +125,21 @@ class Compaction:
                 if not disk_is_full(error):
                     raise
                 logger.warning("cannot shorten the manifest of shard %s, the disk is full: %s", shard, error)
+                note_failure(str(error))
+            note_progress()
 
     async def _convert(self) -> bool:
         """Convert the node's newest outdated files, if that is due. Return whether a job ran."""
-        clock = self._node.world.clock
-        began_ms = clock.monotonic_ms()
-        if began_ms < self._convert_from_ms:
+        began_ms = self._node.world.clock.monotonic_ms()
+        if not self._conversion_share.is_due:
             return False
         for store in sorted(
             self._stores(), key=lambda store: store.compaction.newest_outdated_partition(), reverse=True
         ):
             if (job := store.compaction.pick_conversion(self._room_bytes())) is not None:
-                await self._run_job(store, job)
-                self._convert_from_ms = began_ms + CONVERSION_PAUSE_FACTOR * (clock.monotonic_ms() - began_ms)
+                with self._activity.attempt("the files of earlier releases"):
+                    await self._run_job(store, job)
+                self._conversion_share.charge(began_ms)
                 return True
         return False
 
@@ -165,13 +175,9 @@ class Compaction:
         state = self._node.meta.state
         return database_id <= state.applied and state.database(database_id) is None
 
-    def _is_survey_due(self, group_id: int) -> bool:
-        return self._node.world.clock.monotonic_ms() >= self._survey_from_ms.get(group_id, -math.inf)
-
     async def _survey(self, group_id: int, store: Store) -> None:
         """Estimate on a worker how much of a store's files is deleted, and how many rows they have."""
-        clock = self._node.world.clock
-        began_ms = clock.monotonic_ms()
+        began_ms = self._node.world.clock.monotonic_ms()
         survey = store.compaction.survey()
         if survey is None:
             return
@@ -182,7 +188,7 @@ class Compaction:
         for shard, reason in corrupt.items():
             store.mark_corrupt(shard, reason)
             logger.error("cannot compact corrupt shard %s: %s", shard, reason)
-        self._survey_from_ms[group_id] = began_ms + SURVEY_PAUSE_FACTOR * (clock.monotonic_ms() - began_ms)
+        self._survey_shares[group_id].charge(began_ms)
 
     async def _apply_request(self) -> None:
         """Apply a MERGE statement. FULL MERGE flushes first, because compaction only covers files."""
@@ -200,18 +206,18 @@ class Compaction:
         self._is_applying_request = False
 
     async def _run_job(self, store: Store, job: AnyCompactionJob) -> None:
-        """Run a compaction job step by step, within the rate limit."""
+        """Run a compaction job, which damage or a full disk can abort."""
         begun_ms = self._node.world.clock.monotonic_ms()
         self._running = _RunningJob(job, self._node.world.clock.wall_ms())
         try:
-            await self._priority.wait()
-            while not await self._step(job):
-                await self._priority.wait()
+            await self._run_steps(job)
         except CorruptData as error:
+            note_failure(str(error))
             if not job.is_obsolete:
                 store.mark_corrupt(job.shard, str(error))
             logger.error("cannot compact corrupt shard %s: %s", job.shard, error)
         except SystemFault as error:
+            note_failure(str(error))
             # A bad sector counts as corruption, because the same job would stop the node after every start.
             if is_file_damage(error) and await mark_unreadable(self._node.world, store, job.input_paths):
                 logger.error("cannot compact unreadable shard %s: %s", job.shard, error)
@@ -219,23 +225,22 @@ class Compaction:
             if not disk_is_full(error):
                 raise
             logger.warning("cannot compact shard %s, the disk is full: %s", job.shard, error)
-            await asyncio.sleep(IDLE_MS / 1000)
+            await self._activity.pause(IDLE_MS)
         finally:
             self._running = None
             self.runs.add(self._node.world.clock.monotonic_ms() - begun_ms)
             self.written_bytes += job.written
             job.finish()
 
-    async def _step(self, job: AnyCompactionJob) -> bool:
-        """Run a step of a job, and pause as the rate limit requires. Return whether the job is complete."""
-        clock = self._node.world.clock
-        begun_ms = clock.monotonic_ms()
-        written_before = job.written
-        if await self._node.world.workers.run(job.step, STEP_BYTES, self._priority.should_pause):
-            return True
-        due_ms = begun_ms + 1000 * (job.written - written_before) / self._node.settings.compaction_bytes_per_s
-        await asyncio.sleep(max(0.0, due_ms - clock.monotonic_ms()) / 1000)
-        return False
+    async def _run_steps(self, job: AnyCompactionJob) -> None:
+        """Run a job to its end, with pauses for queries and for the rate limit."""
+        while True:
+            with self._activity.paused():
+                await self._priority.wait()
+            written_before = job.written
+            if await self._node.world.workers.run(job.step, STEP_BYTES, self._priority.should_pause):
+                return
+            await self._activity.limit_rate(job.written - written_before, self._node.settings.compaction_bytes_per_s)
 
     # --- backups ------------------------------------------------------------------------------------------------------
 

@@ -34,6 +34,8 @@ from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.entries import EntryHeader, Expire, ExpirePaths, encode
 from iotdb_cluster.meta import DatabaseRecord, TtlRules
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
+from iotdb_cluster.runtime.job_activity import note_failure, note_progress
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import Workers
 from iotdb_cluster.storage import FileInfo, ShardId, ShardReader, Store, expired_up_to
@@ -93,6 +95,7 @@ class PathExpiry:
             if unmeasured := old.difference(self._extents):
                 with store.reader(shard) as reader:
                     self._extents.update(await workers.run(self._measure, reader, sorted(unmeasured)))
+                note_progress()
         self._extents = {path: self._extents[path] for path in paths}
 
     def _measure(self, reader: ShardReader, paths: Sequence[str]) -> dict[str, dict[int, _Extent]]:
@@ -154,6 +157,7 @@ class Expiry:
         self._node = node
         self._gossip = gossip
         self._by_path: dict[int, dict[int, PathExpiry]] = {}  # by group that this node leads, and database id
+        self._activity = node.runner.add(MaintenanceJob("expiry", self._run_round, EXPIRY_MS, share=0.5))
         node.calls.serve(EXPIRY_DELAYS, self._serve_delays)
 
     def delays(self) -> list[ExpiryDelay]:
@@ -165,26 +169,30 @@ class Expiry:
     async def _serve_delays(self, _: None, __: Deadline) -> list[ExpiryDelay]:
         return self.delays()
 
-    async def run(self) -> None:
-        """Periodically propose the deletion of expired points, until cancelled."""
-        while True:
-            await asyncio.sleep(EXPIRY_MS / 1000)
-            led = [group for group in self._node.driver.groups.values() if group.id and group.leads]
-            self._by_path = {group.id: self._by_path.get(group.id, {}) for group in led}
-            self._unflushed = {group.id: self._unflushed.get(group.id, {}) for group in led}
-            for group in led:
-                try:
-                    await self._flush_expired(group)
-                    await self._refresh_estimates(group)
-                    clock_ms = self._erasure_time_ms(group)
-                    if clock_ms is not None and group.leads and (due := self._due_entries(group, clock_ms)):
-                        await self._unsent_rows(group, clock_ms).record_gaps(due)
-                        await self._record_erasure({database.id for database, _ in due}, clock_ms)
-                        await self._expire(group, clock_ms)
-                except CallerError as error:
-                    logger.debug("group %d: expiry failed, will retry: %s", group.id, error)
-                except CorruptData as error:  # the shard is marked, and skipped until it is repaired
-                    logger.error("group %d: cannot look for expired points in a corrupt file: %s", group.id, error)
+    async def _run_round(self) -> None:
+        """Propose the deletion of expired points."""
+        led = [group for group in self._node.driver.groups.values() if group.id and group.leads]
+        self._by_path = {group.id: self._by_path.get(group.id, {}) for group in led}
+        self._unflushed = {group.id: self._unflushed.get(group.id, {}) for group in led}
+        for group in led:
+            # A corrupt shard is marked, and skipped until it is repaired.
+            with self._activity.attempt(f"group {group.id}", CallerError, CorruptData):
+                await self._expire_if_due(group)
+
+    async def _expire_if_due(self, group: RaftGroup) -> None:
+        await self._flush_expired(group)
+        await self._refresh_estimates(group)
+        if not group.leads:
+            return
+
+        clock_ms = self._erasure_time_ms(group)
+        if clock_ms is None:
+            if self._policies():
+                note_failure("a majority of the nodes has not confirmed the time")
+        elif due := self._due_entries(group, clock_ms):
+            await self._unsent_rows(group, clock_ms).record_gaps(due)
+            await self._record_erasure({database.id for database, _ in due}, clock_ms)
+            await self._expire(group, clock_ms)
 
     def _erasure_time_ms(self, group: RaftGroup) -> int | None:
         """Return the time by which points must have expired to be erased, or None if it is not known."""
@@ -315,11 +323,14 @@ class Expiry:
         limit_ms = READ_TTL_MS + READ_TTL_ROUND_TRIPS * round_trip_ms
         await self._node.meta.barrier(self._node.deadline(limit_ms))
         if self._node.world.clock.monotonic_ms() - began_ms > limit_ms or not group.leads_applied:
+            note_failure("the leader could not confirm the TTLs in time")
             return
         due = self._due_entries(group, clock_ms)
         if any(unrecorded_expiry(self._node, {database.id for database, _ in due}, clock_ms)):
-            return  # a view or a TTL has just changed; the next round records that
+            note_failure("a view or a TTL has just changed")  # the next round records that
+            return
         if self._unsent_rows(group, clock_ms).unrecorded_gaps(due):
+            note_failure("the rows that a link has not sent have just changed")
             return
         requests = [self._node.requests.take() for _ in due]
         try:

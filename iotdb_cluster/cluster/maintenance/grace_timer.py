@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -11,6 +10,7 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.grace import STEP_MS_MIN, depends_on_time
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 
 logger = logging.getLogger(__name__)
 
@@ -25,18 +25,13 @@ class GraceTimer:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
+        node.runner.add(MaintenanceJob("grace_timer", self._advance_if_due, CHECK_MS, share=1, retried=(CallerError,)))
 
-    async def run(self) -> None:
-        """Check every second whether a command is due, until cancelled."""
+    async def _advance_if_due(self) -> None:
         node = self._node
-        while True:
-            await asyncio.sleep(CHECK_MS / 1000)
-            is_ready = node.meta.leads and node.meta.state.features.expiry_grace and node.clock.confirmed.is_set()
-            if is_ready and self._is_due():
-                try:
-                    await self._advance()
-                except CallerError as error:
-                    logger.debug("cannot record the cluster's time, will retry: %s", error)
+        is_ready = node.meta.leads and node.meta.state.features.expiry_grace and node.clock.confirmed.is_set()
+        if is_ready and self._is_due():
+            await self._advance()
 
     def _is_due(self) -> bool:
         node, grace = self._node, self._node.meta.state.grace

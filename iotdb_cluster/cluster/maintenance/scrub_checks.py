@@ -15,11 +15,11 @@ from iotdb_cluster.cluster.log import verify_segment
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.scrub_progress import LOG_ITEM, ScrubItem
 from iotdb_cluster.cluster.replicas import DataMachine, MetaMachine, NodeContext, describe_shard, proven_damage
-from iotdb_cluster.cluster.transport import Pacer
 from iotdb_cluster.common.errors import SystemFault
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.runtime.job_activity import JobActivity
 from iotdb_cluster.storage import FileInfo, ShardId
 from iotdb_cluster.storage.disk.verification import verify_chunk_file
 
@@ -32,13 +32,18 @@ class ScrubChecks:
     """Verifies and repairs the items of a node. `on_repair(reason)` is called for damage that is being repaired."""
 
     def __init__(
-        self, node: NodeContext, meta: MetaMachine, checkpointer: Checkpointer, on_repair: Callable[[str], None]
+        self,
+        node: NodeContext,
+        meta: MetaMachine,
+        checkpointer: Checkpointer,
+        activity: JobActivity,
+        on_repair: Callable[[str], None],
     ) -> None:
         self._node = node
         self._meta = meta
         self._checkpointer = checkpointer
         self._on_repair = on_repair
-        self._pacer = Pacer(node.world.clock)
+        self._activity = activity
         self._shared_files: dict[str, str] = {}  # the damage, or "", of those that were read for the current database
         self._database: tuple[int, int] | None = None  # its group and id; no file is shared between databases
         self.read_bytes = 0
@@ -66,7 +71,7 @@ class ScrubChecks:
 
     async def _charge(self, size: int) -> None:
         self.read_bytes += size
-        await self._pacer.wait(max(size, READ_BYTES_MIN), self._node.settings.scrub_bytes_per_s)
+        await self._activity.limit_rate(max(size, READ_BYTES_MIN), self._node.settings.scrub_bytes_per_s)
 
     async def _read_steps(self, start: Callable[[], Generator[int, None, None]]) -> None:
         with closing(start()) as steps:

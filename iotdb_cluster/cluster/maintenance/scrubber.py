@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
@@ -22,6 +21,9 @@ from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, ReplicaComp
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.runtime.job_activity import note_progress
+from iotdb_cluster.runtime.maintenance import PAUSE_MS_MAX, MaintenanceJob
+from iotdb_cluster.runtime.time_share import TimeShare
 from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger(__name__)
@@ -30,8 +32,7 @@ ROUND_MS = 60_000  # between checks whether a pass is due; the first one leaves 
 RECHECK_MS = 600_000  # between attempts to repair what is still damaged
 STORE_MS = 10_000  # a restart repeats about this much of a pass
 SHARDS_PER_COMPARISON = 32
-COMPARISON_PAUSE_FACTOR = 9  # comparisons take about a tenth of the time, so a busy cluster runs fewer of them
-COMPARISON_PAUSE_MS_MAX = 30_000
+SHARE = 0.1  # of the time, for comparisons and for rechecks each; the reads of a pass have a rate limit instead
 OVERDUE_INTERVALS = 2
 UNREPAIRED_MAX = 1_000
 FINDINGS_MAX = 20
@@ -45,12 +46,16 @@ class Scrubber:
     ) -> None:
         self._node = node
         self._comparison = comparison
-        self.checks = ScrubChecks(node, meta, checkpointer, self._record_repair)
+        job = MaintenanceJob("scrubbing", self._run_round, self._interval_ms, SHARE, paces_itself=True)
+        self._activity = node.runner.add(job)
+        self.checks = ScrubChecks(node, meta, checkpointer, self._activity, self._record_repair)
         self.progress = ScrubProgress(node.world.clock.wall_ms())
         self.repairs = 0
         self._stored: ScrubProgress | None = None
         self._store_ms = 0.0  # when the progress of a pass is next stored
-        self._recheck_ms = 0.0
+        self._is_loaded = False
+        self._comparison_share = TimeShare(node.world.clock, SHARE, pause_ms_max=PAUSE_MS_MAX)
+        self._recheck_share = TimeShare(node.world.clock, SHARE, pause_ms_min=RECHECK_MS)
 
     # --- results ------------------------------------------------------------------------------------------------------
 
@@ -85,19 +90,24 @@ class Scrubber:
 
     # --- passes -------------------------------------------------------------------------------------------------------
 
-    async def run(self) -> None:
-        """Run the passes that are due, continuing one that a restart has interrupted, until cancelled."""
+    def _interval_ms(self) -> float:
+        return min(ROUND_MS, self._node.settings.scrub_interval_ms or ROUND_MS) if self._is_loaded else 0
+
+    async def _run_round(self) -> None:
+        """Run a pass that is due, or that a restart has interrupted. The first round only loads the progress."""
         world, settings = self._node.world, self._node.settings
-        self._stored = await world.workers.run(load_progress, world.files, settings.system_path)
-        self.progress = self._stored or self.progress
-        while True:
-            await asyncio.sleep(min(ROUND_MS, settings.scrub_interval_ms or ROUND_MS) / 1000)
-            await self._recheck_if_due()
-            # A beginning in the future means that the clock was wrong.
-            is_due = not 0 <= world.clock.wall_ms() - self.progress.began_ms < settings.scrub_interval_ms
-            if settings.scrub_interval_ms and (is_due or self.progress.last_item is not None):
-                await self._run_pass()
-            await self._store()
+        if not self._is_loaded:
+            self._stored = await world.workers.run(load_progress, world.files, settings.system_path)
+            self.progress = self._stored or self.progress
+            self._is_loaded = True
+            return
+
+        await self._recheck_if_due()
+        # A beginning in the future means that the clock was wrong.
+        is_due = not 0 <= world.clock.wall_ms() - self.progress.began_ms < settings.scrub_interval_ms
+        if settings.scrub_interval_ms and (is_due or self.progress.last_item is not None):
+            await self._run_pass()
+        await self._store()
 
     async def _run_pass(self) -> None:
         node = self._node
@@ -123,11 +133,10 @@ class Scrubber:
         return shards[bisect_right(shards, last_item, key=lambda shard: ScrubItem(group_id, *shard)) :]
 
     async def _scrub_shards(self, group_id: int, shards: Sequence[ShardId]) -> None:
-        clock = self._node.world.clock
-        began_ms = clock.monotonic_ms()
+        began_ms = self._node.world.clock.monotonic_ms()
         await self._comparison.compare_unconfirmed(group_id, shards)
-        pause_ms = COMPARISON_PAUSE_FACTOR * (clock.monotonic_ms() - began_ms)
-        await asyncio.sleep(min(pause_ms, COMPARISON_PAUSE_MS_MAX) / 1000)
+        self._comparison_share.charge(began_ms)
+        await self._activity.pause(self._comparison_share.pause_ms)
         for shard in shards:
             await self._advance(ScrubItem(group_id, *shard))
             await self._recheck_if_due()
@@ -143,6 +152,7 @@ class Scrubber:
 
     async def _check(self, item: ScrubItem) -> None:
         reason = await self.checks.check(item)
+        note_progress()
         unrepaired = dict(self.progress.unrepaired)
         if reason and item not in unrepaired:
             logger.error("scrubbing cannot repair this: %s", reason)
@@ -153,16 +163,14 @@ class Scrubber:
 
     async def _recheck_if_due(self) -> None:
         """Verify the damaged items again, so that a finding ends soon after the operator has removed its cause."""
-        clock = self._node.world.clock
-        if clock.monotonic_ms() < self._recheck_ms:
+        if not self._recheck_share.is_due:
             return
-        began_ms = clock.monotonic_ms()
+        began_ms = self._node.world.clock.monotonic_ms()
         if self.progress.unrepaired:
             self.checks.forget_shared_files()
         for item, _ in self.progress.unrepaired:
             await self._check(item)
-        # Much damage must leave most of the time to the pass.
-        self._recheck_ms = clock.monotonic_ms() + max(RECHECK_MS, 10 * (clock.monotonic_ms() - began_ms))
+        self._recheck_share.charge(began_ms)  # much damage must leave most of the time to the pass
 
     async def _store(self) -> None:
         world, progress = self._node.world, self.progress

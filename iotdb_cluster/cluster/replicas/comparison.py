@@ -29,6 +29,8 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.partition.slots import partition_bounds
+from iotdb_cluster.runtime.job_activity import note_failure, note_progress
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.storage import ShardId, Store
@@ -85,6 +87,7 @@ class ReplicaComparison:
         self._locks: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # by group; callers share one comparison
         self._suspects: dict[int, set[ShardId]] = {}  # by group; compared until the replicas agree
         self._differences: dict[tuple[int, ShardId], _Difference] = {}
+        self._activity = node.runner.add(MaintenanceJob("replica_comparison", self._recheck, RECHECK_MS, share=0.5))
         node.calls.serve(CONFIRM_SHARDS, self._handle_confirm)
 
     # --- before a destructive step ------------------------------------------------------------------------------------
@@ -108,7 +111,7 @@ class ReplicaComparison:
         silent = {recipient}
         for batch in _batches(store, pending):
             async with self._locks[group_id]:
-                self._check_differences(group_id, _unconfirmed(store, batch))  # `run` repeats their comparison
+                self._check_differences(group_id, _unconfirmed(store, batch))  # `_recheck` repeats their comparison
                 await self._compare(group_id, _unconfirmed(store, batch), silent)
             self._check_differences(group_id, _unconfirmed(store, batch))
             if needs_majority and _unconfirmed(store, batch):
@@ -159,22 +162,21 @@ class ReplicaComparison:
         """Have shards compared soon, even if they are confirmed."""
         self._suspects.setdefault(group_id, set()).update(shards)
 
-    async def run(self) -> None:
-        """Compare the suspect shards, and those in which the replicas still differ, until cancelled."""
-        while True:
-            await asyncio.sleep(RECHECK_MS / 1000)
-            for group_id, shard in list(self._differences):
-                machine = self._node.machines.get(group_id)
-                if machine is not None and machine.data.store.is_readable(shard):
-                    self.suspect(group_id, [shard])
-                else:
-                    del self._differences[group_id, shard]
-            for group_id, machine in self._node.machines.items():
-                store = machine.data.store
-                store.disputed = _unconfirmed(store, store.disputed)
-                self.suspect(group_id, store.disputed)
-            suspects, self._suspects = self._suspects, {}
-            for group_id, shards in suspects.items():
+    async def _recheck(self) -> None:
+        """Compare the suspect shards, and those in which the replicas still differ."""
+        for group_id, shard in list(self._differences):
+            machine = self._node.machines.get(group_id)
+            if machine is not None and machine.data.store.is_readable(shard):
+                self.suspect(group_id, [shard])
+            else:
+                del self._differences[group_id, shard]
+        for group_id, machine in self._node.machines.items():
+            store = machine.data.store
+            store.disputed = _unconfirmed(store, store.disputed)
+            self.suspect(group_id, store.disputed)
+        suspects, self._suspects = self._suspects, {}
+        for group_id, shards in suspects.items():
+            with self._activity.attempt(f"group {group_id}"):
                 await self.compare(group_id, sorted(shards))
 
     async def compare(self, group_id: int, shards: Sequence[ShardId]) -> None:
@@ -184,6 +186,7 @@ class ReplicaComparison:
             silent: set[int] = set()
             for batch in _batches(machine.data.store, shards):
                 await self._compare(group_id, batch, silent)
+                note_progress()
 
     async def compare_unconfirmed(self, group_id: int, shards: Sequence[ShardId]) -> None:
         """Compare those of the shards that are not confirmed yet, and record any difference."""
@@ -221,6 +224,7 @@ class ReplicaComparison:
                     pairs = await self._counter.count_pairs(group, history, silent)
                 except CallerError as error:
                     logger.info("the replicas of group %d were not compared: %s", group_id, error.message)
+                    note_failure(error.message)
                     return
             for shard, by_node in pairs.items():
                 self._judge(group, store, shard, by_node)

@@ -35,6 +35,7 @@ from iotdb_cluster.data.link_buffers import RowBufferPool
 from iotdb_cluster.meta import DatabaseRecord
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.query.budget import NodeBudget
+from iotdb_cluster.runtime.maintenance import MaintenanceRunner
 from iotdb_cluster.runtime.tasks import Tasks, completes_within
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
@@ -66,6 +67,7 @@ class NodeContext:
     requests: RequestIds
     proposals: Proposals
     tasks: Tasks  # the node stops if one of these tasks fails
+    runner: MaintenanceRunner
     addresses: dict[int, NodeAddress]  # by member; available before the meta state lists the member
     fault: Callable[[BaseException], None]  # stops the node with a failure
     exit_stack: AsyncExitStack  # callbacks for the node's stop, run in reverse order

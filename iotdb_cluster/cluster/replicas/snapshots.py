@@ -58,6 +58,7 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.data.copies import CopiedFile, GroupCopy
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import Message, RaftSnapshot
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.tasks import cancel_and_wait, shielded
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.storage import ShardId
@@ -443,6 +444,7 @@ class SnapshotReceiver:
         self._flush_matching = flush_matching
         self._bandwidth = bandwidth
         self._incoming: dict[int, _IncomingSnapshot] = {}
+        node.runner.add(MaintenanceJob("snapshot_leftovers", self._sweep_all, SWEEP_MS, share=0.1))
         node.calls.serve(SNAPSHOT_MATCH, self._handle_match)
         node.calls.serve(SNAPSHOT_PARTIAL_OFFER, self._handle_offer)
         node.calls.serve(messages.SNAPSHOT_OFFER, self._handle_offer)
@@ -601,14 +603,12 @@ class SnapshotReceiver:
         data.close()
         self._node.world.files.remove_tree(data.directory)
 
-    async def run(self) -> None:
-        """Delete received files that are no longer useful, until cancelled."""
-        while True:
-            await asyncio.sleep(SWEEP_MS / 1000)
-            for group_id, incoming in list(self._incoming.items()):
-                group, machine = self._node.driver.groups.get(group_id), self._node.machines.get(group_id)
-                if group is not None and machine is not None and not incoming.lock.locked():
-                    await self._sweep(group, machine, incoming)
+    async def _sweep_all(self) -> None:
+        """Delete received files that are no longer useful."""
+        for group_id, incoming in list(self._incoming.items()):
+            group, machine = self._node.driver.groups.get(group_id), self._node.machines.get(group_id)
+            if group is not None and machine is not None and not incoming.lock.locked():
+                await self._sweep(group, machine, incoming)
 
     async def _sweep(self, group: RaftGroup, machine: DataMachine, incoming: _IncomingSnapshot) -> None:
         async with incoming.lock:

@@ -28,8 +28,9 @@ class SlotMoveServices:
         repair = ShardRepair(
             node, self.copies, self.fetcher, maintenance.checkpointer, maintenance.comparison, maintenance.health
         )
-        restores = RestoreTarget(node, self.fetcher)
+        RestoreTarget(node, self.fetcher)
+        CopyReports(node)
         node.exit_stack.callback(self.copies.close)
         node.exit_stack.push_async_callback(target.close)
-        services = (self.copies, repair, self.moves, source, target, restores, CopyReports(node))
+        services = (repair, self.moves, source, target)
         self.loops = [service.run for service in services]

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import COPY_ROOM, STALLED_COPIES, Deadline
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 
 SWEEP_MS = 1_000
 
@@ -16,14 +15,13 @@ class CopyReports:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
+        node.runner.add(MaintenanceJob("transfer_reports", self._forget_unneeded, SWEEP_MS, share=0.1))
         node.calls.serve(COPY_ROOM, self._handle_room)
         node.calls.serve(STALLED_COPIES, self._handle_stalled)
 
-    async def run(self) -> None:
-        """Forget the failures of transfers that are no longer needed, until cancelled."""
-        while True:
-            await asyncio.sleep(SWEEP_MS / 1000)
-            self._node.copy_failures.forget_unneeded()
+    async def _forget_unneeded(self) -> None:
+        """Forget the failures of transfers that are no longer needed."""
+        self._node.copy_failures.forget_unneeded()
 
     async def _handle_room(self, _: None, __: Deadline) -> int:
         try:

@@ -39,6 +39,7 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.common.packing import pack, unpack
 from iotdb_cluster.data.copies import CopiedFile
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.tasks import cancel_and_wait, shielded
 from iotdb_cluster.runtime.world import File, Pool, World
 from iotdb_cluster.storage import PinnedShard, ShardId
@@ -100,6 +101,7 @@ class CopyServer:
         self._copies: dict[int, _OpenCopy] = {}
         # Start at a random number, so that a request for a copy of the previous process cannot refer to a new one.
         self._next_id = 1 + node.world.random.getrandbits(62)
+        node.runner.add(MaintenanceJob("abandoned_copies", self._release_abandoned, SWEEP_MS, share=0.1))
         node.calls.serve(COPY_PIECE, self._handle_piece)
         node.calls.serve(COPY_END, self._handle_end)
 
@@ -136,17 +138,13 @@ class CopyServer:
         listing = self.share(files, release)
         return replace(listing, buffers=[pinned.manifest for _, pinned in shards])
 
-    async def run(self) -> None:
-        """Release abandoned copies, whose pinned files would otherwise fill the disk, until cancelled."""
-        while True:
-            await asyncio.sleep(SWEEP_MS / 1000)
-            now = self._world.clock.monotonic_ms()
-            for copy_id, open_copy in list(self._copies.items()):
-                if now - open_copy.used_ms > open_copy.idle_ms_max:
-                    logger.info(
-                        "copy %d of %d files was abandoned and has been released", copy_id, len(open_copy.files)
-                    )
-                    self._release(copy_id)
+    async def _release_abandoned(self) -> None:
+        """Release abandoned copies, whose pinned files would otherwise fill the disk."""
+        now = self._world.clock.monotonic_ms()
+        for copy_id, open_copy in list(self._copies.items()):
+            if now - open_copy.used_ms > open_copy.idle_ms_max:
+                logger.info("copy %d of %d files was abandoned and has been released", copy_id, len(open_copy.files))
+                self._release(copy_id)
 
     def _find(self, copy: int) -> _OpenCopy:
         open_copy = self._copies.get(copy)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 
 from iotdb_cluster.cluster.replicas import NodeContext, local_replica
@@ -10,6 +9,8 @@ from iotdb_cluster.cluster.slot_moves.file_copy import FileFetcher, listed_files
 from iotdb_cluster.cluster.transport import STAGE_SHARD, Deadline, StageShard
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
 from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.runtime.job_activity import note_failure, note_progress
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.storage.disk.restore_stage import RestoredCopy, RestoreStage
 
 logger = logging.getLogger(__name__)
@@ -25,6 +26,7 @@ class RestoreTarget:
         self._fetcher = fetcher
         self._incoming: set[str] = set()  # the names of the directories that are being filled
         self._empty: set[str] = set()  # the staging areas that need no sweep
+        node.runner.add(MaintenanceJob("restore_leftovers", self._sweep_all, SWEEP_MS, share=0.1))
         node.calls.serve(STAGE_SHARD, self._handle_stage)
 
     async def _handle_stage(self, request: StageShard, _: Deadline) -> None:
@@ -53,20 +55,19 @@ class RestoreTarget:
             self._incoming.remove(name)
             self._empty.discard(stage.directory)
 
-    async def run(self) -> None:
-        """Remove the leftovers of restores, until cancelled."""
-        while True:
-            await asyncio.sleep(SWEEP_MS / 1000)
-            machines = self._node.machines.values()
-            replicas = {machine.data.restore_stage.directory: machine.data for machine in machines}
-            self._empty.intersection_update(replicas)
-            for directory in sorted(replicas.keys() - self._empty):
-                self._empty.add(directory)  # first, because a fetch may end during the sweep
-                try:
-                    await self.sweep(replicas[directory])
-                except SystemFault as error:
-                    self._empty.discard(directory)
-                    logger.warning("the leftovers of a restore cannot be removed yet: %s", error)
+    async def _sweep_all(self) -> None:
+        """Remove the leftovers of restores."""
+        machines = self._node.machines.values()
+        replicas = {machine.data.restore_stage.directory: machine.data for machine in machines}
+        self._empty.intersection_update(replicas)
+        for directory in sorted(replicas.keys() - self._empty):
+            self._empty.add(directory)  # first, because a fetch may end during the sweep
+            try:
+                await self.sweep(replicas[directory])
+            except SystemFault as error:
+                self._empty.discard(directory)
+                logger.warning("the leftovers of a restore cannot be removed yet: %s", error)
+                note_failure(str(error))
 
     async def sweep(self, data: DataGroup) -> None:
         """Remove the staged shards of a replica that no entry can install any more."""
@@ -77,6 +78,7 @@ class RestoreTarget:
                 self._empty.discard(stage.directory)
             else:
                 await workers.run(stage.remove, name)
+                note_progress()
 
 
 def _may_be_installed(data: DataGroup, copy: RestoredCopy) -> bool:

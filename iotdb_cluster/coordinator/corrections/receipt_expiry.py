@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-import logging
-
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import RECEIPT_LIFETIME_MS
 from iotdb_cluster.data.entries import encode
 from iotdb_cluster.data.receipt_entries import SettleReceipts
-
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.receipt_expiry")
+from iotdb_cluster.runtime.job_activity import note_failure, note_progress
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 
 SWEEP_INTERVAL_S = 60
 PROPOSAL_TIMEOUT_MS = 5_000
@@ -26,12 +23,12 @@ class ReceiptExpiry:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._first_seen_ms: dict[int, float] = {}  # by token
+        node.runner.add(MaintenanceJob("receipt_expiry", self._sweep, 1000 * SWEEP_INTERVAL_S, share=0.1))
 
-    async def run(self) -> None:
-        while True:
-            await asyncio.sleep(SWEEP_INTERVAL_S)
-            for group_id, entry in self._due_entries():
-                await self._propose(group_id, entry)
+    async def _sweep(self) -> None:
+        for group_id, entry in self._due_entries():
+            await self._propose(group_id, entry)
+            note_progress()
 
     def _due_entries(self) -> list[tuple[int, bytes]]:
         """Note the receipts that are new, and return the entries that remove the expired ones, with their groups."""
@@ -54,4 +51,4 @@ class ReceiptExpiry:
         try:
             await node.proposals.propose_when_ready(lambda: group_id, entry, node.deadline(PROPOSAL_TIMEOUT_MS))
         except CallerError as error:
-            logger.debug("group %d keeps expired receipts until the next sweep: %s", group_id, error.message)
+            note_failure(f"group {group_id}: {error.message}")

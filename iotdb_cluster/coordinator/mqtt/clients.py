@@ -13,6 +13,7 @@ from iotdb_cluster.coordinator.mqtt.records import RecordStore
 from iotdb_cluster.coordinator.mqtt.retained import RetainedMessages
 from iotdb_cluster.coordinator.mqtt.sessions import SessionKeeper
 from iotdb_cluster.rpc.mqtt_clients import Login, Resumption, RetainedMessage
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.tasks import completes_within
 
 logger = logging.getLogger(__name__)
@@ -32,8 +33,9 @@ class MqttClients:
         self._store = RecordStore(node)
         self._sessions = SessionKeeper(node, self._store)
         self._retained = RetainedMessages(node, self._store)
-        self.loops = [self._store.run, self._sweep_forever]
+        self.loops = [self._store.run]
         self._is_draining = False
+        node.runner.add(MaintenanceJob("mqtt_records", self._sweep, 1000 * SWEEP_INTERVAL_S, share=0.1))
         node.calls.serve(messages.MQTT_DRAINING, self._serve_draining)
 
     async def open_session(self, login: Login, client_id: str, expiry_s: int) -> Resumption:
@@ -85,8 +87,6 @@ class MqttClients:
         """Remove what only this node knows about the clients of a dropped user."""
         self._sessions.forget_user(user)
 
-    async def _sweep_forever(self) -> None:
-        while True:
-            await asyncio.sleep(SWEEP_INTERVAL_S)
-            await self._sessions.sweep()
-            await self._retained.sweep()
+    async def _sweep(self) -> None:
+        await self._sessions.sweep()
+        await self._retained.sweep()

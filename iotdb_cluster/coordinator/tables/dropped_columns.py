@@ -6,7 +6,6 @@ values. No progress is stored, and values that a late write or a restore brings 
 
 from __future__ import annotations
 
-import asyncio
 import logging
 
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
@@ -18,6 +17,8 @@ from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.tables.attributes import AttributeValues, AttributeWriter
 from iotdb_cluster.coordinator.tables.steps import delete_steps
 from iotdb_cluster.data.entries import IntentKind
+from iotdb_cluster.runtime.job_activity import note_failure
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import SchemaView
@@ -50,6 +51,8 @@ class DroppedColumnPurger:
         self._changes = changes
         self._attributes = attributes
         self._checked: dict[int, tuple[int, ...]] = {}  # by table id: the version that was purged last
+        job = MaintenanceJob("dropped_columns", self._sweep, 1000 * SWEEP_INTERVAL_S, share=0.1)
+        self._activity = node.runner.add(job)
         node.calls.serve(PURGE_COLUMNS, self._serve)
 
     async def purge(self, table: Table, deadline: Deadline) -> None:
@@ -67,26 +70,22 @@ class DroppedColumnPurger:
         if (table := self._node.meta.state.tables.by_id(request.database, request.table)) is not None:
             await self._purge_if_leader(table, deadline)
 
-    async def run(self) -> None:
+    async def _sweep(self) -> None:
         node = self._node
-        while True:
-            await asyncio.sleep(SWEEP_INTERVAL_S)
-            if node.meta.state.restoring:
-                continue
-            tables = {
-                table.id: table
-                for table in node.meta.state.tables.all_tables()
-                if table.has_storage and table.next_column_id > len(table.columns)
-            }
-            self._checked = {table_id: version for table_id, version in self._checked.items() if table_id in tables}
-            for table in tables.values():
-                await next_turn()
-                try:
-                    # A restore can reuse the id of a table that was dropped during this sweep.
-                    if node.meta.state.tables.get(table.database, table.name) is table:
-                        await self._purge_if_leader(table, node.write_deadline())
-                except CallerError as error:
-                    logger.info("the dropped columns of %s will be deleted later: %s", table.full_name, error.message)
+        if node.meta.state.restoring:
+            return
+        tables = {
+            table.id: table
+            for table in node.meta.state.tables.all_tables()
+            if table.has_storage and table.next_column_id > len(table.columns)
+        }
+        self._checked = {table_id: version for table_id, version in self._checked.items() if table_id in tables}
+        for table in tables.values():
+            await next_turn()
+            # A restore can reuse the id of a table that was dropped during this sweep.
+            if node.meta.state.tables.get(table.database, table.name) is table:
+                with self._activity.attempt(table.storage_path, CallerError):
+                    await self._purge_if_leader(table, node.write_deadline())
 
     async def _purge_if_leader(self, table: Table, deadline: Deadline) -> None:
         node, storage = self._node, self._catalog.table_storage(table.storage_path)
@@ -98,7 +97,10 @@ class DroppedColumnPurger:
         if (schema := data.schema(storage.id, location.slot, location.epoch)) is None:
             return
         version = data.instance_id, location.epoch, schema.changed, table.next_column_id, len(table.columns)
-        if self._checked.get(table.id) == version or schema.retiring:  # an open delete may be an earlier attempt
+        if self._checked.get(table.id) == version:
+            return
+        if schema.retiring:  # an open delete may be an earlier attempt
+            note_failure("an earlier delete has not ended")
             return
         fields, attributes = await node.world.workers.run(_leftovers, table, schema.tree.snapshot(), pool=Pool.LONG)
         for key, devices in attributes.items():

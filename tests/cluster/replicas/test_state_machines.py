@@ -505,7 +505,7 @@ def test_flush_completes_after_its_caller_is_cancelled() -> None:
         )
         machine = SimpleNamespace(data=data, members=None, members_index=0, members_known=True, replaced=[])
         harness = CheckpointHarness({7: machine}, {})
-        running = asyncio.create_task(harness.keeper.run())
+        running = asyncio.create_task(harness.node.runner.run("checkpoints"))
         flush = asyncio.create_task(harness.node.send(1, FLUSH, FlushRequest(None), 10_000))
         await asyncio.sleep(0.001)
         flush.cancel()
