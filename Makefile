@@ -232,6 +232,9 @@ bench-links: env ## replication from sites to a center: lag, CPU time and bytes;
 bench-files: env ## the CPU time of importing and exporting CSV and Parquet: ROWS=4000000; PREVIOUS=checkout; ARGS=--help
 	$(PY) -m bench.shapes.files --seed $(SEED) $(if $(ROWS),--rows $(ROWS)) $(if $(PREVIOUS),--previous $(PREVIOUS)) $(ARGS)
 
+bench-hold: env ## HOLD over a year of 10,000 signals, against DuckDB and a plain avg: ARGS="--days 28"
+	$(PY) -m bench.history.hold $(ARGS)
+
 bench-time-groups: env ## Grafana's and Superset's time groups cost at most 1.2 times date_bin: METERS=100
 	$(PY) -m bench.history.time_groups $(if $(METERS),--meters $(METERS))
 

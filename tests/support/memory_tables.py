@@ -161,17 +161,18 @@ class MemoryTables:
         if isinstance(request, FragmentScan):
             return Cursor(fragment_results(request), {field.name: field.type for field in request.fragment.schema})
         rows = []
-        for all_rows in request.devices.selection.rows:
+        for position, all_rows in enumerate(request.devices.selection.rows):
             inside, per_device = (
                 [row for row in all_rows if request.low <= row["time"] <= request.high],
                 request.rows_each,
             )
+            inside = [row | {"": position} for row in inside] if request.with_positions else inside
             rows += inside[:per_device] if per_device > 0 else inside[per_device:]
         types = {
             name: LABEL_TYPE if name in request.devices.labels else ARROW_TYPES[table.by_name[name].type]
             for name in request.columns
         }
-        return Cursor(rows[: request.rows_max or None], types)
+        return Cursor(rows[: request.rows_max or None], types | {"": pa.int64()} if request.with_positions else types)
 
     def partition_span(self, devices, low, high):
         interval = self.partition_interval

@@ -28,6 +28,7 @@ from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineNeededError
 from iotdb_cluster.table_sql.execute.execution import Execution
 from iotdb_cluster.table_sql.execute.inputs import OpenInput, Read, Reads
+from iotdb_cluster.table_sql.plan.scans import SystemRows
 from iotdb_cluster.table_sql.planner import Translation
 
 T = TypeVar("T")
@@ -151,7 +152,7 @@ def _may_be_small(query: Translation) -> bool:
     if query.statement.explain or query.probes or len(query.scans) > SCANS_MAX:
         return False
     return max(query.used_column_count, len(query.columns)) <= COLUMNS_MAX and all(
-        scan.is_stored
+        not isinstance(scan.form, SystemRows)
         and (scan.fragment is None or scan.fragment.row_filter)
         and len(scan.table.columns) <= INLINE_ITEMS_MAX
         for scan in query.scans

@@ -14,6 +14,7 @@ from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall
 from iotdb_cluster.table_sql.bind.constants import literal_of, literal_value
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
+from iotdb_cluster.table_sql.bind.hold.calls import aggregate_over_spans, growth_in_span, weight_of
 from iotdb_cluster.table_sql.bind.listed_types import as_operand, translate_over_views
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace, only_field
 from iotdb_cluster.table_sql.bind.windows import Over, leading_row, ordering, over_clause
@@ -104,6 +105,7 @@ class SelectState:
     grouping_masks: dict[tuple[tuple[Hashable, Sql], ...], SqlValue] = field(default_factory=dict)
     gap_filled: set[Sql] = field(default_factory=set)
     gap_bounds: tuple[Late[int] | None, Late[int] | None] = (None, None)  # inclusive; they replace those of WHERE
+    has_outer_values: bool = False  # locf or interpolate gets a value from outside the range
     group_keys: dict[Sql, SqlValue] = field(default_factory=dict)  # the column of each key of GROUP BY
     row_columns: dict[Sql, AddedColumn] = field(default_factory=dict)
     group_columns: dict[Sql, AddedColumn] = field(default_factory=dict)
@@ -204,6 +206,8 @@ class SqlCompiler:
         if value.sql not in columns:
             column = self.workspace.new_column(value.type)
             self.workspace.device_keys[column.name] = self.workspace.device_of(value.sql)
+            if (weight := weight_of(self.workspace, value.sql)) is not None:
+                self.workspace.span_weights[column.name] = weight
             columns[value.sql] = AddedColumn(column, operation, partition, from_neighbors)
         return columns[value.sql].column
 
@@ -556,6 +560,7 @@ def _aggregate_or_window(
                 _check_aggregate_level(compiler, [compiler.value(node) for node in arguments if not node.is_star])
             raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}", "42803")
         call = _modified_call(compiler, compiler.rows, function, arguments, modifiers, distinct)
+        function, call = aggregate_over_spans(compiler.workspace, function, call)
         return _apply_aggregate(compiler, call, None, function, *call.values)
     if compiler.windows is None:
         raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}", "42P20")
@@ -564,6 +569,8 @@ def _aggregate_or_window(
     compiler.select_state.has_window = True
     call = replace(_modified_call(compiler, inner, function, arguments, modifiers, distinct), over=over.sql)
     if isinstance(function, SqlAggregateFunction):
+        if compiler.rows is None:  # the rows are not groups
+            function, call = aggregate_over_spans(compiler.workspace, function, call)
         return _apply_aggregate(compiler, call, over, function, *call.values)
     return _window_column(compiler, function, replace(call, values=function.check_arguments(call.values)), over)
 
@@ -691,6 +698,8 @@ def _counter_diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments:
     values = function.check_arguments(compiler.rules.arguments(function, values))
     device = workspace.device_of(joined(values))
     call = SqlCall(values, workspace.calendar, device=tuple(map(ColumnRef, device)))
+    if weight_of(workspace, values[0].sql) is not None:
+        return growth_in_span(workspace, call)
     step = function.translate(call)
     partition = [column_value(key, STRING) for key in device]
     column = compiler.as_column(step, "counter_diff", partition, function.neighbor_form(call, step.type))

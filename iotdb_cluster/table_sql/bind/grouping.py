@@ -186,5 +186,7 @@ class GroupByBinder:
             )
         others = [column_value(name, each.type) for name, each in self._keys.items() if name != window]
         aggregates = [aggregate.column.name for aggregate in self._select_state.aggregates.values()]
-        fills_empty_input = not others and self._workspace.dialect.clauses.fills_empty_input
+        fills_empty_input = not others and (
+            self._workspace.dialect.clauses.fills_empty_input or self._select_state.has_outer_values
+        )
         return GapFill(groups, window, others, aggregates, bins, low, high, has_outer_groups, fills_empty_input)

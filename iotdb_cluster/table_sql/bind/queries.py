@@ -13,6 +13,9 @@ from sqlglot import exp
 
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
+from iotdb_cluster.table_sql.bind.hold.calls import record_unweighted_copy
+from iotdb_cluster.table_sql.bind.hold.ranges import complete_held_scans
+from iotdb_cluster.table_sql.bind.hold.table import hold_table
 from iotdb_cluster.table_sql.bind.joins import cross_join, join
 from iotdb_cluster.table_sql.bind.listed_types import as_listed, unify_over_views
 from iotdb_cluster.table_sql.bind.recursion import recursive_union
@@ -31,6 +34,7 @@ from iotdb_cluster.table_sql.expressions.types import (
 from iotdb_cluster.table_sql.expressions.values import SqlValue, check_comparable
 from iotdb_cluster.table_sql.parse.names import decode_names
 from iotdb_cluster.table_sql.parse.parser import Fill, WindowTable, allow_only, parse_as_subquery, unsupported_node
+from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
 from iotdb_cluster.table_sql.plan.nodes import (
     SetOperation,
     SingleRow,
@@ -111,6 +115,9 @@ def bind_view_query(workspace: Workspace, lookup: Callable[[str | None, str], Ta
     binder = _Binder(workspace, lookup, tree)
     result = with_reader_types(workspace, binder.query(tree, _Context(ColumnScope(()), {}), derived=True), None)
     used = _plan_of(workspace, result).used_columns()
+    used.update(
+        name for scan in workspace.scans if isinstance(scan.form, HeldSpans) for name in scan.form.named_fields()
+    )
     used_ids = {
         name: {field.stored.id for field in fields if field.stored and field.value.name in used}
         for name, fields in binder.table_fields.items()
@@ -122,7 +129,7 @@ def _plan_of(workspace: Workspace, result: Relation) -> QueryPlan:
     values = [field.value for field in result.fields]
     listed = [as_listed(workspace, value) if value.name in workspace.unlisted_columns else value for value in values]
     outputs = [workspace.rules.output(value) for value in listed]
-    return QueryPlan(
+    plan = QueryPlan(
         root=result.node,
         results=outputs,
         converts_results=outputs != values,
@@ -133,6 +140,9 @@ def _plan_of(workspace: Workspace, result: Relation) -> QueryPlan:
         now=workspace.now,
         view_calendars=workspace.view_calendars,
     )
+    if workspace.span_weights:
+        complete_held_scans(plan)
+    return plan
 
 
 class _Binder:
@@ -275,7 +285,8 @@ class _Binder:
     def _resolve_table(self, node: exp.Table, context: _Context) -> Relation:
         if isinstance(node.this, WindowTable):
             allow_only(node, "this", "alias", "joins")
-            return window_table(node.this, self._compiler(context), lambda table: self._table(table, context))
+            translation = hold_table if node.this.name.lower() == "hold" else window_table
+            return translation(node.this, self._compiler(context), lambda table: self._table(table, context))
         if isinstance(node.this, exp.Func):
             raise unsupported(f"the table function {node.this.name}")
         if node.catalog and self._workspace.dialect.clauses.schema:
@@ -388,6 +399,7 @@ class _Binder:
             )
             column = self._workspace.new_column(values[0].type)
             self._workspace.record_copy(first.value, column)
+            record_unweighted_copy(self._workspace, values, column)
             fields.append(RelationField(first.label, column, is_time=first.is_time, stored=first.stored))
             if operation != "UNION ALL":
                 check_comparable(values[0].type)

@@ -214,6 +214,7 @@ class Workspace:
     grouped_selects: list[GroupedSelect] = field(default_factory=list)
     time_keys: TimeKeys = field(default_factory=TimeKeys)
     device_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)  # the columns that identify a column's device
+    span_weights: dict[str, str] = field(default_factory=dict)  # for a value of HOLD, the column with its seconds
     has_column_patterns: bool = False  # the statement may call COLUMNS
     computing_selects: int = 0  # the number of SELECTs with an expression in their select list
     session: PostgresSession | None = None

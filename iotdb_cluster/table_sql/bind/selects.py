@@ -18,6 +18,7 @@ from iotdb_cluster.table_sql.bind.expressions import SelectState, SqlCompiler, c
 from iotdb_cluster.table_sql.bind.fill import fill_groups, translate_fill
 from iotdb_cluster.table_sql.bind.grouping import GroupByBinder, times_last
 from iotdb_cluster.table_sql.bind.grouping_sets import GroupKey, expand_sets, has_grouping_sets
+from iotdb_cluster.table_sql.bind.hold.calls import export_weights, record_unweighted_copy
 from iotdb_cluster.table_sql.bind.scopes import (
     ColumnScope,
     Relation,
@@ -509,6 +510,12 @@ class SelectBinder:
         kept_order = (
             self._export_keys(outputs, names, order or row_order, fields, grouping) if self._keeps_order else []
         )
+        if workspace.span_weights and grouping is None and not self._distinct:
+            if self._derived:
+                export_weights(workspace, outputs)
+            else:  # it may be a side of a union
+                for value, column in zip(values, columns, strict=True):
+                    record_unweighted_copy(workspace, [value], column)
         select = Select(rows, outputs, order, self._distinct, limit, offset, is_barrier, self._keeps_order)
         results = [
             RelationField(

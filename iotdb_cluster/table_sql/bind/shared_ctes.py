@@ -9,6 +9,7 @@ from typing import NamedTuple
 from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
+from iotdb_cluster.table_sql.bind.hold.calls import record_unweighted_copy
 from iotdb_cluster.table_sql.bind.scopes import Relation, Workspace
 from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, Volatility
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
@@ -43,6 +44,7 @@ class SharedCte(NamedTuple):
         fields = [replace(field, value=rename(field.value.sql, field.value.type)) for field in self.relation.fields]
         for original, copy in zip(self.relation.fields, fields, strict=True):
             workspace.record_copy(original.value, copy.value)
+            record_unweighted_copy(workspace, [original.value], copy.value)
         for source, column in list(columns.items()):
             keys = workspace.device_of(source)
             workspace.device_keys[column.name] = tuple(rename(ColumnRef(key)).name for key in keys)

@@ -16,6 +16,7 @@ from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.variables import pinned
 from iotdb_cluster.table_sql.parse.parser import statement_of, to_sql
 from iotdb_cluster.table_sql.plan.conditions import Condition
+from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
 from iotdb_cluster.table_sql.plan.scans import (
     AllRows,
     AnyRows,
@@ -58,7 +59,7 @@ def explanation(
         yield from (f"  {line}" for line in _scan_lines(scan, query, precision))
         if probed := dict.fromkeys(probe.column for probe in query.probes if probe.target == scan.name):
             yield f"  Narrowed while running: {', '.join(probed)}"
-        if scan.is_stored:
+        if not isinstance(scan.form, SystemRows):
             yield f"  Devices selected: {_device_count(inputs[scan.name])}"
         if rows is not None:
             yield f"  Rows read: {inputs[scan.name].rows}"
@@ -82,7 +83,7 @@ def _spelled(conditions: Iterable[Condition], query: Translation) -> list[str]:
 
 
 def _scan_lines(scan: ScanPlan, query: Translation, precision: str) -> Iterator[str]:
-    if not isinstance(scan.form, Reduction | StateColumns):
+    if not isinstance(scan.form, HeldSpans | Reduction | StateColumns):
         names = dict.fromkeys(column.name for column in scan.columns.values() if column.name)
         yield "Pushed columns: " + (", ".join(names) or "none")
     bounds = [f"time >= {scan.low}"] * (scan.low > INT64_MIN) + [f"time <= {scan.high}"] * (scan.high < INT64_MAX)
@@ -121,6 +122,10 @@ def _form_lines(scan: ScanPlan, form: ScanForm, precision: str) -> Iterator[str]
     match form:
         case SystemRows() | AllRows() | RowsWithNeighbors():
             pass
+        case HeldSpans():
+            window = [] if form.bins is None else [f"{_width(form.bins, precision)} window"]
+            tracks = ", ".join(f"{track.field} ({track.method.name.lower()})" for track in form.tracks)
+            yield f"{'Totals of spans' if form.means else 'Spans'}{_by(window)}: {tracks or 'no fields'}"
         case AnyRows():
             yield _device_limit(form.rows, newest=False)
         case EndRows():

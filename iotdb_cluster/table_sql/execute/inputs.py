@@ -24,6 +24,7 @@ from iotdb_cluster.table_sql.execute.device_selection import select_devices
 from iotdb_cluster.table_sql.execute.early_stops import SMALL_INPUT, LimitedCursor, open_end_rows
 from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
 from iotdb_cluster.table_sql.execute.event_windows import EventCursor
+from iotdb_cluster.table_sql.execute.hold.cursor import SpanCursor
 from iotdb_cluster.table_sql.execute.leading_devices import open_leading_devices
 from iotdb_cluster.table_sql.execute.nearest_rows import NearestRowCursor, lookup_groups, within_nearest_rows
 from iotdb_cluster.table_sql.execute.neighbor_edges import NeighborCursor, plan_edge_batches
@@ -31,6 +32,7 @@ from iotdb_cluster.table_sql.execute.time_spans import SpanReader, skipping_span
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.parse.literals import QueryText
+from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
 from iotdb_cluster.table_sql.plan.scans import (
     AllRows,
     AnyRows,
@@ -227,6 +229,8 @@ def open_input(
     """
     if isinstance(plan.form, SystemRows):
         return (yield from _open_system_rows(plan, plan.form, reader))
+    if isinstance(plan.form, HeldSpans):
+        return (yield from _open_held_spans(plan, plan.form, reader, connection, statement))
     plan, reader = _by_spans(plan, reader)
 
     def open_list(listed: DeviceList) -> Reads[OpenInput]:
@@ -354,6 +358,17 @@ def _open_system_rows(plan: ScanPlan, form: SystemRows, reader: TableReader) -> 
     return _build_input(plan, 0, partial(_MemoryCursor, rows), columns, {})
 
 
+def _open_held_spans(
+    plan: ScanPlan, form: HeldSpans, reader: TableReader, connection: EngineConnection, statement: QueryText
+) -> Reads[OpenInput]:
+    # A device needs no row in the time range to have spans there.
+    oldest = max(INT64_MIN, plan.low - form.max_age) if form.skips_silence and form.max_age else INT64_MIN
+    wanted = replace(_wanted_devices(plan, _columns_or(plan, plan.table.time).values()), low=oldest)
+    devices = select_devices((yield ClusterRead(reader.devices(plan.table, wanted))), plan, connection, statement)
+    open_cursor = partial(SpanCursor, plan, form, reader, devices)
+    return OpenInput(plan, len(devices), open_cursor().schema, open_cursor, lambda batch: batch)
+
+
 def _without_lookups(plan: ScanPlan) -> ScanPlan:
     return plan.changed(form=plan.form.fallback) if isinstance(plan.form, NearestRows) else plan
 
@@ -415,7 +430,7 @@ def _request(
         case WindowStates():
             row_times = not {"first_time", "last_time"}.isdisjoint(form.columns.values())
             return AggregateScan(devices, tuple(form.fields.items()), *grid.windows(low, high), groups, row_times)
-        case Reduction() | RowsWithNeighbors() | SystemRows() | TopRows():
+        case HeldSpans() | Reduction() | RowsWithNeighbors() | SystemRows() | TopRows():
             raise AssertionError(f"{type(form).__name__} cannot be requested without a fragment")
         case _:
             assert_never(form)

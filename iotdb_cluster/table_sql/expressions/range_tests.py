@@ -178,3 +178,22 @@ def satisfying_times(tests: RangeTests, low: Late[int], high: Late[int], per_sec
     for _ in range(RECURRING_FIELDS if _repeats(tests) else 0):
         spans = derive(_common_spans, spans, _times_of_all(tests, derive(_wall_clock_range, spans, per_second)))
     return spans
+
+
+def boundary_times(tests: RangeTests) -> Late[Sequence[int]]:
+    """Return the times at which the result of a comparison changes, except for those of recurring values."""
+    return derive(_boundaries, *_times_of_each(tests))
+
+
+def _times_of_each(tests: RangeTests) -> Iterator[Late[Intervals]]:
+    for test in tests:
+        if isinstance(test, AnyBranch):
+            yield from (times for branch in test.branches for times in _times_of_each(branch))
+        else:
+            for first in range(0, len(test.constants), INVERTED_VALUES_MAX):
+                constants = test.constants[first : first + INVERTED_VALUES_MAX]
+                yield _times_of_all((test._replace(constants=constants),), UNLIMITED)
+
+
+def _boundaries(*times: Intervals) -> Sequence[int]:
+    return sorted({edge for ranges in times for low, high in ranges for edge in (low, high + 1)})

@@ -13,6 +13,7 @@ from iotdb_cluster.table_sql.expressions.tree import ColumnRef
 from iotdb_cluster.table_sql.expressions.types import STRING_TYPES
 from iotdb_cluster.table_sql.expressions.variables import assume, derive
 from iotdb_cluster.table_sql.plan.conditions import Condition
+from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
 from iotdb_cluster.table_sql.plan.nodes import (
     Filter,
     Join,
@@ -158,9 +159,21 @@ def push_together(node: Filter) -> bool:
 def _push(node: PlanNode, condition: Condition) -> bool:
     """Narrow the scans below a node to the rows that can satisfy a condition. Return whether no others remain."""
     if isinstance(node, TableRead):
+        if isinstance(node.scan.form, HeldSpans):
+            return _select_devices(node.scan, condition)
         return node.scan.is_stored and _apply(node.scan, condition)
     are_exact = [_push(passage.input, passage.carry(condition)) for passage in passages(node)]
     return all(are_exact) if isinstance(node, SetOperation) else any(are_exact)
+
+
+def _select_devices(scan: ScanPlan, condition: Condition) -> bool:
+    """Apply only what a condition says about devices. Without some of its rows, the others would last longer."""
+    if condition.is_whole and condition.sql.columns and scan.is_per_device(condition.sql):
+        return _apply(scan, condition)
+    for name, strings in condition.facts.choices.items():
+        if scan.is_label(name):
+            scan.choose(scan.columns[name].name, strings)
+    return False
 
 
 def _apply(scan: ScanPlan, condition: Condition) -> bool:

@@ -30,6 +30,7 @@ from iotdb_cluster.table_sql.expressions.types import BOOLEAN, DOUBLE, INT32, IN
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, late_dict, late_record, late_tuple
 from iotdb_cluster.table_sql.optimize.states import unmerged_aggregates
+from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
 from iotdb_cluster.table_sql.plan.nodes import (
     Aggregate,
     AggregateStep,
@@ -172,7 +173,11 @@ class _Builder:
         scan = self._scan
         if scan is None or node.step is AggregateStep.ALL or node.has_subtotals or node.masks or node.windows:
             raise _NoOperatorError
-        columns = node.columns if node.step is AggregateStep.NONE else unmerged_aggregates(self._plan, scan, node)
+        columns: Mapping[str, Sql | RowPick] | None = node.columns
+        if isinstance(scan.form, HeldSpans):
+            columns = scan.form.means
+        elif node.step is AggregateStep.MERGE:
+            columns = unmerged_aggregates(self._plan, scan, node)
         if columns is None or not isinstance(node.input, TableRead):
             raise _NoOperatorError
         sources = self._sources({**node.key_sql, **columns})

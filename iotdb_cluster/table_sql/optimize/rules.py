@@ -30,6 +30,7 @@ from iotdb_cluster.table_sql.optimize.neighbors import push_neighbors, skip_nan_
 from iotdb_cluster.table_sql.optimize.rankings import read_end_rows, read_leading_rows
 from iotdb_cluster.table_sql.optimize.reductions import aggregate_before_joins, aggregate_in_fragments, count_values
 from iotdb_cluster.table_sql.optimize.small_sides import probe_small_sides
+from iotdb_cluster.table_sql.optimize.span_totals import total_spans
 from iotdb_cluster.table_sql.optimize.stages import run_by_devices
 from iotdb_cluster.table_sql.optimize.states import aggregate_from_states
 from iotdb_cluster.table_sql.optimize.tallies import tally_similar_rows
@@ -57,6 +58,7 @@ RULES: tuple[Rule, ...] = (
     aggregate_in_fragments,
     count_values,
     aggregate_before_joins,
+    total_spans,
     push_limits,
     join_lookups,
     read_nearest_pairs,

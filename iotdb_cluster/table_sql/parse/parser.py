@@ -56,7 +56,7 @@ _CLAUSES = (
 _LIMITS = (TokenType.LIMIT, TokenType.OFFSET, TokenType.FETCH)
 _NOT_BEFORE_COMMA = {TokenType.COMMA, TokenType.L_PAREN, TokenType.SELECT, TokenType.GROUP_BY, TokenType.ORDER_BY}
 _NOT_AFTER_COMMA = {TokenType.R_PAREN, TokenType.FROM, *_CLAUSES} - {TokenType.WINDOW}
-WINDOW_TABLES = ("TUMBLE", "HOP", "CUMULATE", "SESSION", "VARIATION", "CAPACITY")
+WINDOW_TABLES = ("TUMBLE", "HOP", "CUMULATE", "SESSION", "VARIATION", "CAPACITY", "HOLD")
 INTERVAL_FIELDS = ("YEAR", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND")
 # Syntax of other systems that this dialect cannot parse. It gets a better message than "syntax error".
 _FOREIGN_SYNTAX = {

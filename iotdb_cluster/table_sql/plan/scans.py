@@ -21,6 +21,7 @@ from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.tree import EMPTY, Sql
 from iotdb_cluster.table_sql.expressions.variables import Late, LateField, derive
 from iotdb_cluster.table_sql.plan.conditions import Condition
+from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.scans.fragments import Fragment, NeighborColumn
 from iotdb_cluster.tables.scans.tally_keys import TimeGrid
@@ -242,7 +243,7 @@ class WindowStates(StateColumns):
 
 
 RowForm: TypeAlias = AllRows | AnyRows | EndRows | LimitedRows | TopRows | NearestRows | RowsWithNeighbors
-ScanForm: TypeAlias = SystemRows | RowForm | Reduction | LatestValues | WindowStates
+ScanForm: TypeAlias = SystemRows | RowForm | Reduction | LatestValues | WindowStates | HeldSpans
 """What a scan returns of the rows that pass its conditions."""
 
 
@@ -264,6 +265,8 @@ class ScanPlan:
     range_tests: RangeTests = ()  # conditions on values that follow from the time, such as its local date
     # The times that can satisfy the `range_tests`.
     spans: LateField[Intervals] = LateField(lambda: ALL_TIME)  # noqa: RUF009
+    # Further times at which `HeldSpans` are cut.
+    cuts: LateField[Sequence[int]] = LateField(tuple)  # noqa: RUF009
     events: EventWindows | None = None  # set while the query runs, from the result of a probe
     precedes_range: bool = False  # reads the rows before the time range of an execution, instead of those within it
     # The values that a device may have, by tag or attribute.
@@ -284,8 +287,8 @@ class ScanPlan:
 
     @property
     def is_stored(self) -> bool:
-        """Whether the rows come from the data groups."""
-        return not isinstance(self.form, SystemRows)
+        """Whether the rows are those that the data groups store, so that rules may push work into the scan."""
+        return not isinstance(self.form, SystemRows | HeldSpans)
 
     @property
     def limit(self) -> TimeLimit | None:

@@ -99,6 +99,8 @@ class RowScan:
     devices are in no particular order. `rows_each`, unless it is 0: only that many first rows of each device are
     needed, or last rows if it is negative; more may be returned. `rows_max`, unless it is 0: any that many rows
     are enough. If it `is_bounded`, the rows have been counted, and fit in memory together.
+
+    `with_positions` adds a last column with each row's position in `devices`. The rows of a device are consecutive.
     """
 
     devices: DeviceList
@@ -108,6 +110,7 @@ class RowScan:
     rows_each: int = 0
     rows_max: int = 0
     is_bounded: bool = False
+    with_positions: bool = False
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -20,7 +20,7 @@ from iotdb_cluster.query.operators.basic import SeriesScan, batch_rows_for
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX
 from iotdb_cluster.query.requests import DevicePart, MeasurementInfo, ReadPages, Steps
 from iotdb_cluster.storage.statistics.states import run_starts
-from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, labels_at, to_arrow
+from iotdb_cluster.tables.arrays import ARROW_TYPES, LABEL_TYPE, integer_array, labels_at, to_arrow
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.layout import ROW_MARKER, field_series, measurement_name
 from iotdb_cluster.tables.scans.interface import DeviceList, RowScan
@@ -200,6 +200,9 @@ class RowCursor:
             (column.name, LABEL_TYPE if column.name in devices.labels else ARROW_TYPES[column.type])
             for column in self._columns
         )
+        self._with_positions = scan.with_positions
+        if scan.with_positions:
+            self.schema = self.schema.append(pa.field("", pa.int64()))
 
     def next(self) -> Steps[pa.RecordBatch | None]:
         pieces = (yield from self._source.pull()) if self._missing > 0 else None
@@ -213,6 +216,8 @@ class RowCursor:
             labels_at(labels[column.name], *runs) if column.name in labels else _values(column, pieces)
             for column in self._columns
         ]
+        if self._with_positions:
+            arrays.append(integer_array(devices))
         return pa.RecordBatch.from_arrays(arrays, schema=self.schema)
 
 

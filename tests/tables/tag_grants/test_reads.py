@@ -168,3 +168,9 @@ def test_unlimited_users_never_look_up_conditions(root: SqlSession, bolt: SqlSes
         bolt("UPDATE rooms SET v = 6 WHERE v = 7")
         assert values(bolt) == EVERY_VALUE
     assert not lookups.called
+
+
+def test_only_the_values_of_granted_devices_last(root: SqlSession, acme: SqlSession, bolt: SqlSession) -> None:
+    root(OWN_UNIT)
+    held = [values(sql, "HOLD(DATA => rooms, SIZE => 1d) WHERE time = 5000") for sql in (root, acme, bolt)]
+    assert held == [EVERY_VALUE, [1, 3], [2]]

@@ -93,7 +93,9 @@ def date_trunc(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     return window_label(compiler.workspace, time, unit_bins(unit, calendar, time.sql))
 
 
-def _width(compiler: SqlCompiler, node: exp.Expr, function: str, *, may_be_zero: bool = False) -> tuple[int, Fraction]:
+def window_width(
+    compiler: SqlCompiler, node: exp.Expr, function: str, *, may_be_zero: bool = False
+) -> tuple[int, Fraction]:
     """Return the months and microseconds of a window's width, of which at most one is not 0."""
     width, calendar = compiler.value_or_months(node), compiler.workspace.calendar
     if isinstance(width.constant, str):
@@ -137,7 +139,7 @@ def _precise_enough(time: SqlValue, calendar: Calendar, *micros: Fraction | int)
 def date_bin(compiler: SqlCompiler, node: exp.Anonymous, *, fills_gaps: bool = False) -> SqlValue:
     name, rules, calendar = node.name.lower(), compiler.rules, compiler.workspace.calendar
     is_lenient = calendar.conventions.date_bin_takes_any_width
-    months, micros = _width(compiler, node.expressions[0], name, may_be_zero=is_lenient and not fills_gaps)
+    months, micros = window_width(compiler, node.expressions[0], name, may_be_zero=is_lenient and not fills_gaps)
     time, *given = map(compiler.value, node.expressions[1:])
     if time.is_untyped and given and given[0].type is LOCAL_TIMESTAMP:
         time = rules.cast(time, LOCAL_TIMESTAMP)
@@ -234,7 +236,7 @@ def _gap_bound(compiler: SqlCompiler, value: SqlValue | None) -> Late[int] | Non
     return derive(int, time)
 
 
-def _offset_micros(offset: SqlValue, rules: TypeRules, function: str) -> int:
+def offset_micros(offset: SqlValue, rules: TypeRules, function: str) -> int:
     if offset.type in STRING_TYPES and offset.is_constant:
         offset = rules.cast(offset, INTERVAL)
     if offset.type not in (INTERVAL, DURATION):
@@ -246,7 +248,7 @@ def _offset_micros(offset: SqlValue, rules: TypeRules, function: str) -> int:
 
 def _bucket(compiler: SqlCompiler, call: _BucketCall, *, fills_gaps: bool) -> SqlValue:
     name, rules, session = call.name, compiler.rules, compiler.workspace.calendar
-    months, micros = _width(compiler, call.width, name)
+    months, micros = window_width(compiler, call.width, name)
     time = time_argument(compiler.value(call.time), rules, name)
     calendar = replace(session, zone=UTC)
     options = call.options
@@ -269,7 +271,7 @@ def _bucket(compiler: SqlCompiler, call: _BucketCall, *, fills_gaps: bool) -> Sq
     if "offset" in options:
         if start is not None and row_zone is not None:
             raise unsupported(f"{name} with an origin, an offset and a zone that is not constant")
-        origin += _offset_micros(options["offset"], rules, name)
+        origin += offset_micros(options["offset"], rules, name)
     time = _precise_enough(time, session, micros, origin)
     bins = Bins(_calendar_for(time, calendar), time.sql, months, origin=origin, span_us=int(micros))
     if row_zone is not None or fixed_offset(bins.calendar.zone) is None:

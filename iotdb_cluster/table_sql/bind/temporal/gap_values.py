@@ -47,10 +47,11 @@ class _FilledSeries:
         return self.compiler.as_column(computed_value(sql, kind), "fill values", self._keys)
 
 
-def _arguments(call: exp.Anonymous, *optional: str) -> dict[str, exp.Expr]:
+def _arguments(compiler: SqlCompiler, call: exp.Anonymous, *optional: str) -> dict[str, exp.Expr]:
     given = named_arguments(call, ("value", *optional))
     if "value" not in given:
         raise semantic_error(f"{call.name} needs a value, such as avg(x)", "42883")
+    compiler.select_state.has_outer_values |= "prev" in given
     return {**dict.fromkeys(optional, exp.Null()), **given}
 
 
@@ -61,7 +62,8 @@ def _point(time: SqlValue, value: SqlValue) -> Sql:
 def locf(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     series = _FilledSeries(compiler, "locf")
     given = {
-        name: series.compiler.value(part) for name, part in _arguments(node, "prev", "treat_null_as_missing").items()
+        name: series.compiler.value(part)
+        for name, part in _arguments(compiler, node, "prev", "treat_null_as_missing").items()
     }
     value, initial = compiler.rules.unify([given["value"], given["prev"]], "locf")
     option = given["treat_null_as_missing"]
@@ -76,7 +78,7 @@ def locf(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
 
 def interpolate(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     series = _FilledSeries(compiler, "interpolate")
-    given = _arguments(node, "prev", "next")
+    given = _arguments(compiler, node, "prev", "next")
     value = series.compiler.value(given["value"])
     if value.type not in (INT16, *INTEGERS, *FLOATS):
         value = number_argument(value, compiler.rules, "interpolate", DOUBLE)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from functools import partial
 
 from iotdb_cluster.query.requests import Needs
-from iotdb_cluster.table_sql.expressions.calls import NUMBER, Partials, SqlAggregateFunction, SqlCall, States
+from iotdb_cluster.table_sql.expressions.calls import NUMBER, REAL, Partials, SqlAggregateFunction, SqlCall, States
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, INT64, INTEGERS
 from iotdb_cluster.table_sql.expressions.values import widen
@@ -60,6 +60,14 @@ def _avg_from_states(call: SqlCall, states: States) -> Sql | None:
     count = total and states.count(call.values[0])
     return states.quotient(total, count) if total and count else None
 
+
+def _weighted_mean(call: SqlCall) -> Sql:
+    value, weight = call.sql
+    known = Sql("CASE WHEN {} IS NOT NULL THEN {} END", value, weight)
+    return Sql("({} / {})", call.apply("sum", Sql("{} * {}", value, weight)), call.apply("sum", known))
+
+
+WEIGHTED_MEAN = SqlAggregateFunction("avg", (REAL,), DOUBLE, _weighted_mean, variadic=True)  # replaces avg over HOLD
 
 # fmt: off
 AVG = SqlAggregateFunction(

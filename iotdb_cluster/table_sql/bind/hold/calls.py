@@ -1,0 +1,137 @@
+"""Adapts calls to the spans of HOLD, whose lengths differ, and within which an interpolated value changes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from enum import StrEnum
+
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction, SqlCall
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
+from iotdb_cluster.table_sql.expressions.types import DOUBLE, INT16, is_numeric
+from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value, computed_value
+from iotdb_cluster.table_sql.functions.aggregates.readings import _growth
+from iotdb_cluster.table_sql.functions.aggregates.sums import WEIGHTED_MEAN
+from iotdb_cluster.table_sql.plan.held_spans import HeldSpans, Method, SpanColumn, SpanPart, Track
+from iotdb_cluster.table_sql.plan.scans import ScanPlan
+from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+
+
+class Weight(StrEnum):
+    """The entries of `Workspace.span_weights` that name no column."""
+
+    INCLUDED = "included"  # the value already grows with the length of its span
+    LOST = "lost"  # no column has that length
+
+
+def span_column(
+    workspace: Workspace, scan: ScanPlan, form: HeldSpans, contents: SpanColumn, kind: ClientType
+) -> SqlValue:
+    """Return the column of a scan that has these contents, after adding it if necessary."""
+    if not (name := form.name_of(*contents)):
+        name = workspace.names.new()
+        form.columns[name] = contents
+        scan.columns[name] = TableColumn("", kind, Category.FIELD)
+        workspace.device_keys[name] = workspace.device_keys[scan.time]
+    return column_value(name, kind)
+
+
+def weight_of(workspace: Workspace, sql: Sql) -> str | None:
+    """Return the column with the seconds for which an expression's value lasts, a `Weight`, or None without HOLD."""
+    weights = {workspace.span_weights[name] for name in sql.columns if name in workspace.span_weights}
+    if Weight.INCLUDED in weights:
+        return Weight.INCLUDED
+    return Weight.LOST if len(weights) > 1 else next(iter(weights), None)
+
+
+def export_weights(workspace: Workspace, outputs: dict[str, SqlValue]) -> None:
+    """Add the lengths of the spans to the outputs of a subquery, so that a mean over it is weighted too."""
+    copies: dict[str, str] = {weight: weight for weight in Weight}
+    for name, value in list(outputs.items()):
+        if (weight := weight_of(workspace, value.sql)) is not None:
+            if weight not in copies:
+                copies[weight] = workspace.names.new()
+                outputs[copies[weight]] = column_value(weight, DOUBLE)
+            workspace.span_weights[name] = copies[weight]
+
+
+def record_unweighted_copy(workspace: Workspace, originals: Sequence[SqlValue], copy: SqlValue) -> None:
+    """Note that a column repeats values without the lengths of their spans."""
+    if (weight := weight_of(workspace, joined(originals))) is not None:
+        workspace.span_weights[copy.name] = Weight.INCLUDED if weight == Weight.INCLUDED else Weight.LOST
+
+
+def aggregate_over_spans(
+    workspace: Workspace, function: SqlAggregateFunction, call: SqlCall
+) -> tuple[SqlAggregateFunction, SqlCall]:
+    """Return the aggregate that gives a call its meaning over time, if it reads spans. Raises CallerError."""
+    if not workspace.span_weights or not call.values:
+        return function, call
+    value, *others = call.values
+    weight = weight_of(workspace, value.sql)
+    if weight is None or weight == Weight.INCLUDED:
+        return function, call
+    if function.is_per_device:
+        raise semantic_error(
+            f"{function.name} compares readings, but HOLD returns spans: use avg(x) for the mean over time, and "
+            "sum(counter_diff(x)) for the growth of a counter"
+        )
+
+    if function.name == "avg" and not (call.distinct or others):
+        if weight == Weight.LOST:
+            raise semantic_error(
+                "avg cannot tell how long these values of HOLD last: select seconds too, and write "
+                "sum(x * seconds) / sum(seconds) FILTER (WHERE x IS NOT NULL)"
+            )
+        number = workspace.rules.cast(value, DOUBLE) if is_numeric(value.type) or value.type is INT16 else value
+        return WEIGHTED_MEAN, replace(call, values=[number, column_value(weight, DOUBLE)])
+
+    # An interpolated field is its span's mean, whereas these aggregates ask for values that it has reached.
+    start, end = (_at_end(workspace, value, part) for part in (SpanPart.START_VALUE, SpanPart.END_VALUE))
+    if function.is_extreme and start is not value:
+        extreme = Sql("{}({}, {})", "least" if function.extreme == "min" else "greatest", start, end)
+        return function, replace(call, values=[computed_value(extreme, value.type), *others])
+    return function, replace(call, values=[{"first": start, "last": end}.get(function.name, value), *others])
+
+
+def _at_end(workspace: Workspace, value: SqlValue, part: SpanPart) -> SqlValue:
+    """Return an expression with its interpolated fields taken at one end of the span."""
+    ends = {}
+    for name in value.sql.columns:
+        if (held := _held_field(workspace, name)) is not None:
+            _, form, track = held
+            if track.method is Method.LINEAR:
+                ends[name] = ColumnRef(form.name_of(part, track))
+    return SqlValue(value.sql.with_columns(ends), value.type) if ends else value
+
+
+def _held_field(workspace: Workspace, name: str) -> tuple[ScanPlan, HeldSpans, Track] | None:
+    for scan in workspace.scans:
+        if isinstance(form := scan.form, HeldSpans) and name in form.columns:
+            part, track = form.columns[name]
+            if part is SpanPart.VALUE and track is not None:
+                return scan, form, track
+    return None
+
+
+def growth_in_span(workspace: Workspace, call: SqlCall) -> SqlValue:
+    """Return a span's share of a counter's step from one reading to the next. Raises CallerError."""
+    held = _held_field(workspace, call.values[0].name)
+    if held is None or not held[0].is_time(call.values[1].name):
+        raise semantic_error(
+            "over HOLD, counter_diff takes a field, and belongs in the SELECT that has HOLD in its FROM: compute with "
+            "its result instead, as in sum(counter_diff(wh)) / 1000"
+        )
+    scan, form, (field, *_) = held
+    track = Track(field, Method.COUNTER)
+    earlier, later = (
+        span_column(workspace, scan, form, SpanColumn(part, track), scan.table.by_name[field].type)
+        for part in (SpanPart.EARLIER_READING, SpanPart.LATER_READING)
+    )
+    share = span_column(workspace, scan, form, SpanColumn(SpanPart.SHARE, track), DOUBLE)
+    workspace.span_weights[share.name] = Weight.INCLUDED
+    step = _growth(replace(call, values=[later, *call.values[1:]]), later.sql, earlier.sql)
+    return computed_value(Sql("{} * {}", step, share), DOUBLE)

@@ -1,0 +1,104 @@
+"""Completes the scans of HOLD from the query above them: its fields, and its conditions on times.
+
+Both decide where spans are cut, so this is a part of binding, and not a rule that could be left out.
+"""
+
+from __future__ import annotations
+
+from operator import itemgetter
+
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.table_sql.expressions.nodes import Compare
+from iotdb_cluster.table_sql.expressions.range_tests import RangeTests, boundary_times, carried, satisfying_times
+from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef
+from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive
+from iotdb_cluster.table_sql.plan.conditions import Condition
+from iotdb_cluster.table_sql.plan.held_spans import HeldSpans, SpanPart, window_around
+from iotdb_cluster.table_sql.plan.nodes import Filter, PlanNode, TableRead
+from iotdb_cluster.table_sql.plan.passages import reached_nodes, tested_inputs
+from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.table_sql.plan.scans import ScanPlan
+
+_TIME_PARTS = (SpanPart.START, SpanPart.WINDOW_START, SpanPart.WINDOW_END)
+
+
+def complete_held_scans(plan: QueryPlan) -> None:
+    """Give each scan of HOLD its tracks and its time range, and drop the conditions that the range replaces."""
+    conditions: dict[ScanPlan, list[Condition]] = {scan: [] for scan in plan.scans()}
+    for node in plan.top_down():
+        for tested, condition in tested_inputs(node):
+            for below, arrived in reached_nodes(tested, condition):
+                if isinstance(below, TableRead):
+                    conditions[below.scan].append(arrived)
+
+    used = plan.used_columns()
+    for scan, own in conditions.items():
+        if isinstance(form := scan.form, HeldSpans):
+            tracks = (track for name, (_, track) in form.columns.items() if track and name in used)
+            form.tracks = tuple(dict.fromkeys(tracks))
+            _select_times(scan, form, own)
+    plan.replace_nodes(_without_applied_conditions)
+
+
+def _select_times(scan: ScanPlan, form: HeldSpans, conditions: list[Condition]) -> None:
+    for part in _TIME_PARTS:
+        name = form.name_of(part)
+        ranges = [condition.facts.ranges[name] for condition in conditions if name in condition.facts.ranges]
+        if tests := _tests_of(name, conditions):
+            times = satisfying_times(tests, INT64_MIN, INT64_MAX, form.per_second)
+            ranges.append(derive(_extent, times))
+            if part is SpanPart.START:
+                scan.cuts = boundary_times(tests)
+                form.is_sampled = assume(_are_instants, times)
+        for bounds in ranges:
+            if part is SpanPart.START:
+                form.is_sampled |= assume(lambda pair: _are_instants((pair,)), bounds)
+            covered: Late[tuple[int, int]] = derive(_covered_times, form.bins, part, bounds)
+            scan.narrow(derive(itemgetter(0), covered), derive(itemgetter(1), covered))
+
+    starts = {scan.time, form.name_of(SpanPart.WINDOW_START)}
+    for sql in (condition.sql.unwrapped() for condition in conditions if condition.is_whole and form.bins):
+        if isinstance(sql, Compare) and sql.symbol == "=" and {sql.left.name, sql.right.name} == starts:
+            form.is_sampled = True
+
+
+def _tests_of(name: str, conditions: list[Condition]) -> RangeTests:
+    """Return the tests of a column with constants, except those that are exactly a range."""
+    tests = tuple(test for each in conditions if not each.facts.exact for test in each.facts.range_tests)
+    return carried(tests, {name: ColumnRef(name)}.get) if name else ()
+
+
+def _extent(times: Intervals) -> tuple[int, int]:
+    return (times[0][0], times[-1][1]) if times else (1, 0)
+
+
+def _are_instants(times: Intervals) -> bool:
+    return all(low == high for low, high in times)
+
+
+def _covered_times(bins: Bins | None, part: SpanPart, bounds: tuple[int, int]) -> tuple[int, int]:
+    """Return the inclusive range of the spans whose start, or whose window's start or end, is within the bounds."""
+    low, high = bounds
+    if bins is None or part is SpanPart.START or low > high:
+        return bounds
+    side = 1 if part is SpanPart.WINDOW_START else 0
+    return (
+        low if low == INT64_MIN else window_around(bins, low - 1)[side],
+        high if high == INT64_MAX else window_around(bins, high)[side] - 1,
+    )
+
+
+def _without_applied_conditions(node: PlanNode) -> PlanNode:
+    if not (isinstance(node, Filter) and isinstance(node.input, TableRead)):
+        return node
+    if not isinstance(form := node.input.scan.form, HeldSpans):
+        return node
+    times = set(map(form.name_of, _TIME_PARTS))
+    node.conditions = [
+        condition
+        for condition in node.conditions
+        if not condition.facts.exact or condition.facts.choices or not times.issuperset(condition.facts.ranges)
+    ]
+    return node if node.conditions else node.input

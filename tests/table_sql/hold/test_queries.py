@@ -1,0 +1,134 @@
+"""Examples of HOLD whose results were worked out by hand, and its errors."""
+
+from datetime import date
+
+import pytest
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.tables.scans.interface import RowScan
+from tests.support.memory_tables import MemoryTables
+
+HOUR = 3_600_000
+DAYS = "HOLD(DATA => fans, SIZE => '1 day')"
+LINES = "HOLD(DATA => fans, SIZE => '12 hours', LINEAR => kw)"
+SECOND_DAY = "window_start = '1970-01-02'"
+both_dialects = pytest.mark.parametrize("run", [MemoryTables.query, MemoryTables.postgres_query])
+
+
+@pytest.fixture
+def db():
+    """A fan that draws 6 kW from 07:00 to 17:00 on the second day, and again from 07:00 on the third."""
+    readings = {17: (0, 100), 31: (6, 114), 41: (0, 174), 55: (6, 14)}
+    tables = MemoryTables()
+    tables.create("fans", "fan STRING TAG, kw DOUBLE, kwh INT64", [(h * HOUR, "f", *v) for h, v in readings.items()])
+    tables.create("jobs", "seconds INT32, ok BOOLEAN, due DATE, data BLOB", [(0, 5, True, date(2025, 1, 2), b"\xff")])
+    tables.now = 84 * HOUR
+    return tables
+
+
+RESULTS = {
+    f"SELECT avg(kw) FROM {DAYS} GROUP BY window_start ORDER BY window_start": [0, 2.5, 4.25, 6],
+    f"SELECT sum(seconds) / 3600 FROM {DAYS} GROUP BY kw ORDER BY kw": [28, 39, 17],
+    f"SELECT avg(kw) FROM {DAYS} WHERE fan = 'other'": [None],
+    f"SELECT count(*) FROM {DAYS} WHERE window_start > now()": [0],
+    f"SELECT avg(kwh) FROM {DAYS} WHERE {SECOND_DAY}": [(700 + 1140 + 7 * 174) / 24],
+    f"SELECT avg(CASE WHEN kw > 0 THEN 2.4 ELSE 0 END) FROM {DAYS} WHERE {SECOND_DAY}": [1],
+    f"SELECT avg(kw * seconds) / 3600 FROM {DAYS} WHERE {SECOND_DAY}": [20],
+    f"SELECT avg(kw) OVER () FROM {DAYS} WHERE {SECOND_DAY}": [2.5] * 3,
+    f"SELECT avg(kw) FROM {DAYS} WHERE {SECOND_DAY} GROUP BY ROLLUP (fan)": [2.5] * 2,
+    f"WITH s AS (SELECT window_start, 2 * kw AS x FROM {DAYS}) SELECT avg(x) FROM s WHERE {SECOND_DAY}": [5],
+    f"SELECT avg(h.kw) FROM {DAYS} h JOIN (VALUES ('f')) v(fan) USING (fan) WHERE {SECOND_DAY}": [2.5],
+    f"SELECT avg(x) FROM (SELECT avg(kw) AS x FROM {DAYS} GROUP BY window_start) d": [12.75 / 4],
+    f"SELECT avg(kw) FROM {DAYS} WHERE CAST(window_start AS DATE) = '1970-01-02'": [2.5],
+    f"SELECT avg(kw) FROM {DAYS} WHERE window_start = (SELECT min(time) FROM fans) + INTERVAL '7 hours'": [2.5],
+    f"SELECT sum(counter_diff(kwh)) FROM {DAYS} GROUP BY window_start ORDER BY window_start": [7, 74, 7, None],
+    "SELECT avg(kw) FROM HOLD(fans) WHERE time >= now() - INTERVAL '30 hours'": [6 * 29 / 30],
+    "SELECT kw FROM HOLD(fans) WHERE time = '1970-01-02 09:30'": [6],
+    "SELECT kw FROM HOLD(fans, MAX_AGE => INTERVAL '2 hours') WHERE time = '1970-01-02 09:00'": [None],
+    "SELECT sum(kw * seconds) / 3600 FROM HOLD(fans) WHERE time < '1970-01-02 08:00' OR time >= '1970-01-04'": [78],
+    f"SELECT kw FROM {LINES} WHERE time IN ('1970-01-02 08:00', '1970-01-02 12:00') ORDER BY time": [5.4, 3],
+    f"SELECT kw FROM {LINES} WHERE time = window_start ORDER BY time": [None, 3, 3, 3, 6, 6],
+    f"SELECT avg(kw) FROM {LINES} WHERE time = window_start": [21 / 5],
+    f"SELECT kw_end - kw_start FROM {LINES} WHERE {SECOND_DAY} ORDER BY time": [3, -3],
+    "SELECT sum(seconds * h_seconds) / 3600 FROM HOLD(jobs, PREFIX => 'h_')": [5 * 84],
+    "SELECT avg(kw) FROM HOLD(fans, '1 day', ORIGIN => '2020-01-01 07:00') WHERE window_end = '1970-01-03 07:00'": [
+        2.5
+    ],
+    "SELECT hold FROM (SELECT 1 AS hold) hold": [1],
+}
+
+
+@both_dialects
+@pytest.mark.parametrize("text", RESULTS)
+def test_result(db, run, text):
+    for pushdown in (True, False):
+        assert [value for (value,) in run(db, text, pushdown=pushdown)[1]] == pytest.approx(RESULTS[text], abs=1e-11)
+
+
+ERRORS = {
+    "SELECT * FROM HOLD(jobs)": "adds a column 'seconds'.* PREFIX",
+    "SELECT * FROM HOLD(SIZE => '1 day')": "needs the argument DATA",
+    "SELECT * FROM HOLD((SELECT * FROM fans))": "must be a table",
+    "SELECT * FROM HOLD(HOLD(fans))": "must be a table",
+    "SELECT * FROM HOLD(fans PARTITION BY fan)": "neither PARTITION BY",
+    "SELECT * FROM HOLD(fans, '0 days')": "must not be 0",
+    "SELECT * FROM HOLD(fans, '11 years')": "at most 10 years",
+    "SELECT * FROM HOLD(fans, '1 millisecond')": "more than 10,000,000 windows",
+    "SELECT * FROM HOLD(fans, MAX_AGE => '1 month')": "positive duration",
+    "SELECT * FROM HOLD(fans, MAX_AGE => 3)": "positive duration",
+    "SELECT * FROM HOLD(fans, LINEAR => fan)": "numeric fields",
+    "SELECT * FROM HOLD(fans, TIMEZONE => 'UTC')": "needs a SIZE",
+    "SELECT time_weighted_avg(kw) FROM HOLD(fans)": r"use avg\(x\)",
+    "SELECT sum(counter_diff(kwh + 1)) FROM HOLD(fans)": "takes a field",
+    "SELECT avg(kw) FROM (SELECT kw FROM HOLD(fans) UNION ALL SELECT 1) u": "select seconds too",
+}
+
+
+@both_dialects
+@pytest.mark.parametrize("text", ERRORS)
+def test_error(db, run, text):
+    with pytest.raises(CallerError, match=ERRORS[text]):
+        run(db, text)
+
+
+def test_values_of_all_types_last(db):
+    _, rows = db.query("SELECT ok, due, data FROM HOLD(jobs, 1d, 2d, PREFIX => 'h_') ORDER BY time")
+    assert rows == [(True, 20250102, b"\xff")] * 2 + [(None, None, None)] * 2
+
+
+def test_a_cached_plan_and_a_saved_query_follow_the_clock(db):
+    db.create_view("spans", f"SELECT * FROM {DAYS}")
+    for hours in (60, 61, 100):
+        db.now = hours * HOUR
+        assert db.query("SELECT avg(kw) FROM spans")[1] == [(pytest.approx(6 * (hours - 45) / (hours - 17)),)]
+
+
+def test_parameters_give_the_arguments_and_the_range(db):
+    text = "SELECT sum(kw * seconds) / 3600 FROM HOLD(fans, $1, $2) WHERE window_start = $3"
+    for age, day, kwh in (("1 day", 2, 60), ("1 day", 3, 102), ("1 hour", 3, 6)):
+        assert db.postgres_query(text, [(0, "1 day"), (0, age), (0, f"1970-01-0{day}")])[1] == [(kwh,)]
+
+
+@pytest.mark.parametrize(("precision", "per_ms"), [("us", 10**3), ("ns", 10**6)])
+def test_other_precisions(db, precision, per_ms):
+    db.now *= per_ms
+    for row in db.rows["fans"]:
+        row["time"] *= per_ms
+    text = "SELECT sum(kw * seconds) / 3600 FROM HOLD(fans, 1d, 9h, TIMEZONE => 'Europe/Berlin')"
+    assert db.query(text, precision=precision)[1] == [(108,)]
+
+
+@both_dialects
+def test_only_the_rows_of_the_selected_windows_are_read(db, run):
+    run(db, f"SELECT avg(kw) FROM {DAYS} WHERE {SECOND_DAY}")
+    assert [(each.low, each.high) for each in db.requests if isinstance(each, RowScan)] == [(24 * HOUR, 48 * HOUR - 1)]
+
+
+@both_dialects
+def test_gap_filling_uses_prev_in_a_range_without_rows(db, run):
+    text = (
+        "SELECT locf(last(kw, time), prev => (SELECT last(kw, time) FROM fans WHERE time < '1970-01-02 09:00')) "
+        "FROM fans WHERE time >= '1970-01-02 09:00' AND time < '1970-01-02 11:00' "
+        "GROUP BY time_bucket_gapfill('1 hour', time)"
+    )
+    assert run(db, text)[1] == [(6,), (6,)]
