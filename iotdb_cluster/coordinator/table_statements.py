@@ -138,7 +138,7 @@ class TableStatements:
             case st.TableSelect(text):
                 return await self._executors.queries.execute(replace(call, text=text))
             case st.TableInsertStatement():
-                return Completion(EXECUTED, counts=await self._executors.inserts.execute(call, statement, context))
+                return await self._executors.inserts.execute(call, statement, context)
             case st.ShowCurrent(subject):
                 return results.current_result(call.session, subject, context.now)
             case st.PrepareNamed(name, text):

@@ -186,6 +186,7 @@ class ResultHeader:
     * `non_align`: the result is from DISABLE ALIGN and is read with `fetch_columns`.
     * `type_names`: the type names for 1.0+ clients, if some differ from the stored types (see `ClientType`).
     * `physical`: each column's position in a row, if different columns share a name.
+    * `warnings`: why the query probably means something else.
     """
 
     columns: Sequence[str]
@@ -196,6 +197,7 @@ class ResultHeader:
     non_align: bool = False
     type_names: Sequence[str] | None = None
     physical: Sequence[int] | None = None
+    warnings: tuple[str, ...] = ()
 
     def column_positions(self) -> list[int]:
         """Return the position of each selected column within a row."""
@@ -236,12 +238,14 @@ class Completion:
 
     `database` and `tables` are the session's new settings, which clients repeat when they reconnect. `counts` has the
     numbers of rows that were "written", "merged", "updated" or "deleted", or of "devices" that were updated.
+    `warnings` are those about the query in the statement.
     """
 
     message: str
     database: str | None = None
     tables: bool | None = None
     counts: Mapping[str, int] | None = None
+    warnings: tuple[str, ...] = ()
 
     @property
     def summary(self) -> str:

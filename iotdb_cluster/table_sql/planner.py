@@ -10,6 +10,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.bind.queries import BoundQuery, TableName, bind_query
 from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.bind.warnings.readings import check_readings
 from iotdb_cluster.table_sql.errors import too_complex
 from iotdb_cluster.table_sql.expressions.system_access import PythonFunction
 from iotdb_cluster.table_sql.expressions.times import Calendar
@@ -59,6 +60,7 @@ class Translation:
     used_column_count: int
     is_reusable: bool
     python_functions: Mapping[str, PythonFunction]
+    warnings: tuple[str, ...]
 
 
 def translate(
@@ -83,6 +85,7 @@ def late_translation(
     """Plan a statement whose literals may be variables. `executed` has their values. Raises CallerError."""
     try:
         query = bind_query(workspace, parse(workspace.statement), lookup)
+        check_readings(workspace, query.plan)
         plan, labels, tables = query if extension is None else extension(workspace, query)
         plan.fallbacks = fallbacks
         for rule in rules if workspace.pushdown else ():
@@ -127,6 +130,7 @@ def _generate(
         used_column_count=len(used),
         is_reusable=not (workspace.uses_session or workspace.rules.system.is_used),
         python_functions=workspace.rules.system.functions,
+        warnings=tuple(workspace.warnings.texts),
     )
 
 

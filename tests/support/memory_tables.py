@@ -102,6 +102,7 @@ class MemoryTables:
     def __init__(self):
         self.tables, self.rows, self.requests = {}, {}, []
         self.now = NOW_MS
+        self.warnings = ()  # those of the last query
         self._ids = count(1)
 
     def create(self, name, definition, rows=()):
@@ -207,10 +208,16 @@ class MemoryTables:
                     results.append(result)
         return results, types
 
-    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None, rules=RULES):
+    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None, rules=RULES, checks_resets=True):
         """Return the header as "name:TYPE" and the rows. DATE is yyyymmdd."""
         connection = (engine or shared_engine()).connect()
-        options = TableQueryOptions(ParseContext(zone, self.now, precision), "db", pushdown, rules=with_checks(rules))
+        options = TableQueryOptions(
+            ParseContext(zone, self.now, precision),
+            "db",
+            pushdown,
+            rules=with_checks(rules),
+            checks_resets=checks_resets,
+        )
         execution = Execution(connection, self, options, read)
         try:
             batches = [finish(execution.start(text, 1_000))]
@@ -218,6 +225,7 @@ class MemoryTables:
                 batches.append(execution.fetch(1_000))
         finally:
             connection.close()
+        self.warnings = execution.warnings
         kinds = [kind for _, kind in execution.columns]
         rows = [row for batch in batches for row in zip(*map(cells, batch.columns, kinds), strict=True)]
         return [f"{name}:{kind.name}" for name, kind in execution.columns], rows
@@ -238,6 +246,7 @@ class MemoryTables:
             batches = [finish(execution.start(text, 1_000))]
             while not execution.ended:
                 batches.append(execution.fetch(1_000))
+        self.warnings = execution.warnings
         rows = [
             row
             for batch in filter(len, batches)

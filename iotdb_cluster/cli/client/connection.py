@@ -25,6 +25,7 @@ from iotdb_cluster.common.addresses import normalize_host
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.limits import FRAME_BYTES_MAX
 from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.query_warnings import split_warnings
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.codec.idl import client
@@ -367,6 +368,7 @@ class RemoteResultSet:
         self._response = response
         self.dialect = connection.dialect
         self.query_id: int | None = response.queryId
+        _, self.warnings = split_warnings(response.status.message or "")
         self.names: list[str] = list(response.columns)
         self.client_types = [ClientType[name] for name in response.dataTypeList]
         self.types = [data_type.stored_type for data_type in self.client_types]

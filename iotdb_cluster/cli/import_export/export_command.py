@@ -50,6 +50,8 @@ def _table_pages(
     results = connection.execute(f"SELECT * FROM {table}" if table else query)
     if isinstance(results, str):
         raise click.UsageError(f"{query} does not return rows")
+    for warning in results.warnings:
+        _warn(f"Warning: {warning}")
     categories = {}
     if has_types:
         categories = stored_categories(connection, table) if table else result_categories(connection, query)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -21,6 +22,7 @@ from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.import_command import import_path
 from iotdb_cluster.cli.shell.formatting import format_page, repaginate
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
+from iotdb_cluster.common.query_warnings import split_warnings
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.zones import zone_info
 
@@ -188,11 +190,19 @@ class Shell:
             connection.execute(statement) if self._fallback is None else self._fallback.execute(connection, statement)
         )
         if isinstance(result, RemoteResultSet):
-            return self._print(result, started_at)
+            has_succeeded = self._print(result, started_at)
+            self._warn(result.warnings)  # after the rows, which would scroll them out of sight
+            return has_succeeded
         self._tables, self._database = connection.tables, connection.database  # for a new connection
+        message, warnings = split_warnings(result)
         if self._style == "table":
-            self.print_lines(SUCCESS_MESSAGE, *([result] if result and result != PLAIN_SUCCESS else []))
+            self.print_lines(SUCCESS_MESSAGE, *([message] if message and message != PLAIN_SUCCESS else []))
+        self._warn(warnings)
         return True
+
+    def _warn(self, warnings: list[str]) -> None:
+        for warning in warnings:
+            print(f"Warning: {warning}", file=sys.stderr, flush=True)
 
     def _print(self, results: RemoteResultSet, started_at: float) -> bool:
         times = TimeFormat(self._time_display, self._precision, zone_info(self.connection.zone()))

@@ -17,6 +17,7 @@ class ArrowResult:
 
     def __init__(self, result: ResultSet, columns: Sequence[PostgresColumn], fetch_rows: int) -> None:
         self.columns = columns
+        self.warnings = result.header.warnings
         self._result, self._fetch_rows = result, fetch_rows
 
     @property

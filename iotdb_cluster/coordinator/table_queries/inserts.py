@@ -20,6 +20,8 @@ from iotdb_cluster.coordinator.tables.fine_times import with_exact_times, write_
 from iotdb_cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.dialects.write_outcomes import most_severe, outcome_of
+from iotdb_cluster.rpc.clients.replies import EXECUTED
+from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.times import ParseContext
@@ -47,9 +49,7 @@ class TableInserts:
         self._writer = writer
         self._queries = queries
 
-    async def execute(
-        self, call: StatementCall, statement: TableInsertStatement, context: ParseContext
-    ) -> dict[str, int]:
+    async def execute(self, call: StatementCall, statement: TableInsertStatement, context: ParseContext) -> Completion:
         """Execute an INSERT, and return the numbers of its written and merged rows."""
         node = self._node
         await self._writer.widenings.catch_up()
@@ -78,10 +78,10 @@ class TableInserts:
             if error is not None:
                 raise error
         if len(rows.times) == 1:
-            return {"written": 1, "merged": 0}
+            return Completion(EXECUTED, counts={"written": 1, "merged": 0})
         counter = MergedRowCounter(table)
         await run_by_cost(node.world.workers, cost, counter.add, rows)
-        return await run_by_cost(node.world.workers, cost, counter.counts)
+        return Completion(EXECUTED, counts=await run_by_cost(node.world.workers, cost, counter.counts))
 
     async def _evaluate(self, call: StatementCall, expressions: Sequence[str]) -> dict[Cell, Cell]:
         """Return the literal that each expression evaluates to."""
@@ -103,9 +103,7 @@ class TableInserts:
             check_computed_size(size)
         return values
 
-    async def _insert_select(
-        self, query: StatementCall, table: Table, columns: Sequence[TableColumn]
-    ) -> dict[str, int]:
+    async def _insert_select(self, query: StatementCall, table: Table, columns: Sequence[TableColumn]) -> Completion:
         """Insert a query's result into the table batch by batch. Batches written before a failure remain."""
         if table.time not in columns:
             raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
@@ -132,7 +130,8 @@ class TableInserts:
             raise OutcomeUnknown(text) from None  # an automatic retry would read the rows that are already written
         finally:
             await result.close()
-        return await workers.run(counter.counts, pool=Pool.LONG)
+        counts = await workers.run(counter.counts, pool=Pool.LONG)
+        return Completion(EXECUTED, counts=counts, warnings=result.header.warnings)
 
 
 def _raise_failure(failures: Sequence[WriteFailure], invalid: CallerError | None = None) -> None:

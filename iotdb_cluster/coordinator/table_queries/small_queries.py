@@ -68,6 +68,7 @@ def result_header(execution: Execution) -> ResultHeader:
         "QUERY",
         type_names=[kind.name for kind in kinds],
         physical=range(len(names)),
+        warnings=execution.warnings,
     )
 
 

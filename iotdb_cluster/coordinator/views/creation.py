@@ -18,6 +18,7 @@ from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.coordinator.views.saved_queries import QUERY_CHARS_MAX, SavedQueryStatements, checked_zone
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.source_changes import short_ttl_warning
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
@@ -89,7 +90,7 @@ class RollupStatements:
             warning = warning or self._erasure_warning(view, plan.source)
         if old is not None:
             warning = f"{warning} {await self._saved_queries.review_readers(old)}".strip()
-        return Completion(warning) if warning else None
+        return Completion(warning or EXECUTED, warnings=plan.warnings) if warning or plan.warnings else None
 
     def _erasure_warning(self, view: Table, source: Table) -> str:
         """Return a warning if a new view leaves out windows in which its source can show rows, or an empty string."""

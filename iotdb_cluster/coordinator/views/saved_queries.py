@@ -16,6 +16,7 @@ from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.rpc.zones import canonical_zone, zone_info
 from iotdb_cluster.runtime.world import Pool
@@ -83,7 +84,7 @@ class SavedQueryStatements:
         await change_catalog(node, changes.DefineView(database, name, columns, query, *options), deadline)
         await node.meta.settle(deadline)
         warning = "" if old is None else await self.review_readers(old)
-        return Completion(warning) if warning else None
+        return Completion(warning or EXECUTED, warnings=plan.warnings) if warning or plan.warnings else None
 
     async def review_readers(self, changed: Table) -> str:
         """Update the listed types of the views over a table that has changed. Return a warning if one now fails."""

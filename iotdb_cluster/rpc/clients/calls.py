@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SESSIONS_PER_CONNECTION_MAX
+from iotdb_cluster.common.query_warnings import with_warnings
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.client_records import RefusalReason, login_refusal_reason
 from iotdb_cluster.rpc.clients.cursors import LoginState
@@ -138,9 +139,12 @@ def login_of(caller: CallContext, session_id: int) -> LoginState:
 
 
 def success_status(result: Completion | None = None) -> Any:
-    if result is None or not result.summary:
-        return status(Status.SUCCESS, EXECUTED if result is None else result.message)
-    return status(Status.SUCCESS, result.summary + ("" if result.message == EXECUTED else f" {result.message}"))
+    if result is None:
+        return status(Status.SUCCESS, EXECUTED)
+    message = result.message
+    if result.summary:
+        message = result.summary + ("" if message == EXECUTED else f" {message}")
+    return status(Status.SUCCESS, with_warnings(message, result.warnings))
 
 
 async def with_query_timeout(timeout_ms: int, call: Awaitable[T]) -> T:

@@ -11,12 +11,13 @@ from functools import partial
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status, check
+from iotdb_cluster.common.query_warnings import with_warnings
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT, with_exact_patterns
 from iotdb_cluster.rpc.clients.calls import CallContext, login_of, success_status, timeout_ms_of, with_query_timeout
 from iotdb_cluster.rpc.clients.cursors import ClientCursor, LoginState, fetch_rows
 from iotdb_cluster.rpc.clients.parameters import decode_parameters
-from iotdb_cluster.rpc.clients.replies import multiple_error_status, status
+from iotdb_cluster.rpc.clients.replies import EXECUTED, multiple_error_status, status
 from iotdb_cluster.rpc.clients.typed_queries import raw_sql
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.handler import Completion, ResultSet, StatementKind
@@ -51,7 +52,7 @@ async def _first_response(
     header = cursor.header
     names = header.type_names if login.session.dialect.extended_types else None
     response = client().TSExecuteStatementResp(
-        status=status(Status.SUCCESS),
+        status=status(Status.SUCCESS, with_warnings(EXECUTED, header.warnings) if header.warnings else None),
         queryId=query_id,
         columns=list(header.columns),
         operationType=header.operation,

@@ -45,7 +45,8 @@ class _FirstRows(JsonColumnEncoder):
     """A column-oriented JSON response with the extra field `more`, which is true if rows were omitted."""
 
     def outline(self, truncated: bool) -> Outline:
-        return [*super().outline(truncated)[:-1], b',"more":%b}' % msgspec.json.encode(truncated)]
+        more = b',"more":%b}' % msgspec.json.encode(truncated)
+        return [*super().outline(truncated)[:-1], self._warnings_member() + more]
 
 
 # POST routes, relative to the console's path. They return the first rows instead of failing at the row limit.

@@ -268,6 +268,8 @@ class SessionExecutor:
         with self._resources.messages.reserve(session_views.ROW_BYTES * sum(map(len, views.values()))):
             result = await self._queries.execute(query, environment, portal.parameters, batch_rows)
         views.clear()  # the query has copied them into its own budget
+        for warning in result.warnings:
+            self._warn(SqlState.WARNING, warning)
         return QueryRowStream(result, self._queries.close, self._resources.objects)
 
     def _rows(self, columns: Sequence[PostgresColumn], arrays: Sequence[pa.Array]) -> RowStream:

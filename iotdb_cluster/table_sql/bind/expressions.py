@@ -13,10 +13,12 @@ from sqlglot import exp
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall
 from iotdb_cluster.table_sql.bind.constants import literal_of, literal_value
+from iotdb_cluster.table_sql.bind.counter_options import counter_options
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.hold.calls import aggregate_over_spans, growth_in_span, weight_of
 from iotdb_cluster.table_sql.bind.listed_types import as_operand, translate_over_views
-from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace, only_field
+from iotdb_cluster.table_sql.bind.scopes import ColumnScope, CounterStep, Relation, RelationField, Workspace, only_field
+from iotdb_cluster.table_sql.bind.warnings.weekdays import check_weekdays
 from iotdb_cluster.table_sql.bind.windows import Over, leading_row, ordering, over_clause
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions import operators
@@ -59,9 +61,10 @@ from iotdb_cluster.table_sql.expressions.values import (
     evaluate_once,
 )
 from iotdb_cluster.table_sql.expressions.variables import Late
+from iotdb_cluster.table_sql.functions.aggregates.readings import HAS_DOUBTFUL_RESET, IS_DOUBTFUL_RESET
 from iotdb_cluster.table_sql.functions.aggregates.strings import is_result_column, limit_length
 from iotdb_cluster.table_sql.functions.arrays import concatenate_arrays
-from iotdb_cluster.table_sql.functions.registry import SCALARS, VALUE_FUNCTIONS
+from iotdb_cluster.table_sql.functions.registry import AGGREGATES, SCALARS, VALUE_FUNCTIONS
 from iotdb_cluster.table_sql.parse.parser import Conversion, Operator, allow_only, operands, unsupported_node
 from iotdb_cluster.table_sql.plan.nodes import WindowColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
@@ -113,6 +116,9 @@ class SelectState:
     subqueries: dict[Hashable, BoundSubquery] = field(default_factory=dict)  # so that equal subqueries get equal SQL
     row_sets: dict[Hashable, SetCall] = field(default_factory=dict)  # the set-returning calls of the select list
     numeric_keys: set[Sql] = field(default_factory=set)  # the SQL of the computed numerics in GROUP BY
+    # For each step of a counter, a function that adds the column of `IS_DOUBTFUL_RESET`.
+    doubtful_resets: dict[str, Callable[[], SqlValue]] = field(default_factory=dict)
+    reset_checks: list[Sql] = field(default_factory=list)  # aggregates that are true for a group with such a reset
     has_window: bool = False
 
 
@@ -161,6 +167,8 @@ class SqlCompiler:
             value = translate_over_views(self.workspace, node, lambda: translation(self, node))
         else:
             value = translation(self, node)
+        if self.workspace.warnings.sundays:
+            check_weekdays(self.workspace.warnings, node, value, self.value_or_months)
         if value.derivation and value.sql in self.select_state.numeric_keys:  # groups lack the inputs of their keys
             return replace(value, derivation=None)
         return value
@@ -347,10 +355,22 @@ def _negative(compiler: SqlCompiler, node: exp.Neg) -> SqlValue:
 def _arithmetic(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
     left, right = compiler.value_or_months(node.this), compiler.value_or_months(node.expression)
     value = compiler.rules.arithmetic(_ARITHMETIC[type(node)], left, right)
+    if isinstance(node, exp.Div) and {left.type, right.type} <= {*INTEGERS}:
+        _check_ratio(compiler, node)
     literal = literal_of(node.expression, compiler.workspace)
     date = literal.miswritten_date if literal is not None and isinstance(node.this, exp.Literal) else ""
     date = date or left.ambiguous_text
     return replace(value, ambiguous_text=date) if date and left.type in INTEGERS and value.type in INTEGERS else value
+
+
+def _check_ratio(compiler: SqlCompiler, node: exp.Div) -> None:
+    """Warn about a division of integers if both are aggregates, as in a share of good parts."""
+    if compiler.rows is not None and all(
+        has_aggregate(side, compiler.workspace.dialect) for side in (node.expression, node.this)
+    ):
+        compiler.workspace.warnings.add(
+            "A division of two integer aggregates drops the fraction. For a ratio, write 1.0 * sum(a) / sum(b)."
+        )
 
 
 def _comparison(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
@@ -561,7 +581,12 @@ def _aggregate_or_window(
             raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}", "42803")
         call = _modified_call(compiler, compiler.rows, function, arguments, modifiers, distinct)
         function, call = aggregate_over_spans(compiler.workspace, function, call)
-        return _apply_aggregate(compiler, call, None, function, *call.values)
+        result = _apply_aggregate(compiler, call, None, function, *call.values)
+        if name == "sum":
+            compiler.workspace.warnings.sums.update(result.sql.columns)
+        if compiler.workspace.checks_resets:
+            _add_reset_checks(compiler, function, call)
+        return result
     if compiler.windows is None:
         raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}", "42P20")
     inner = replace(compiler, windows=None, clause="a window function")
@@ -680,6 +705,8 @@ def _window_column(
     if sql not in calls:
         column = workspace.new_column(value.type)
         workspace.device_keys[column.name] = workspace.device_of(value.sql)
+        if isinstance(function, SqlWindowFunction) and function.from_neighbors and value.type in POINTS:
+            workspace.warnings.neighbor_times.add(column.name)
         ranks = function.ranks if isinstance(function, SqlWindowFunction) else None
         window = WindowColumn(
             sql, over.partition, ranks, over.order, over.frame, function.neighbor_form(call, value.type)
@@ -693,18 +720,41 @@ def _counter_diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments:
         raise semantic_error(
             "counter_diff is only allowed inside an aggregate function, or in a select list without any"
         )
-    workspace, inner = compiler.workspace, replace(compiler, windows=None, clause="counter_diff")
-    values = _with_time(inner, function, [inner.row_operand(argument) for argument in arguments])
+    workspace = compiler.workspace
+    inner = replace(compiler, windows=None, clause="counter_diff")
+    unnamed, options = counter_options(workspace, arguments, inner.row_operand)
+    values = _with_time(inner, function, [inner.row_operand(argument) for argument in unnamed])
     values = function.check_arguments(compiler.rules.arguments(function, values))
     device = workspace.device_of(joined(values))
-    call = SqlCall(values, workspace.calendar, device=tuple(map(ColumnRef, device)))
+    call = SqlCall([*values, *options], workspace.calendar, device=tuple(map(ColumnRef, device)))
     if weight_of(workspace, values[0].sql) is not None:
+        if options:
+            raise unsupported("counter_diff with options over HOLD")
         return growth_in_span(workspace, call)
-    step = function.translate(call)
-    partition = [column_value(key, STRING) for key in device]
-    column = compiler.as_column(step, "counter_diff", partition, function.neighbor_form(call, step.type))
-    workspace.device_keys[column.name] = device
-    return column
+
+    def column_of(form: SqlScalarFunction) -> SqlValue:
+        value = form.translate(call)
+        partition = [column_value(key, STRING) for key in device]
+        column = compiler.as_column(value, "counter_diff", partition, form.neighbor_form(call, value.type))
+        workspace.device_keys[column.name] = device  # without those of a table that only supplies an option
+        return column
+
+    step = column_of(function)
+    workspace.counter_steps[step.name] = CounterStep(values[0], is_tolerant=bool(options))
+    if not options:
+        compiler.select_state.doubtful_resets[step.name] = partial(column_of, IS_DOUBTFUL_RESET)
+    return step
+
+
+def _add_reset_checks(compiler: SqlCompiler, function: SqlAggregateFunction, call: SqlCall) -> None:
+    """Add the aggregates that tell whether a call has met a reset that is probably none."""
+    state = compiler.select_state
+    if function.reads_counter:
+        state.reset_checks.append(_apply_aggregate(compiler, call, None, HAS_DOUBTFUL_RESET, *call.values[:2]).sql)
+    for name in joined(call.values).columns if state.doubtful_resets else ():
+        if (add_column := state.doubtful_resets.get(name)) is not None:
+            plain = SqlCall((), call.calendar, filter=call.filter)
+            state.reset_checks.append(_apply_aggregate(compiler, plain, None, AGGREGATES["bool_or"], add_column()).sql)
 
 
 def _diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments: Sequence[exp.Expr]) -> SqlValue:

@@ -11,9 +11,10 @@ from iotdb_cluster.table_sql.bind.expressions import COMPARISONS, SqlCompiler
 from iotdb_cluster.table_sql.bind.listed_types import combine_over_views
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, only_field, stored_field
 from iotdb_cluster.table_sql.errors import shorten, unsupported
-from iotdb_cluster.table_sql.expressions.operators import MIRRORED, comparable
+from iotdb_cluster.table_sql.expressions.operators import MIRRORED
+from iotdb_cluster.table_sql.expressions.temporal.conversions import duration_from, micros_of
 from iotdb_cluster.table_sql.expressions.tree import Sql
-from iotdb_cluster.table_sql.expressions.types import AS_DURATION, AS_TIME, DURATION, INTERVAL
+from iotdb_cluster.table_sql.expressions.types import AS_DURATION, AS_TIME, INTERVAL, MICRO_TIMESTAMP
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value
 from iotdb_cluster.table_sql.parse.parser import allow_only, operands
 from iotdb_cluster.table_sql.plan.conditions import Condition
@@ -92,16 +93,22 @@ def _asof(left: Relation, right: Relation, node: exp.Join, kind: JoinKind, compi
         raise unsupported(f"ASOF {kind.value} JOIN" if node.args.get("on") else "ASOF JOIN with USING")
     pairs = [_pair(test, left, right, compiler) for test in operands(node.args["on"], exp.And)]
     nearest = [pair for pair in pairs if pair.symbol != "="]
-    if len(nearest) != 1 or nearest[0].left.type not in AS_TIME:
+    if len(nearest) != 1 or nearest[0].left.type not in (*AS_TIME, MICRO_TIMESTAMP):
         raise semantic_error("ASOF JOIN needs exactly one comparison of two times with <, <=, > or >=")
     joined = AsofJoin(left.node, right.node, kind, pairs)
     if not node.args.get("tolerance"):
         return joined
     tolerance = compiler.value(node.args["tolerance"])
+    calendar = compiler.workspace.calendar
+    is_duration = tolerance.type in AS_DURATION and calendar.conventions.has_durations
+    if kind.keeps_left or not (is_duration or tolerance.type is INTERVAL):
+        raise semantic_error(
+            "TOLERANCE needs an inner join and a duration. After a left join, select "
+            "CASE WHEN a.time - b.time <= INTERVAL '10 minutes' THEN b.x END"
+        )
     if tolerance.type is INTERVAL:
-        tolerance = compiler.rules.cast(tolerance, DURATION)
-    if kind.keeps_left or tolerance.type not in AS_DURATION:
-        raise semantic_error("TOLERANCE needs an inner join and a duration")
+        micros = micros_of(tolerance, calendar)
+        tolerance = micros if nearest[0].left.type is MICRO_TIMESTAMP else duration_from(micros, calendar)
     return Filter(joined, [Condition(Sql("(abs({} - {}) <= {})", nearest[0].left, nearest[0].right, tolerance))])
 
 
@@ -113,7 +120,7 @@ def _pair(test: exp.Expr, left: Relation, right: Relation, compiler: SqlCompiler
     symbol = COMPARISONS.get(type(test))
     if symbol is not None and symbol != "<>":
         sides = compiler.value(test.this), compiler.value(test.expression)
-        first, second = comparable(*sides, compiler.workspace.calendar, "ASOF JOIN")
+        first, second = compiler.rules.comparable(*sides, "ASOF JOIN")
         if is_of(first, left) and is_of(second, right):
             return Comparison(first, symbol, second)
         if is_of(second, left) and is_of(first, right):

@@ -12,6 +12,7 @@ from sqlglot import exp
 
 from iotdb_cluster.common.postgres.queries import PostgresSession
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
+from iotdb_cluster.table_sql.bind.warnings.notes import WarningNotes
 from iotdb_cluster.table_sql.errors import shorten
 from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, TableSqlFunction
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm
@@ -191,6 +192,13 @@ class GroupedSelect(NamedTuple):
     bins: Mapping[Sql, Bins]
 
 
+class CounterStep(NamedTuple):
+    """A call of `counter_diff` on a `value`. It `is_tolerant` if it has a tolerance or a rollover."""
+
+    value: SqlValue
+    is_tolerant: bool
+
+
 @dataclass(frozen=True, slots=True)
 class ComparedOperands:
     """The positions in the rows of a comparison that have local times and computed strings. A single value is at 0."""
@@ -223,6 +231,9 @@ class Workspace:
     transaction_start_ms: Late[int | None] = None
     is_describing: bool = False  # the parameters have no values yet
     uses_session: bool = False
+    checks_resets: bool = False  # see `TableQueryOptions`
+    warnings: WarningNotes = field(default_factory=WarningNotes)
+    counter_steps: dict[str, CounterStep] = field(default_factory=dict)  # by the columns of their results
     rules: TypeRules = field(init=False)
     functions: Sequence[TableSqlFunction] = field(init=False)  # those that the statement may call
     has_diff: bool = field(init=False)  # one of them reads the previous row
@@ -249,7 +260,8 @@ class Workspace:
         return tuple(dict.fromkeys(key for name in sql.columns for key in self.device_keys.get(name, ())))
 
     def record_copy(self, original: SqlValue, copy: SqlValue) -> None:
-        """Note that a column repeats a value, so that it has the same type in a result."""
+        """Note that a column repeats a value, so that it has the same type in a result and the same warnings."""
+        self.warnings.record_copy(original.sql, copy.sql)
         if self.unlisted_columns and original.name in self.unlisted_columns and original.type == copy.type:
             self.unlisted_columns.add(copy.name)
 

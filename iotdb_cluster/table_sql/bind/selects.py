@@ -223,6 +223,7 @@ class SelectBinder:
         rows, fields, order = self._choose_rows(rows, fields, order, keys)
         result = self._result(rows, fields, order, grouping, is_barrier=is_barrier)
         for item, original, copy in zip(items, selected, result.fields, strict=True):
+            self._workspace.warnings.record_copy(original.value.sql, copy.value.sql)
             if self._workspace.unlisted_columns and not item.has_cast:
                 self._workspace.record_copy(original.value, copy.value)
         return result

@@ -62,6 +62,10 @@ def _pad(function: SqlScalarFunction, compiler: SqlCompiler, node: exp.Anonymous
     return computed_value(Sql("unhex({})", call_function(compiler, function, [data, digits, fill])), BLOB)
 
 
+def _bitwise(function: str, compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
+    return call_function(compiler, SCALARS[function], [compiler.value(node.this), compiler.value(node.expression)])
+
+
 def _search(symbol: str, _rules: TypeRules, value: SqlValue, pattern: SqlValue) -> SqlValue:
     return regex_search(symbol, value, pattern)
 
@@ -78,7 +82,12 @@ _OWN = (
 _SCALAR_DIALECT = SqlDialect(
     lexer=split_statement,
     rules=TableRules,
-    nodes={**COMMON_NODES, **TIME_NODES},
+    nodes={
+        **COMMON_NODES,
+        **TIME_NODES,
+        exp.BitwiseAnd: partial(_bitwise, "bitwise_and"),
+        exp.BitwiseOr: partial(_bitwise, "bitwise_or"),
+    },
     operators={symbol: partial(_search, symbol) for symbol in ("~", "~*", "!~", "!~*")},
     functions=functions_by_name(Dialects.TABLE, (*COMMON_FUNCTIONS, *with_traits(_OWN, dialects=Dialects.TABLE))),
     relations=(),

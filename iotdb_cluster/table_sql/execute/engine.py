@@ -28,6 +28,7 @@ from iotdb_cluster.query.budget import QUERY_KEY, Reservation
 from iotdb_cluster.runtime.cancellation import counter_lock, interruptible
 from iotdb_cluster.table_sql.errors import shorten, too_complex
 from iotdb_cluster.table_sql.expressions.decimals import calculate_text
+from iotdb_cluster.table_sql.expressions.run_warnings import ADD_WARNING
 from iotdb_cluster.table_sql.expressions.system_access import PythonFunction
 from iotdb_cluster.table_sql.expressions.temporal.zone_calls import (
     CONVERT_TIME,
@@ -212,6 +213,7 @@ def _define_functions(database: duckdb.DuckDBPyConnection) -> None:
     pure(CONVERT_TIME, _convert_time, [BIGINT, VARCHAR, BIGINT], BIGINT)
     pure("sort_doubles", _sort_doubles, [doubles], doubles)
     volatile("reserve_strings", _reserve_strings, [BIGINT], BOOLEAN)
+    volatile(ADD_WARNING.function, _add_warning, [VARCHAR], BOOLEAN)
     volatile("reserve_arrays", _reserve_arrays, [BIGINT], BOOLEAN)
     volatile("variation_index", _variation_index, [BIGINT, BIGINT, DOUBLE, DOUBLE, BOOLEAN], BIGINT)
     volatile("call_python", _call_python, [VARCHAR, strings], VARCHAR, null_handling=FunctionNullHandling.SPECIAL)
@@ -235,6 +237,12 @@ def _reserve_strings(lengths: pa.ChunkedArray) -> pa.ChunkedArray:
     """Reserve memory for the long strings of one result vector. DuckDB calls this as a SQL function."""
     _current_connection.get().reserve_strings(pc.sum(lengths).as_py())
     return pc.is_valid(lengths)
+
+
+def _add_warning(texts: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Record a warning, which is the same in all rows of the vector. DuckDB calls this as a SQL function."""
+    _current_connection.get().warnings.update(texts[:1].to_pylist())
+    return pc.is_valid(texts)
 
 
 def _exact_numeric(operations: pa.ChunkedArray, left: pa.ChunkedArray, right: pa.ChunkedArray) -> pa.Array:
@@ -404,6 +412,7 @@ class EngineConnection:
         self._vectors = Reservation("its arrays and system functions")
         self.vector_count = 1  # expressions that call `reserve_vector`, each of which keeps its last result
         self.python_functions: Mapping[str, PythonFunction] = {}
+        self.warnings: set[str] = set()  # at most one for each call of `warning_if` in the source
         self.zone_rules: Mapping[str, bytes] = {}  # those of the coordinator, while a fragment runs
         self._nested: set[EngineConnection] = set()  # at most one for each input
         self.has_run = False
@@ -432,6 +441,7 @@ class EngineConnection:
         """Yield a connection for a query that computes input for this one. It shares the limits and interrupts."""
         nested = self._engine.connect_nested()
         nested.python_functions = self.python_functions
+        nested.warnings = self.warnings
         nested.zone_rules = self.zone_rules
         nested.vector_count = self.vector_count
         self.has_run = True

@@ -76,6 +76,11 @@ class Execution:
         return self._is_drained and (self._pending is None or not self._pending.num_rows)
 
     @property
+    def warnings(self) -> tuple[str, ...]:
+        """The warnings about the query's text, and about the values that it has met so far."""
+        return *(self.query.warnings if self.query else ()), *sorted(self._connection.warnings)
+
+    @property
     def may_skip_engine(self) -> bool:
         """Whether the query is planned, and will need no engine if its input is small."""
         query = self.query

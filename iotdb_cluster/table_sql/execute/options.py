@@ -35,6 +35,7 @@ class TableQueryOptions:
     rules: tuple[Rule, ...] = RULES
     extension: PlanExtension | None = None
     is_describing: bool = False  # the parameters have no values
+    checks_resets: bool = True  # aggregates of counters also look for dips and passing zeros, to warn about them
 
     @property
     def calendar(self) -> Calendar:
@@ -64,6 +65,7 @@ class TableQueryOptions:
             session=self.session,
             catalog=self.catalog,
             parameters=self.parameters,
+            checks_resets=self.checks_resets and self.time_range is None,  # nobody sees the warnings of a refresh
             is_describing=self.is_describing,
             transaction_start_ms=transaction_start_ms,
         )

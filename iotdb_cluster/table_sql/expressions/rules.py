@@ -11,7 +11,7 @@ from typing import ClassVar
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.table_sql.errors import shorten
+from iotdb_cluster.table_sql.errors import function_advice, shorten
 from iotdb_cluster.table_sql.expressions import operators
 from iotdb_cluster.table_sql.expressions.arrays import cast_array
 from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
@@ -115,7 +115,7 @@ class TypeRules:
         return values
 
     def unknown_function(self, name: str) -> CallerError:
-        advice = f": use {_EQUIVALENTS[name.lower()]}" if name.lower() in _EQUIVALENTS else ""
+        advice = f": use {_EQUIVALENTS[name.lower()]}" if name.lower() in _EQUIVALENTS else function_advice(name)
         return semantic_error(f"unknown function '{shorten(name)}'{advice}; see docs/table-functions.md")
 
     def output(self, value: SqlValue) -> SqlValue:

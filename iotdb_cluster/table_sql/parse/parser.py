@@ -25,6 +25,7 @@ from iotdb_cluster.common.limits import STATEMENT_CACHE_CHARS_MAX, STATEMENT_TOK
 from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.table_sql.errors import SHOWN_CHARS_MAX, row_pattern_error, too_complex, unsupported
+from iotdb_cluster.table_sql.expressions.casts import type_named
 from iotdb_cluster.table_sql.expressions.temporal.units import UNITS
 from iotdb_cluster.table_sql.parse.literals import QueryText
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
@@ -68,6 +69,7 @@ _FOREIGN_SYNTAX = {
     r"\bARRAY\s*\[\s*\[": "an array with several dimensions",
     r"\bCOLLATE\b": "COLLATE",
     r"\bFOR\s+(?:UPDATE|SHARE)\b": "row locking",
+    r"[\w\")]\s+TOLERANCE\s+(?:[0-9]|INTERVAL\b)": "TOLERANCE after the condition",
 }
 
 
@@ -192,6 +194,7 @@ class QueryParser(Parser):
         if name == "DOUBLE":
             self._match_text_seq("PRECISION")
         if self._match(TokenType.L_PAREN):
+            type_named(name)  # the error for an unknown type names its replacement
             raise unsupported(f"the type {name} with a length or precision")
         return Conversion(this=value, to=name, safe=False)
 

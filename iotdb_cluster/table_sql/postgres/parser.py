@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from itertools import pairwise
 from typing import Any, ClassVar
 
 from sqlglot import exp
@@ -176,6 +177,22 @@ class PostgresParser(QueryParser):
         if self._is_word("ONLY"):  # no table has children
             self._advance()
         return super()._parse_table(*args, **options)
+
+    def _parse_table_alias(self, *args: Any, **options: Any) -> exp.TableAlias | None:
+        """Parse an alias. ASOF is not reserved, so it is one unless the query still uses the table's own name."""
+        if self._is_word("ASOF"):
+            qualifiers = {name.text for name, dot in pairwise(self._tokens) if dot.token_type is TokenType.DOT}
+            if self._prev.text in qualifiers and self._curr.text not in qualifiers:
+                return None
+        return super()._parse_table_alias(*args, **options)
+
+    def _parse_join(self, *args: Any, **options: Any) -> exp.Join | None:
+        if not self._is_word("ASOF") or self._next.token_type is TokenType.L_PAREN:
+            return super()._parse_join(*args, **options)
+        self._advance()
+        join = super()._parse_join(*args, **options)
+        self._required(join).set("method", "ASOF")
+        return join
 
     def _parse_null(self) -> exp.Expr | None:
         is_unknown = self._prev.token_type in (TokenType.IS, TokenType.NOT) and self._match_text_seq("UNKNOWN")

@@ -13,7 +13,7 @@ from functools import cached_property
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
-from iotdb_cluster.table_sql.errors import shorten, unsupported
+from iotdb_cluster.table_sql.errors import function_advice, shorten, unsupported
 from iotdb_cluster.table_sql.expressions import operators
 from iotdb_cluster.table_sql.expressions.arrays import map_elements, reserve_copy
 from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
@@ -321,8 +321,8 @@ class PostgresRules(TypeRules):
     def unknown_function(self, name: str) -> CallerError:
         if _MISSING_FUNCTIONS.fullmatch(name):
             return unsupported(f"the function {name}")
-        message = f"function {shorten(name)} does not exist or is not supported; see docs/postgres-functions.md"
-        return semantic_error(message, "42883")
+        message = f"function {shorten(name)} does not exist or is not supported{function_advice(name)}"
+        return semantic_error(f"{message}; see docs/postgres-functions.md", "42883")
 
     def output(self, value: SqlValue) -> SqlValue:
         kind = value.type

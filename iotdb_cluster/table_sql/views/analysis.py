@@ -23,6 +23,10 @@ from iotdb_cluster.tables.errors import semantic_error
 
 _OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort", "counter_diff")
 _OPERATION_NAMES = {"window": "a window function", "gap fill": "gap filling", "diff": "diff"}
+_UNCHECKED_RESETS = (
+    "The view will count every decrease of a counter as a reset, without a further warning. If a meter can dip or "
+    "send a passing zero, use counter_diff(x, tolerance => ...); see docs/counters.md."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +45,7 @@ class RollupPlan:
     tag_columns: Mapping[int, int]
     counters: ViewCounters | None
     zone_rules: str
+    warnings: tuple[str, ...]
 
 
 def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
@@ -49,7 +54,7 @@ def _refusal(construct: str, advice: str = "use it in queries of the view instea
 
 def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, str], Table]) -> RollupPlan:
     """Analyze the query of a materialized view. Raises CallerError if it is invalid or cannot be maintained."""
-    options = TableQueryOptions(times, pushdown=False)
+    options = TableQueryOptions(times, pushdown=False, checks_resets=False)
     workspace = options.workspace(options.dialect.split(query))
     translation = translate(workspace, lookup)
     _check_clauses(workspace, translation.operations)
@@ -79,9 +84,19 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         counters = view_counters(parse(workspace.statement), scan.table)
         # A query that cannot be extended, for example at a size limit, must be refused now.
         translate(options.workspace(workspace.statement), lookup, extension=with_previous_readings)
+    warnings = translation.warnings
+    if not all(step.is_tolerant for step in workspace.counter_steps.values()):
+        warnings = *warnings, _UNCHECKED_RESETS
     zone_rules = rules_digest(translation.regions) if translation.regions else ""
     return RollupPlan(
-        scan.table, source_columns, columns, RollupWindows(select.bins[window]), tag_columns, counters, zone_rules
+        scan.table,
+        source_columns,
+        columns,
+        RollupWindows(select.bins[window]),
+        tag_columns,
+        counters,
+        zone_rules,
+        warnings,
     )
 
 

@@ -23,6 +23,7 @@ class ViewPlan(NamedTuple):
 
     columns: tuple[TableColumn, ...]
     sources: tuple[QuerySource, ...]
+    warnings: tuple[str, ...]
 
 
 def plan_view(
@@ -31,7 +32,7 @@ def plan_view(
     """Analyze the query of a view. `names` replace those of its results, unless there are none. Raises CallerError."""
     options = TableQueryOptions(times, pushdown=False)
     statement = options.dialect.split(query)
-    translate(options.workspace(statement), lookup)  # reports everything that a reader of the view would meet
+    translation = translate(options.workspace(statement), lookup)  # reports everything that a reader would meet
     bound = bind_view_query(options.workspace(statement), lookup)
     sources = []
     for (database, name), table in bound.tables.items():
@@ -42,7 +43,7 @@ def plan_view(
         sources.append(QuerySource(database or "", name, table.database, table.id, columns, used_ids))
     if sum(len(source.columns) for source in sources) > SOURCE_COLUMNS_MAX:
         raise semantic_error(f"the sources of a view may have at most {SOURCE_COLUMNS_MAX} columns in all")
-    return ViewPlan(_columns(bound.fields, _column_names(bound.fields, names)), tuple(sources))
+    return ViewPlan(_columns(bound.fields, _column_names(bound.fields, names)), tuple(sources), translation.warnings)
 
 
 def result_types(view: Table, precision: str) -> tuple[ClientType, ...]:

@@ -82,6 +82,24 @@ def test_a_shown_time_deletes_its_own_row(page: Any, is_table: bool) -> None:
         assert run(page, f"{delete.format(literal)}; {select}")[::2] == times
 
 
+def test_warnings_of_a_script_are_shown_until_the_next_run(page: Any) -> None:
+    view = "CREATE VIEW sunday AS SELECT extract(dow FROM now()) = 0 AS x"
+    assert run(page, f"{view}; SELECT hour(date_bin(1d, 2025-03-03T09:00:00))") == ["1"]
+    weekday, days = page.locator(".answer .banner").all_inner_texts()
+    assert "isodow" in weekday
+    assert "midnight in UTC" in days
+    run(page, "SELECT 1")
+    assert page.locator(".answer .banner").count() == 0
+
+
+def test_daily_increase_tolerates_a_dip_and_a_passing_zero(page: Any) -> None:
+    start = ms_of("2025-03-03 01:00:00+01:00")
+    rows = [(start + hour * HOUR_MS, kwh) for hour, kwh in enumerate((25000, 25001, 25000.5, 0, 25004))]
+    run(page, f"CREATE TABLE dips (kwh DOUBLE); INSERT INTO dips VALUES {', '.join(map(str, rows))}")
+    visit(page, f"explore?database=plant&table=dips&field=kwh&mode=increase&period=day&from={start}&to={start + 1000}")
+    assert saved_csv(page)[1:] == [["2025-03-03T00:00:00+01:00", "4"]]
+
+
 def test_the_choice_is_remembered_and_a_link_keeps_its_own_zone(page: Any) -> None:
     sql = "SELECT extract(hour FROM 2025-03-03T09:00:00Z)"
     assert run(page, sql) == ["10"]

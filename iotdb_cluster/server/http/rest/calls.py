@@ -81,10 +81,15 @@ def failure(error: CallerError) -> bytes:
 
 
 def success(done: Completion | None) -> bytes:
-    if done is None or done.counts is None:
+    if done is None or (done.counts is None and not done.warnings):
         return SUCCESS if done is None else _status_json(200, done.message)
     message = _SUCCESS_MESSAGE if done.message == EXECUTED else done.message
-    return msgspec.json.encode({"code": 200, "message": message, "counts": done.counts, "summary": done.summary})
+    members: dict[str, object] = {"code": 200, "message": message}
+    if done.counts is not None:
+        members |= {"counts": done.counts, "summary": done.summary}
+    if done.warnings:
+        members["warnings"] = done.warnings
+    return msgspec.json.encode(members)
 
 
 def read_statement(version: RestVersion, data: bytes) -> str:

@@ -36,6 +36,10 @@ class JsonEncoder(ABC):
         self._has_items = any(sections)
         return [items[1:] for items in sections]
 
+    def _warnings_member(self) -> bytes:
+        """Return the query's warnings as a further member of a JSON object, or nothing if it has none."""
+        return b',"warnings":%b' % msgspec.json.encode(self.header.warnings) if self.header.warnings else b""
+
     @abstractmethod
     def _items(self, batch: RowBatch) -> list[bytes]:
         """Return the items of each section, each preceded by a comma."""
@@ -53,7 +57,7 @@ class JsonRowEncoder(JsonEncoder):
     @property
     def opening(self) -> bytes:
         members = msgspec.json.encode({"column_names": list(self.header.columns), "data_types": self._types})
-        return members[:-1] + b',"values":['
+        return members[:-1] + self._warnings_member() + b',"values":['
 
     def _items(self, batch: RowBatch) -> list[bytes]:
         blobs = {index for index, source in enumerate(self._positions) if source in self._blobs}

@@ -11,6 +11,7 @@ from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall, array_rows, e
 from iotdb_cluster.table_sql.bind.arrays.series import generate_series
 from iotdb_cluster.table_sql.bind.expressions import BoundFunction, SqlCompiler, bound_function
 from iotdb_cluster.table_sql.bind.scopes import Relation, RelationField, Workspace
+from iotdb_cluster.table_sql.bind.warnings.local_times import note_series
 from iotdb_cluster.table_sql.expressions.ordering import ascending
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import INT32, INT64
@@ -45,7 +46,10 @@ class SetFunction:
         inner = replace(compiler, clause=f"an argument of {name}")
         # Only the step of a series may be a duration in months.
         values = [*map(inner.value, arguments[:2]), *map(inner.value_or_months, arguments[2:])]
-        return self.build(compiler.workspace, *values)
+        rows = self.build(compiler.workspace, *values)
+        if arguments:
+            note_series(compiler.workspace, arguments[0], rows.column)
+        return rows
 
 
 def set_function(signature: str, build: Callable[..., SetCall], column_name: str = "") -> BoundFunction:

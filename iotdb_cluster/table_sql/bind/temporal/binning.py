@@ -15,6 +15,7 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_units import DAY_US, SECOND_US
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.bind.warnings.local_times import check_fixed_windows
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions.monotonic import follows
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
@@ -154,6 +155,8 @@ def date_bin(compiler: SqlCompiler, node: exp.Anonymous, *, fills_gaps: bool = F
     if months:
         bins = Bins(_calendar_for(time, calendar), time.sql, months, origin=to_local(origin, calendar).constant)
     elif micros:
+        if time.type is not LOCAL_TIMESTAMP:
+            check_fixed_windows(compiler.workspace, int(micros), has_origin=bool(given))
         start = Fraction(origin.constant * SECOND_US, _calendar_for(origin, calendar).per_second)
         time = _precise_enough(time, calendar, micros, start)
         calendar = _calendar_for(time, calendar)

@@ -9,6 +9,7 @@ from sqlglot import exp
 from iotdb_cluster.common.time_units import DAY_S, DAY_US, HOUR_US, MINUTE_US, SECOND_US
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.bind.warnings.weekdays import SUNDAYS
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.monotonic import follows, follows_arithmetic
 from iotdb_cluster.table_sql.expressions.temporal.arguments import constant_text, time_argument
@@ -98,13 +99,19 @@ def _field(workspace: Workspace, name: str, value: SqlValue, *, as_double: bool)
         return with_repeatable([value], _interval_seconds)
     number, scale = _unscaled_field(workspace, name, value), 6 if name == "epoch" else _SECOND_SCALES.get(name, 0)
     if not as_double:
-        return scaled_decimal(number, scale)
+        return _noting_weekday(workspace, name, scaled_decimal(number, scale))
     if (
         name in _SECOND_SCALES
     ):  # whole seconds and their fraction are converted separately, which affects the last digit
         sql = f"n // {SECOND_US} * {10 ** (6 - scale)} + n % {SECOND_US} / {10**scale}"
         return computed_value(bind(sql, n=number.sql), DOUBLE)
-    return _quotient(number, 10**scale)
+    return _noting_weekday(workspace, name, _quotient(number, 10**scale))
+
+
+def _noting_weekday(workspace: Workspace, name: str, field: SqlValue) -> SqlValue:
+    if name in SUNDAYS:
+        workspace.warnings.sundays[field.sql] = SUNDAYS[name]
+    return field
 
 
 def _quotient(number: SqlValue, divisor: int) -> SqlValue:
@@ -131,7 +138,8 @@ def _table_field(workspace: Workspace, name: str, value: SqlValue) -> SqlValue:
         nanos = (calendar if value.type is TIMESTAMP else calendar.in_micros).nanos(value.sql)
         return computed_value(Sql("{} // {} % 1000", nanos, _NANOSECOND_DIVISORS[name]), INT64)
     name = _TABLE_NAMES.get(name) or UNITS.get(name, name)
-    return combine(_unscaled_field(workspace, name, value), "//", 10 ** _SECOND_SCALES.get(name, 0))
+    field = combine(_unscaled_field(workspace, name, value), "//", 10 ** _SECOND_SCALES.get(name, 0))
+    return _noting_weekday(workspace, name, field)
 
 
 def _days_and_time(micros: SqlValue) -> SqlValue:

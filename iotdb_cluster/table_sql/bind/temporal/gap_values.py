@@ -59,6 +59,16 @@ def _point(time: SqlValue, value: SqlValue) -> Sql:
     return Sql("struct_pack(t := {}, v := {})", time, value)
 
 
+def _check_first_windows(compiler: SqlCompiler, node: exp.Anonymous, value: SqlValue) -> None:
+    """Warn if `locf` repeats a single reading, such as the last setpoint, but has none from before the range."""
+    is_reading = any(each.pick and each.column.name == value.name for each in compiler.select_state.aggregates.values())
+    if is_reading and "prev" not in named_arguments(node, ("value", "prev", "treat_null_as_missing")):
+        compiler.workspace.warnings.add(
+            "locf does not see the value from before the time range, so the first windows can be null. Pass it as "
+            "prev, or use HOLD; see docs/recipes.md#resampling."
+        )
+
+
 def locf(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
     series = _FilledSeries(compiler, "locf")
     given = {
@@ -66,6 +76,7 @@ def locf(compiler: SqlCompiler, node: exp.Anonymous) -> SqlValue:
         for name, part in _arguments(compiler, node, "prev", "treat_null_as_missing").items()
     }
     value, initial = compiler.rules.unify([given["value"], given["prev"]], "locf")
+    _check_first_windows(compiler, node, given["value"])
     option = given["treat_null_as_missing"]
     skips_nulls = option.type is not None and compiler.rules.condition(option, "treat_null_as_missing").constant
     if skips_nulls is None:

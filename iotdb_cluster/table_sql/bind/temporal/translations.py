@@ -14,6 +14,7 @@ from iotdb_cluster.table_sql.bind.expressions import COMMON_NODES, SqlCompiler
 from iotdb_cluster.table_sql.bind.temporal.binning import window_label
 from iotdb_cluster.table_sql.bind.temporal.constructors import interval_literal
 from iotdb_cluster.table_sql.bind.temporal.fields import extract
+from iotdb_cluster.table_sql.bind.warnings.local_times import check_zone_operand
 from iotdb_cluster.table_sql.expressions.quoted_literals import is_wall_clock_time, typed_beside
 from iotdb_cluster.table_sql.expressions.temporal.arguments import time_argument, zone_argument
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
@@ -136,6 +137,7 @@ def _in_zone(compiler: SqlCompiler, node: exp.Expr, zone: SqlValue) -> SqlValue:
     """Convert an instant to a zone's wall-clock time, or such a time to its instant."""
     rules, value = compiler.rules, _zone_operand(compiler, node)
     value = time_argument(value, rules, "AT TIME ZONE")
+    check_zone_operand(compiler.workspace, value)
     if is_row_zone(zone):
         return at_row_zone(to_instant(value, rules.calendar) if value.type is DATE else value, zone, rules.calendar)
     calendar = zone_argument(zone, rules)

@@ -15,13 +15,38 @@ from iotdb_cluster.table_sql.expressions.calls import (
     SqlScalarFunction,
 )
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
-from iotdb_cluster.table_sql.expressions.neighbor_rows import ReadingStep
+from iotdb_cluster.table_sql.expressions.neighbor_rows import NeighborRows, ReadingStep
 from iotdb_cluster.table_sql.expressions.nodes import WithoutNan
 from iotdb_cluster.table_sql.expressions.tree import Sql, joined
-from iotdb_cluster.table_sql.expressions.types import AS_NUMBER, AS_TIME, DOUBLE, FLOATS, INT64, MICRO_TIMESTAMP, Type
-from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, evaluate_once, failure
+from iotdb_cluster.table_sql.expressions.types import (
+    AS_NUMBER,
+    AS_TIME,
+    BOOLEAN,
+    DOUBLE,
+    FLOAT,
+    FLOATS,
+    INT64,
+    MICRO_TIMESTAMP,
+    Type,
+)
+from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, evaluate_once, failure
 from iotdb_cluster.tables.errors import semantic_error
 
+ROLLOVER_SHARE_MIN = 0.9  # a counter that falls from a smaller share of its rollover was reset
+DIP_SHARE_MIN = 0.9  # a counter that keeps more of its value was probably not reset
+DOUBTFUL_RESET_WARNING = (
+    "A counter fell slightly or to exactly 0, which counted as a reset. If it was a dip or a passing zero, the "
+    "counter's whole value was added: use sum(counter_diff(x, tolerance => ...)); see docs/counters.md."
+)
+_GROUPED_INCREASE = (
+    "increase sees only the readings of each group, so the growth between two windows is lost, and a group that "
+    "recurs includes the time in between. Use sum(counter_diff(x)); see docs/recipes.md#daily-energy."
+)
+_GROUPED_MEAN = (
+    "time_weighted_avg sees only the readings of each group, so no value lasts from one window into the next. Use "
+    "avg(x) over HOLD; see docs/recipes.md#the-mean-of-irregular-readings."
+)
+_ROUNDING: dict[Type, float] = {FLOAT: 2.0**-23, DOUBLE: 2.0**-52}  # bounds the relative errors of two readings
 _METHODS = ("linear", "previous")
 _VALUE, _TIME = Parameter("x", AS_NUMBER), Parameter("time", (*AS_TIME, MICRO_TIMESTAMP), optional=True)
 _WINDOWED = (_VALUE, _TIME, replace(_TIME, name="start"), replace(_TIME, name="end"))
@@ -35,6 +60,14 @@ def without_nan(value: SqlValue) -> SqlValue:
     if value.type not in FLOATS:
         return value
     return SqlValue(evaluate_once([value], lambda x: WithoutNan(x.sql)), value.type)
+
+
+def counter_reading(value: SqlValue, *, is_tolerant: bool) -> SqlValue:
+    """Replace the values that a counter skips by null: NaN, and in the tolerant form all that are not above 0."""
+    if not is_tolerant:
+        return without_nan(value)
+    sql = evaluate_once([value], lambda x: Sql("CASE WHEN {} > 0 THEN {} END", x, without_nan(x)))
+    return computed_value(sql, value.type)
 
 
 def _skipping_nan(call: SqlCall) -> SqlCall:
@@ -70,19 +103,58 @@ def _growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
     return bind(step("v", "p", exact), v=value, p=previous)
 
 
-def _counter_diff(call: SqlCall) -> Sql:
-    """Return the growth since the last reading with an earlier time, which is the same for all copies of a row."""
-    call = _skipping_nan(call)
-    if call.neighbors is not None:  # stored rows have no copies
-        value, previous, _ = _step(call)
-        return _growth(call, value, previous)
-    value = _reading(call)
-    latest = GroupWindow(Sql("last_value({} IGNORE NULLS)", value), Sql(" ORDER BY {}", call.sql[-1]), call.device)
+def _tolerant_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
+    """Return SQL for a step that can be a dip or a rollover. The last two arguments are the tolerance and rollover.
+
+    A dip is a negative step, which the recovery offsets. Holding the highest reading instead would make a step depend
+    on any number of earlier readings.
+    """
+    kind = call.values[0].type
+    exact = "DOUBLE" if kind in FLOATS else "HUGEINT"
+    change = f"CAST(v AS {exact}) - p"
+    turn = f"CAST(r AS {exact})"
+    # In binary, 25001 - 25000.999 exceeds 0.001.
+    allowed = f"coalesce(t, 0) + CAST(greatest(v, p) AS DOUBLE) * {_ROUNDING.get(kind, 0)}"
+    step = (
+        f"CASE WHEN v > p AND v <= r AND r - v + p <= {allowed} THEN {change} - {turn}"  # a dip back over the rollover
+        f" WHEN v >= p THEN {change}"
+        f" WHEN -({change}) <= {allowed} THEN {change}"
+        f" WHEN p BETWEEN r * {ROLLOVER_SHARE_MIN} AND r THEN {change} + {turn}"
+        f" WHEN v < p THEN CAST(v AS {exact}) END"
+    )
+    return bind(f"CAST({step} AS DOUBLE)", v=value, p=previous, t=call.sql[-2], r=call.sql[-1])
+
+
+def counter_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
+    """Return the step between two results of `counter_reading`. The call has x and the time, and may have options."""
+    return (_tolerant_growth if len(call.values) > 2 else _growth)(call, value, previous)
+
+
+def _is_doubtful_reset(_call: SqlCall, value: Sql, previous: Sql) -> Sql:
+    test = partial(Sql, f"({{v}} < {{p}} AND ({{v}} = 0 OR {{v}} > CAST({{p}} AS DOUBLE) * {DIP_SHARE_MIN}))")
+    return test(value, previous) if value.name and previous.name else bind(test("v", "p"), v=value, p=previous)
+
+
+def _has_doubtful_reset(call: SqlCall, partials: Partials | None = None) -> Sql:
+    value, previous, _ = _step(_skipping_nan(call))
+    sql = Sql("bool_or({})", _is_doubtful_reset(call, value, previous))
+    return sql if partials is None else Sql("bool_or({})", partials.aggregate(sql, BOOLEAN))
+
+
+def _of_step(compare: Callable[[SqlCall, Sql, Sql], Sql], call: SqlCall, rows: NeighborRows | None = None) -> Sql:
+    """Compare a reading with the last one that has an earlier time, which is the same for all copies of a row."""
+    counter, time, *options = call.values
+    readings = replace(call, values=[counter_reading(counter, is_tolerant=bool(options)), time], neighbors=rows)
+    if rows is not None:  # stored rows have no copies
+        value, previous, _ = _step(readings)
+        return compare(call, value, previous)
+    value = _reading(readings)
+    latest = GroupWindow(Sql("last_value({} IGNORE NULLS)", value), Sql(" ORDER BY {}", time), call.device)
     earlier = latest._replace(order=latest.order + _EARLIER_TIMES)
     # The default frame ends with the last row that has the current time.
     template = "CASE WHEN {} <> {} THEN {} ELSE {} END"
     previous = Sql(template, value, call.window(latest), failure(_TIED_READINGS), call.window(earlier))
-    return _growth(call, value, previous)
+    return compare(call, value, previous)
 
 
 def _increase(call: SqlCall, partials: Partials | None = None) -> Sql:
@@ -233,7 +305,8 @@ READING_AGGREGATES = (
                "The growth of a counter from the group's first reading to its last, added up over the devices. A "
                "decrease is a reset to 0. For periods that add up, see [daily energy](recipes.md#daily-energy). "
                "For `start` and `end`, see [rates](table-select.md#rates).",
-               "increase(n) -> 6.0", split=_increase),
+               "increase(n) -> 6.0", split=_increase, reads_counter=True,
+               grouping_warning=lambda call: "" if len(call.values) > 2 else _GROUPED_INCREASE),
     _of_series("rate", _WINDOWED, _Series.rate, "The growth of one device's counter per second.", "rate(n) -> 2000.0"),
     _of_series("irate", (_VALUE, _TIME), _Series.irate,
                "The growth of one device's counter per second, between its last two readings.", "irate(n) -> 3000.0"),
@@ -243,12 +316,18 @@ READING_AGGREGATES = (
                _time_weighted_average,
                "The mean over the time between each device's first and last reading in the group. The value changes "
                "evenly between readings, or is held with the method `'previous'` instead of `'linear'`.",
-               "time_weighted_avg(n) -> 6.0", split=_time_weighted_average),
+               "time_weighted_avg(n) -> 6.0", split=_time_weighted_average, grouping_warning=lambda _: _GROUPED_MEAN),
 )
 COUNTER_DIFF = SqlScalarFunction(
-    "counter_diff", (_VALUE, _TIME), DOUBLE, _counter_diff,
+    "counter_diff", (_VALUE, _TIME), DOUBLE, partial(_of_step, counter_growth),
     "The growth of a counter since the device's previous reading among the rows that pass `WHERE`. A decrease is a "
-    "reset to 0. All [copies of a row](table-select.md#counters-in-joins-and-unions) get the same result.",
+    "reset to 0, unless you add [`tolerance => t` or `rollover => r`](counters.md#dips-zeros-and-rollovers). "
+    "All [copies of a row](table-select.md#counters-in-joins-and-unions) get the same result.",
     "counter_diff(n) -> null, 0.0, 6.0", fallible=True, is_per_device=True,
-    from_neighbors=lambda call, rows: _counter_diff(replace(call, neighbors=rows)))
+    from_neighbors=partial(_of_step, counter_growth))
+# The binder adds these two to a query, for `DOUBTFUL_RESET_WARNING`.
+IS_DOUBTFUL_RESET = replace(COUNTER_DIFF, returns=BOOLEAN, build=partial(_of_step, _is_doubtful_reset),
+                            from_neighbors=partial(_of_step, _is_doubtful_reset))
+HAS_DOUBTFUL_RESET = _aggregate("doubtful_reset", (_VALUE, _TIME), BOOLEAN, _has_doubtful_reset,
+                                split=_has_doubtful_reset)
 # fmt: on

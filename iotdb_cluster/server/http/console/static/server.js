@@ -114,8 +114,8 @@ export async function call(path, body = {}, signal = undefined) {
 }
 
 /**
- * Runs a query and returns its first rows: names, types, times (null for tables), columns, and whether there are
- * `more`. With a `database`, the SQL is that of the table model.
+ * Runs a query and returns its first rows: names, types, times (null for tables), columns, warnings, and whether
+ * there are `more`. With a `database`, the SQL is that of the table model.
  */
 export async function rows(sql, limit = 1000, signal = undefined, database = undefined) {
   const path = database === undefined ? "console/query" : "console/table-query";
@@ -126,6 +126,7 @@ export async function rows(sql, limit = 1000, signal = undefined, database = und
     times: result.timestamps,
     columns: result.values,
     more: result.more,
+    warnings: result.warnings ?? [],
   };
 }
 

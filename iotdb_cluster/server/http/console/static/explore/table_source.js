@@ -185,7 +185,10 @@ export class TableSource {
     // A reading at the boundary belongs to the period that it ends, as in docs/recipes.md.
     const range = this.during({ from: bounds.from, to: bounds.to + 1 });
     const window = `date_trunc('${period}', ${this.time} - INTERVAL '1 ms', ${quoteString(zone)}) AS ${this.time}`;
-    const sums = fields.map((field) => `sum(counter_diff(${asNumber(field)})) AS ${quoteName(field.name)}`);
+    // The unit of a counter is unknown, so the tolerance is relative. The zeros of a boolean are real.
+    const stepOf = (field, value = asNumber(field)) =>
+      isNumeric(field.type) ? `counter_diff(${value}, tolerance => ${value} / 10.0)` : `counter_diff(${value})`;
+    const sums = fields.map((field) => `sum(${stepOf(field)}) AS ${quoteName(field.name)}`);
     const select = this.select([window, ...keys, ...sums], [range, ...conditions], [1, ...keys]);
     const sql = `${select}\nORDER BY 1`;
     return { sql, samples: this.samples(await this.query(sql, signal), plan, () => ["value"]) };

@@ -20,14 +20,18 @@ const NOT_A_QUERY = 301; // the code of "Statement is not a query statement."
 const PLAIN_SUCCESS = "SUCCESS_STATUS";
 const SUMMARIES_MAX = 10;
 
-/** Executes a statement and returns its rows, or null if it is not a query. Adds its row count to `summaries`. */
-async function executeStatement({ sql, database }, limit, signal, summaries) {
+/** Executes a statement and returns its rows, or null if it is not a query. Adds to `summaries` and `warnings`. */
+async function executeStatement({ sql, database }, limit, signal, { summaries, warnings }) {
   try {
-    return await rows(sql, limit, signal, database);
+    const result = await rows(sql, limit, signal, database);
+    warnings.push(...result.warnings);
+    return result;
   } catch (error) {
     if (!(error instanceof RequestError) || error.code !== NOT_A_QUERY) throw error;
   }
-  const { summary, message } = await executeUpdate(sql, database); // a write is not cancelled once it has started
+  const response = await executeUpdate(sql, database); // a write is not cancelled once it has started
+  const { summary, message } = response;
+  warnings.push(...(response.warnings ?? []));
   if (summary) summaries.push(message === PLAIN_SUCCESS ? summary : `${summary} ${message}`);
   return null;
 }
@@ -202,13 +206,14 @@ export function showQuery(view, params, updateUrl) {
     const clock = setInterval(() => (cancelButton.lastChild.textContent = `Cancel, ${elapsed()}`), 1000);
     let index = 0;
     let hasChanges = false;
+    const warnings = [];
     try {
       let result = null;
       const summaries = [];
       for (; index < statements.length; index++) {
         const statement = statements[index];
         addToHistory(statement);
-        result = await executeStatement(statement, limit, running.signal, summaries);
+        result = await executeStatement(statement, limit, running.signal, { summaries, warnings });
         if (!result) [hasChanges, database] = [true, databaseAfter(statement)];
       }
       closeResult();
@@ -237,6 +242,7 @@ export function showQuery(view, params, updateUrl) {
     } catch (error) {
       showFailure(error, statements, index, elapsed());
     }
+    resultPanel.prepend(...[...new Set(warnings)].map((text) => make("p", { class: "banner" }, `Warning: ${text}`)));
     clearInterval(clock);
     running = null;
     cancelButton.lastChild.textContent = "Cancel";

@@ -1,0 +1,44 @@
+"""Binds the named arguments of `counter_diff`, which select its tolerant form."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Sequence
+
+from sqlglot import exp
+
+from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.expressions.types import DOUBLE, INT16, NUMBERS, is_numeric, type_name
+from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue
+from iotdb_cluster.table_sql.expressions.variables import assume
+from iotdb_cluster.tables.errors import semantic_error
+
+_OPTIONS = ("tolerance", "rollover")
+_USAGE = "write counter_diff(x [, time] [, tolerance => t] [, rollover => r]), with the names of the last two"
+
+
+def counter_options(
+    workspace: Workspace, arguments: Sequence[exp.Expr], translate: Callable[[exp.Expr], SqlValue]
+) -> tuple[list[exp.Expr], list[SqlValue]]:
+    """Return the unnamed arguments of a call, and its tolerance and rollover if it has either. Raises CallerError."""
+    unnamed = []
+    named: dict[str, SqlValue] = {}
+    for argument in arguments:
+        name = argument.this.name.lower() if isinstance(argument, exp.Kwarg) else ""
+        if name in _OPTIONS and name not in named:
+            named[name] = translate(argument.expression)
+        elif name or named:
+            raise semantic_error(_USAGE, "42883")
+        else:
+            unnamed.append(argument)
+    return unnamed, [_option(workspace, name, named.get(name, NULL)) for name in _OPTIONS if named]
+
+
+def _option(workspace: Workspace, name: str, value: SqlValue) -> SqlValue:
+    if value.is_untyped:
+        value = workspace.rules.cast(value, DOUBLE)
+    if value.type not in (*NUMBERS, INT16, None) and not is_numeric(value.type):
+        raise semantic_error(f"the {name} of counter_diff must be a number, not {type_name(value.type)}", "42883")
+    if value.is_constant and not assume(lambda number: 0 <= float(number) < math.inf, value.known):
+        raise semantic_error(f"the {name} of counter_diff must be finite and not negative", "22023")
+    return workspace.rules.cast(value, DOUBLE)

@@ -1,0 +1,1 @@
+"""Finds the places where a valid query probably means something else. A warning never changes a result."""

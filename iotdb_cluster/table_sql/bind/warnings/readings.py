@@ -1,0 +1,122 @@
+"""Warns about conditions and groups that separate a reading from the one before it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from sqlglot import exp
+
+from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.bind.warnings.lineage import Lineage
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
+from iotdb_cluster.table_sql.expressions.nodes import And, Compare, Not, NullTest, Or
+from iotdb_cluster.table_sql.expressions.temporal.preimages import RecurringField
+from iotdb_cluster.table_sql.expressions.tree import Sql, joined
+from iotdb_cluster.table_sql.plan.conditions import Condition
+from iotdb_cluster.table_sql.plan.nodes import Aggregate, AsofJoin, Filter, Join, PlanNode, Window
+from iotdb_cluster.table_sql.plan.query import QueryPlan
+
+_REMOVED_READINGS = (
+    "A condition can remove readings of a counter between those that it keeps, and their growth then counts for the "
+    "next kept one. To select growth, write sum(counter_diff(x)) FILTER (WHERE ...). To skip bad readings, write "
+    "counter_diff(CASE WHEN ... THEN x END). See docs/recipes.md#tariffs."
+)
+_UNDIVIDED_DURATIONS = (
+    "A duration from lead or lag counts entirely for the window of its row, even if it reaches into other windows. "
+    "To divide it between them, use sum(seconds) over HOLD; see docs/recipes.md#running-hours-by-day."
+)
+
+
+def check_readings(workspace: Workspace, plan: QueryPlan) -> None:
+    """Add the warnings about the counters, time-weighted means and durations of a bound plan."""
+    nodes = list(plan.top_down())
+    calls = [(node, call) for node in nodes if isinstance(node, Aggregate) for call in node.calls]
+    steps = workspace.counter_steps
+    if not (steps or workspace.warnings.neighbor_times or any(call.function.is_per_device for _, call in calls)):
+        return
+
+    checks = _Checks(workspace, Lineage(nodes))
+    for node, call in calls:
+        checks.aggregate(node, call)
+    for window in (node for node in nodes if isinstance(node, Window)):
+        for name in window.columns.keys() & steps.keys():
+            checks.counter(window, steps[name].value.sql)
+
+
+def _plain_test(condition: Condition) -> Sql:
+    """Return the test of a condition, without the CASE by which one comparison of BETWEEN can guard the other."""
+    parts = condition.sql.walk() if isinstance(condition.node, exp.Between) else ()
+    comparisons = [part for part in parts if isinstance(part, Compare) and part.columns]
+    return And(comparisons) if comparisons else condition.sql
+
+
+class _Checks:
+    """Checks the calls of one plan, and adds their warnings to the workspace."""
+
+    def __init__(self, workspace: Workspace, lineage: Lineage) -> None:
+        self._notes = workspace.warnings
+        self._lineage = lineage
+        self._scans = [scan for scan in workspace.scans if scan.is_stored]
+        self._times = {scan.time for scan in self._scans}
+
+    def aggregate(self, node: Aggregate, aggregate: SqlAggregate) -> None:
+        function = aggregate.function
+        call = aggregate.call
+        keys = self._lineage.origins(joined(node.keys.values()))
+        if function.reads_counter:
+            self.counter(node, call.sql[0], [Condition(call.filter)] if call.filter else [])
+        warning = function.grouping_warning and function.grouping_warning(call)
+        if warning and keys & self._varying_columns(node, call.sql[0]):
+            self._notes.add(warning)
+        if aggregate.column.name in self._notes.sums and keys & self._times:
+            summed = self._lineage.origins(call.sql[0], skips_comparisons=True)
+            # A key from another table is a calendar, to whose periods the query cuts the durations itself.
+            if summed & self._notes.neighbor_times and len((summed | keys) & self._times) == 1:
+                self._notes.add(_UNDIVIDED_DURATIONS)
+
+    def counter(self, node: PlanNode, value: Sql, own_conditions: Sequence[Condition] = ()) -> None:
+        """Warn unless the conditions before a counter select only devices, one period, and plausible values."""
+        filters = [each for each in self._lineage.below(node) if isinstance(each, Filter)]
+        written = [condition for each in filters for condition in each.conditions if condition.node is not None]
+        varying = self._varying_columns(node, value) - (self._lineage.origins(value) - self._times)
+        conditions = [each for each in (*written, *own_conditions) if self._lineage.origins(each.sql) & varying]
+        for condition in conditions:
+            is_list = isinstance(condition.node, exp.In) and len(condition.node.expressions) != 1
+            if is_list or not self._is_period(_plain_test(condition), varying, has_other_bounds=len(conditions) > 1):
+                self._notes.add(_REMOVED_READINGS)
+
+    def _varying_columns(self, node: PlanNode, value: Sql) -> set[str]:
+        """Return the stored columns that can change between two readings of a value, in the input of a node."""
+        origins = self._lineage.origins(value)
+        own_times = {scan.time for scan in self._scans if not origins.isdisjoint(scan.columns)}
+        for join in self._lineage.below(node):
+            if isinstance(join, Join | AsofJoin):
+                compared = self._lineage.origins(joined(join.expressions()))
+                origins |= compared if compared & own_times else set()  # such as the price at each reading
+        scans = (scan for scan in self._scans if not origins.isdisjoint(scan.columns))
+        return {name for scan in scans for name in scan.columns if not scan.is_label(name)}
+
+    def _is_period(self, test: Sql, varying: set[str], *, has_other_bounds: bool) -> bool:
+        """Return whether a test that reads `varying` columns keeps a single range of each device's times."""
+        test = test.unwrapped()
+        operands = (test.left, test.right) if isinstance(test, Compare) else test.operands or (test,)
+        parts = [part for part in operands if self._lineage.origins(part) & varying]
+        if isinstance(test, Or) and len(parts) > 1:
+            return False
+        if isinstance(test, And | Or):
+            return all(self._is_period(part, varying, has_other_bounds=has_other_bounds) for part in parts)
+        if isinstance(test, Not):
+            inner = test.operand
+            is_one_sided = isinstance(inner, NullTest) or (isinstance(inner, Compare) and inner.symbol != "=")
+            return is_one_sided and self._is_period(inner, varying, has_other_bounds=has_other_bounds)
+        if isinstance(test, Compare) and test.symbol == "<>":
+            return False
+
+        for part in parts:
+            steps = self._lineage.steps(part)
+            if steps is None or not self._lineage.origins(part) <= self._times:
+                return False
+            # A month recurs, but another condition on the time usually selects its year.
+            if any(isinstance(step, RecurringField) and not (step.months and has_other_bounds) for step in steps):
+                return False
+        return True

@@ -1,0 +1,90 @@
+"""The tolerant `counter_diff` equals a naive model, and adds up to what a simulated meter has consumed."""
+
+import math
+import random
+from collections import Counter
+
+import pytest
+
+from iotdb_cluster.common.errors import CallerError
+from tests.support.counter_model import tolerant_steps, untidy_meter
+from tests.support.memory_tables import MemoryTables
+
+HOUR = 3_600_000
+BOTH_PORTS = pytest.mark.parametrize("port", ["query", "postgres_query"])
+
+
+def meters(kind, *series):
+    rows = [(at * HOUR // 2, f"m{n:02}", value) for n, values in enumerate(series) for at, value in enumerate(values)]
+    return MemoryTables().create("m", f"meter STRING TAG, kwh {kind}", rows)
+
+
+@pytest.mark.parametrize(
+    ("kind", "readings", "options", "total"),
+    [
+        ("DOUBLE", [25000, 25001, 25000.999, 25004], "tolerance => 0.001", 4),
+        ("FLOAT", [25000, 25001, 25000.999, 25004], "tolerance => 0.001", 4),
+        ("DOUBLE", [25000, 24000, 25004], "tolerance => kwh / 10", 4),
+        ("DOUBLE", [0, 25000, 0, 0, math.nan, -9999, 25004, 0], "time, tolerance => 0", 4),
+        ("DOUBLE", [25000, 25001, 0, 3], "tolerance => 1", 4),
+        ("INT32", [65534, 65535, 0, 2], "rollover => 65536", 4),
+        ("INT32", [65534, 1, 65535, 2], "rollover => 65536, tolerance => 2", 4),
+        ("INT32", [50000, 50001, 3], "rollover => 65536", 4),
+        ("INT32", [70000, 70001, 3], "rollover => 65536", 4),
+        ("INT64", [2**62 - 3, 2**62 - 2, 1], f"rollover => {2**62}", 4),
+    ],
+)
+@BOTH_PORTS
+def test_dips_zeros_rollovers_and_resets(port, kind, readings, options, total):
+    db = meters(kind, readings)
+    assert getattr(db, port)(f"SELECT sum(counter_diff(kwh, {options})) FROM m")[1] == [(pytest.approx(total),)]
+    assert not db.warnings
+
+
+@pytest.mark.parametrize("kind", ["DOUBLE", "INT32"])
+@pytest.mark.parametrize(("port", "pushdown"), [("query", True), ("postgres_query", False)])
+def test_steps_equal_the_model_and_windows_add_up_to_the_consumption(port, pushdown, kind):
+    rng = random.Random(port + kind)
+    series, consumed = zip(*(untidy_meter(rng, 120) for _ in range(8)), strict=True)
+    noise = [rng.choice((None, 0, -1, 1, 2, 3, 500, 899, 900, 998, 999, 1000, 1001)) for _ in range(400)]
+    db = meters(kind, *series, noise)
+    steps = [list(tolerant_steps(values, 2, 1000)) for values in (*series, noise)]
+    call = "counter_diff(kwh, tolerance => 2, rollover => 1000)"
+
+    def run(text):
+        return [row[-1] for row in getattr(db, port)(text, pushdown=pushdown)[1]]
+
+    assert tuple(sum(filter(None, own)) for own in steps[:-1]) == consumed
+    assert run(f"SELECT {call} FROM m ORDER BY meter, time") == [step for own in steps for step in own]
+    for unit, rows in ("hour", 2), ("day", 48):
+        expected = Counter()
+        for meter, own in enumerate(steps):
+            for at, step in enumerate(own):
+                expected[meter, at // rows] += step or 0
+        text = f"SELECT meter, date_trunc('{unit}', time), coalesce(sum({call}), 0) FROM m GROUP BY 1, 2 ORDER BY 1, 2"
+        assert run(text) == list(expected.values())
+        assert db.requests[-1].fragment.neighbors if pushdown else not db.warnings
+
+
+def test_a_cached_plan_takes_each_tolerance():
+    db = meters("DOUBLE", [100, 97, 104])
+    text = "SELECT sum(counter_diff(kwh, tolerance => $1)) FROM m"
+    assert [db.postgres_query(text, [(0, each)])[1] for each in "525"] == [[(4,)], [(104,)], [(4,)]]
+    with pytest.raises(CallerError, match="not negative"):
+        db.postgres_query(text, [(0, "-5")])
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ("tolerance => -1", "not negative"),
+        ("rollover => meter", "must be a number"),
+        ("maximum => 1", "rollover => r"),
+        ("tolerance => 1, tolerance => 2", "rollover => r"),
+        ("tolerance => 1, time", "rollover => r"),
+    ],
+)
+@BOTH_PORTS
+def test_invalid_options_are_refused(port, options, reason):
+    with pytest.raises(CallerError, match=reason):
+        getattr(meters("DOUBLE", [1]), port)(f"SELECT counter_diff(kwh, {options}) FROM m")
