@@ -48,7 +48,7 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.errors import no_database_selected, semantic_error
 from iotdb_cluster.tables.line_protocol import requests as line_requests
 from iotdb_cluster.tables.link_statements import LinkStatement
-from iotdb_cluster.tables.parsing.parser import is_execute, is_query, needs_warm_up, parse_statement
+from iotdb_cluster.tables.parsing.parser import is_execute, is_insert, is_query, needs_warm_up, parse_statement
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.secret_statements import SecretStatement
 
@@ -188,7 +188,9 @@ class TableStatements:
     async def _executed(self, call: StatementCall, statement: st.ExecuteStatement) -> PreparedText:
         """Return the statement that an EXECUTE runs."""
         if statement.is_immediate:
-            prepared = await self._prepare(replace(call, text=statement.target))
+            # An INSERT can be long, and its execution parses it anyway.
+            prepare = self._executors.queries.prepare if is_insert(statement.target) else self._prepare
+            prepared = await prepare(replace(call, text=statement.target))
         else:
             prepared = call.session.named_statements().get(statement.target)
         return prepared._replace(text=f"{statement.explain} {prepared.text}".lstrip())

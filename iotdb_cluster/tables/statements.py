@@ -152,6 +152,7 @@ class CellKind(Enum):
     BLOB = 5
     NOW = 6
     EXPRESSION = 7
+    PARAMETER = 8  # its text is the number after the $
 
 
 Cell: TypeAlias = tuple[CellKind, str]  # the text is without quotes
@@ -164,7 +165,7 @@ class TableInsertStatement(TableStatement, frozen=True):
     columns: tuple[str, ...] | None
     rows: list[list[Cell]] = []
     query: str | None = None
-    expressions: tuple[str, ...] = ()  # the distinct values in `rows` that are not literals
+    expressions: tuple[str, ...] = ()  # the distinct values in `rows` that are neither literals nor parameters
 
 
 class Update(TableStatement, frozen=True):

@@ -37,6 +37,7 @@ from iotdb_cluster.tables.writes.inserts import (
     literal_rows,
     rows_of,
 )
+from iotdb_cluster.tables.writes.parameters import parameter_cells, with_own_parameters
 
 EXPRESSIONS_PER_QUERY = 100
 
@@ -61,9 +62,15 @@ class TableInserts:
         if statement.query is not None:
             query = replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS)
             return await self._insert_select(query, table, columns)
-        evaluated = await self._evaluate(call, statement.expressions)
-        arguments = table, columns, statement.rows, evaluated, context, call.parameters
-        cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
+        cost = _conversion_cost(call)
+        bound: dict[str, Cell] = {}
+        unbound: list[str] = []
+        if "$" in call.text:
+            bound, unbound = await run_by_cost(
+                node.world.workers, cost, parameter_cells, statement.rows, call.parameters, context
+            )
+        evaluated = await self._evaluate(call, [*statement.expressions, *unbound])
+        arguments = table, columns, statement.rows, evaluated, context, call.parameters, bound
         rows, invalid = await run_by_cost(node.world.workers, cost, literal_rows, *arguments)
         if rows.remainders is None or not len(rows.times):
             rows = with_exact_times(node, table, rows)
@@ -90,7 +97,11 @@ class TableInserts:
         for start in range(0, len(expressions), EXPRESSIONS_PER_QUERY):
             batch = expressions[start : start + EXPRESSIONS_PER_QUERY]
             query = "SELECT " + ", ".join(f"({text})" for text in batch)
-            result = await self._queries.execute(replace(call, text=query))
+            cost = len(query) / INLINE_STATEMENT_CHARS_MAX
+            query, parameters = await run_by_cost(
+                self._node.world.workers, cost, with_own_parameters, query, call.parameters
+            )
+            result = await self._queries.execute(replace(call, text=query, parameters=parameters))
             try:
                 row = await result.fetch(call.fetch_rows)
             finally:
@@ -132,6 +143,13 @@ class TableInserts:
             await result.close()
         counts = await workers.run(counter.counts, pool=Pool.LONG)
         return Completion(EXECUTED, counts=counts, warnings=result.header.warnings)
+
+
+def _conversion_cost(call: StatementCall) -> float:
+    chars = len(call.text)
+    if chars < INLINE_STATEMENT_CHARS_MAX:  # a short statement can have long parameters
+        chars += sum(len(value or "") for _, value in call.parameters)
+    return chars / INLINE_STATEMENT_CHARS_MAX
 
 
 def _raise_failure(failures: Sequence[WriteFailure], invalid: CallerError | None = None) -> None:

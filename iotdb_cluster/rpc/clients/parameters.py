@@ -7,6 +7,8 @@ string or BLOB begins with its 32-bit length.
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
+from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import STATEMENT_CHARS_MAX, STATEMENT_TOKENS_MAX
@@ -15,14 +17,21 @@ from iotdb_cluster.common.value_types import ClientType
 
 _NULL_CODE = 7
 _LENGTH = struct.Struct(">I")
-_NUMBERS = {
-    ClientType.BOOLEAN: struct.Struct("?"),
-    ClientType.INT32: struct.Struct(">i"),
-    ClientType.INT64: struct.Struct(">q"),
-    ClientType.FLOAT: struct.Struct(">f"),
-    ClientType.DOUBLE: struct.Struct(">d"),
-    ClientType.TIMESTAMP: struct.Struct(">q"),
-    ClientType.DATE: struct.Struct(">i"),
+
+
+def _date_text(number: int) -> str:
+    return f"{number // 10_000:04}-{number // 100 % 100:02}-{number % 100:02}"
+
+
+# By type code: the layout, the parameter's type, and how to write the value as text.
+_NUMBERS: dict[int, tuple[struct.Struct, ClientType, Callable[[Any], str]]] = {
+    ClientType.BOOLEAN: (struct.Struct("?"), ClientType.BOOLEAN, lambda value: "true" if value else "false"),
+    ClientType.INT32: (struct.Struct(">i"), ClientType.INT32, str),
+    ClientType.INT64: (struct.Struct(">q"), ClientType.INT64, str),
+    ClientType.FLOAT: (struct.Struct(">f"), ClientType.FLOAT, str),
+    ClientType.DOUBLE: (struct.Struct(">d"), ClientType.DOUBLE, str),
+    ClientType.TIMESTAMP: (struct.Struct(">q"), ClientType.INT64, str),
+    ClientType.DATE: (struct.Struct(">i"), ClientType.DATE, _date_text),
 }
 
 
@@ -52,13 +61,10 @@ def _read_parameter(data: bytes, position: int) -> tuple[BoundParameter, int]:
     start = position + 1
     if data[position] == _NULL_CODE:
         return NULL_PARAMETER, start
+    if (number := _NUMBERS.get(data[position])) is not None:
+        layout, kind, spell = number
+        return typed_parameter(kind, spell(*layout.unpack_from(data, start))), start + layout.size
     kind = ClientType(data[position])
-    if (layout := _NUMBERS.get(kind)) is not None:
-        (number,) = layout.unpack_from(data, start)
-        text = str(number).lower()
-        if kind is ClientType.DATE:
-            text = f"{number // 10_000:04}-{number // 100 % 100:02}-{number % 100:02}"
-        return typed_parameter(ClientType.INT64 if kind is ClientType.TIMESTAMP else kind, text), start + layout.size
     (length,) = _LENGTH.unpack_from(data, start)
     start += _LENGTH.size
     content = data[start : start + length]

@@ -45,6 +45,7 @@ _TOKEN = re.compile(
     |(?P<invalid>.)""",
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
+_TOKEN_OR_LIST = re.compile(rf"(?P<list>[\s(),?]{{1,4096}}+)|{_TOKEN.pattern}", _TOKEN.flags)
 _INTEGER = re.compile("(?P<integer>[0-9]+)")
 _ELEMENT = re.compile(rb'(?>[^",\\]++|\\.?|"(?>[^"\\]++|\\.?)*+"?)++', re.DOTALL)
 _PLACEHOLDER = re.compile(r""""(?>[^"]|"")*+"|'([0-9]+)'|\b([0-9]+)\b""")
@@ -127,6 +128,11 @@ def query_tokens(text: str) -> Iterator[re.Match[str]]:
             token = _INTEGER.match(text, position) or token
         yield token
         position, previous = token.end(), previous if token.lastgroup == "space" else token[0]
+
+
+def marker_tokens(text: str) -> Iterator[re.Match[str]]:
+    """Split a statement into tokens, with one `list` token for a run of markers, commas, parentheses and spaces."""
+    return _TOKEN_OR_LIST.finditer(text)
 
 
 def escaped_string(token: str) -> LiteralToken:

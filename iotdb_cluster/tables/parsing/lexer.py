@@ -23,12 +23,13 @@ DATE = (
     r"(?:[Tt ][0-9]{1,2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?"
     rf"(?:[Zz]|{UTC_OFFSET})?)?"
 )
+DURATION = r"(?>[0-9]++(?i:mo|ms|us|ns|[ywdhms]))++\b"
 NUMBER = r"(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]++)?"
 STRING = r"'(?>[^']++|'')*+'"
 QUOTED_NAME = r'"(?>[^"]++|"")*+"|`(?>[^`]++|``)*+`'
 NOW = r"(?i:now)\s*+\(\s*+\)"
 TOKEN = re.compile(
-    rf"{SPACE}(?:(?P<DATE>{DATE})|(?P<DURATION>(?>[0-9]++(?i:mo|ms|us|ns|[ywdhms]))++\b)|(?P<NUMBER>{NUMBER})"
+    rf"{SPACE}(?:(?P<DATE>{DATE})|(?P<DURATION>{DURATION})|(?P<NUMBER>{NUMBER})"
     rf"|(?P<STRING>{STRING})|(?P<NOW>{NOW})|(?P<WORD>[^\W\d]\w*+)|(?P<NAME>{QUOTED_NAME})"
     r"|(?P<COMPARISON><>|!=|[<>]=?)|(?P<SYMBOL>\S))"
 )

@@ -58,6 +58,7 @@ _TAG_GRANT_HINT = (
     "A grant by tag looks like GRANT SELECT ON t WHERE site IN ('a', 'b') AND unit = current_user TO USER name; "
     "see docs/tag-grants.md"
 )
+_INSERT = re.compile(rf"{SPACE}insert\b", re.IGNORECASE)
 _VERIFY = re.compile(rf"{SPACE}verify\b", re.IGNORECASE)
 _EXECUTE = re.compile(rf"{SPACE}(?:(?:explain|analyze|verbose)\b{SPACE}){{0,3}}execute\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
@@ -100,6 +101,10 @@ def is_allowed_in_tree_session(text: str) -> bool:
 
 def is_verification(text: str) -> bool:
     return _VERIFY.match(text) is not None
+
+
+def is_insert(text: str) -> bool:
+    return _INSERT.match(text) is not None
 
 
 def is_execute(text: str) -> bool:

@@ -11,7 +11,8 @@ from iotdb_cluster.tables.parsing.lexer import DATE, NOW, NUMBER, SPACE, STRING,
 from iotdb_cluster.tables.statements import Cell, CellKind
 
 _CELL = re.compile(
-    rf"{SPACE}(?:(?P<DATE>{DATE})|(?P<NUMBER>[+-]?{NUMBER})|(?P<STRING>{STRING})|(?P<NULL>(?i:null))"
+    rf"{SPACE}(?:\$(?P<PARAMETER>[1-9][0-9]{{0,5}})"
+    rf"|(?P<DATE>{DATE})|(?P<NUMBER>[+-]?{NUMBER})|(?P<STRING>{STRING})|(?P<NULL>(?i:null))"
     rf"|(?P<BOOLEAN>(?i:true|false))|(?P<BLOB>[xX]'[^']*+')|(?P<NOW>{NOW})){SPACE}[,)]"
 )
 _ROW_START = re.compile(rf"{SPACE}\(")

@@ -32,7 +32,6 @@ _TIME_FACTOR = 0x5851_F42D_4C95_7F2D  # odd, so that different times of one devi
 _FLOAT = re.compile(rf"[+-]?(?:{NUMBER}|NaN|Infinity|nan|inf)")
 _DAY = re.compile(r"([0-9]{4})[-/.]([0-9]{1,2})[-/.]([0-9]{1,2})")
 _TYPED_TIME = re.compile(r"timestamp\s*+'[^']*+'", re.IGNORECASE)
-_PARAMETER = re.compile(r"\$([0-9]+)")
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 _FLOAT_LIMITS = {ClientType.FLOAT: 2.0**128 - 2.0**103, ClientType.DOUBLE: float("inf")}  # these round to infinity
 DATE_YEARS = range(1000, 10_000)
@@ -186,11 +185,10 @@ def _check_computed_times(columns: Sequence[TableColumn], rows: Sequence[Sequenc
 
 def _written_time(cell: Cell, evaluated: Mapping[Cell, Cell], parameters: Sequence[BoundParameter]) -> str:
     """Return a time with all the digits that the client sent, which evaluating a TIMESTAMP would cut off."""
+    if cell[0] is CellKind.PARAMETER:
+        return parameters[int(cell[1]) - 1].value or ""
     if cell[0] is not CellKind.EXPRESSION or _TYPED_TIME.fullmatch(cell[1]):
         return cell[1]
-    if marker := _PARAMETER.fullmatch(cell[1]):
-        _, text = parameters[int(marker[1]) - 1]
-        return text or ""
     return evaluated[cell][1]
 
 
@@ -207,11 +205,13 @@ def literal_rows(
     evaluated: Mapping[Cell, Cell],
     context: ParseContext,
     parameters: Sequence[BoundParameter] = (),
+    bound: Mapping[str, Cell] | None = None,
 ) -> tuple[TableRows, CallerError | None]:
     """Convert INSERT literals to rows. Return the writable rows, and an error if some values are invalid.
 
-    `evaluated` maps each expression to its literal. A row is omitted if one of its tags is invalid, or if an invalid
-    value leaves it without any field. Raises CallerError if the whole statement is invalid.
+    `evaluated` maps each expression to its literal, and `bound` the number of each parameter to its cell.
+    A row is omitted if one of its tags is invalid, or if an invalid value leaves it without any field.
+    Raises CallerError if the whole statement is invalid.
     """
     for number, row in enumerate(rows, 1):
         if len(row) != len(columns):
@@ -222,6 +222,9 @@ def literal_rows(
     if table.time in columns:
         index = columns.index(table.time)
         remainders = _remainders((_written_time(row[index], evaluated, parameters) for row in rows), context.precision)
+    if bound:
+        marker = CellKind.PARAMETER
+        rows = [[bound[cell[1]] if cell[0] is marker else cell for cell in row] for row in rows]
     if evaluated:
         _check_computed_times(columns, rows)
         check_computed_size(sum(len(evaluated[cell][1]) for row in rows for cell in row if cell in evaluated))
