@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
@@ -16,6 +17,7 @@ from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, ChannelError, Endp
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.server.http.listener import WebPort
 from iotdb_cluster.server.mqtt.listener import MqttPort
+from iotdb_cluster.server.node import GC_THRESHOLDS
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.postgres.listener import PostgresPort
 from iotdb_cluster.simulation import nodes
@@ -23,6 +25,7 @@ from iotdb_cluster.simulation.checked_node import ComparingNode
 from iotdb_cluster.simulation.file_loss import put_back
 from iotdb_cluster.simulation.nodes import node_name
 from iotdb_cluster.simulation.swarm import cheap_passwords
+from iotdb_cluster.simulation.thresholds import draw_thresholds, preset, use_thresholds
 from iotdb_cluster.simulation.world import Simulation
 from tests.installation.cluster import Address, Port
 from tests.installation.known_faults import KnownFault
@@ -34,6 +37,7 @@ from tests.installation.wire import Login, RequestFailed, post
 PORTS = {"meta": nodes.META_PORT, "client": nodes.CLIENT_PORT, "web": 18080, "mqtt": 1883, "postgres": 5432}
 CENTER_NODE = 51
 POWER_CUT_SHARE = 0.7  # of the crashes
+SMALL_GROUPS_SHARE = 0.25  # of the seeds; pages of a few rows make each read several times as costly
 
 
 class _LinkChannel:
@@ -153,9 +157,26 @@ class SimulatedNodes:
         self._simulation.nodes[node_name(node)].disk.flip(path, offset)
 
 
+def _thresholds(seed: int) -> dict[str, float]:
+    has_small_groups = Random(f"groups:{seed}").random() < SMALL_GROUPS_SHARE
+    return draw_thresholds(seed) | (preset("small_groups") if has_small_groups else {})
+
+
+@contextmanager
+def _rare_collections() -> Iterator[None]:
+    """Collect garbage as rarely as a real node, and once more at the end."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(*GC_THRESHOLDS)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.collect()
+
+
 def simulate(plan: Plan, excused: Collection[KnownFault] = tuple(KnownFault)) -> Outcome:
     nodes.warm_up_parsers()
-    with cheap_passwords(), nodes.small_groups(plan.seed), Simulation(plan.seed) as simulation:
+    with cheap_passwords(), _rare_collections(), use_thresholds(_thresholds(plan.seed)), Simulation(plan.seed) as simulation:
         simulation.expected = lambda _, error: isinstance(error, NodeRemoved)
         edge = SimulatedNodes(simulation, 1, plan.nodes, plan.settings)
         center = SimulatedNodes(simulation, CENTER_NODE, 1, {"partition_interval_ms": 3 * HOUR})
