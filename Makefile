@@ -23,9 +23,9 @@ unexport PYTHONDONTWRITEBYTECODE  # tests start hundreds of processes: they must
 TARGETS := $(shell sed -nE 's/^([a-z][a-z-]*):.*/\1/p' Makefile)
 EVERYDAY := test ci test-full release lint check format docs bench soak env help
 # A check is a target, followed by the variables that shorten it. LONG=1 runs each at its own default size instead.
-SIMULATED_CHECKS := fresh-seeds,SEEDS=30 sim-outages,SEEDS=8 sim-links,SEEDS=10 sim-restores,SEEDS=16 \
-	sim-corrections,SEEDS=4 sim-zones,NODES=12 powercut,STEP=37 bitflips,FLIPS=200 storage-model,N=100 \
-	raft-oracle,N=5000
+SIMULATED_CHECKS := fresh-seeds,SEEDS=30 sim-installation,SEEDS=20 sim-outages,SEEDS=4 sim-links,SEEDS=6 \
+	sim-restores,SEEDS=6 sim-corrections,SEEDS=4 sim-zones,NODES=12 powercut,STEP=37 bitflips,FLIPS=200 \
+	storage-model,N=100 raft-oracle,N=5000
 GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUERIES=500 agree-rules,QUERIES=200 \
 	agree-statements,STATEMENTS=500 agree-types,CASES=3000 fuzz fuzz-sql,N=2000 fuzz-postgres,N=2000
 COMPATIBILITY_CHECKS := conformance upgrade compare-releases test-clients test-newest-clients
@@ -164,20 +164,21 @@ sim: env         ## deterministic simulation of nodes, clients and faults: SEED=
 sim-membership: env ## random sequences of joins and leaves with crashes, simulated: SEED=n for one; SEEDS=m START=n JOBS=2; PRECISION=us, ns
 	$(PY) -m iotdb_cluster.simulation --growth $(if $(ROLLUPS),--rollups) $(if $(CORRECTIONS),--corrections) $(if $(SIGNALS),--signals) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
 
-sim-installation: env ## a whole installation against one model: 20 seeds; SEEDS=m START=n JOBS=2; PROCESSES=1 real nodes
-	$(PY) -m tests.installation --pairs $(if $(PROCESSES),--processes,--reduce) --jobs $(JOBS) --seeds $(or $(SEEDS),20) --seed $(START)
+sim-installation: env ## a whole installation against one model: 300 seeds; SEEDS=m or MINUTES=m, START=n JOBS=2 NODES=3; PROCESSES=1 real nodes
+	$(PY) -m tests.installation --pairs $(if $(PROCESSES),--processes,--reduce) --jobs $(JOBS) --seed $(START) \
+		$(if $(MINUTES),--minutes $(MINUTES),--seeds $(or $(SEEDS),300)) $(if $(NODES),--nodes $(NODES))
 
 sim-links: env   ## an edge and its center with faults, outages and restores, simulated: 200 seeds; SEEDS=m START=n JOBS=2
-	$(PY) -m iotdb_cluster.simulation --links --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
+	$(PY) -m tests.installation --preset links --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
 
 sim-outages: env ## nodes that miss more than the log retains, simulated: 200 seeds; SEEDS=m START=n JOBS=2
-	$(MAKE) sim OUTAGES=1 SEEDS=$(or $(SEEDS),200)
+	$(PY) -m tests.installation --preset outages --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
 
 sim-corrections: env ## UPDATE and DELETE under faults, simulated: 200 seeds; SEEDS=m START=n JOBS=2
 	$(MAKE) sim CORRECTIONS=1 SEEDS=$(or $(SEEDS),200)
 
-sim-restores: env   ## restores with deletes, expiry, slot moves and faults, simulated: 200 seeds; SEEDS=m START=n
-	$(PY) -m tests.backup.restore_faults --seeds $(or $(SEEDS),200) --first $(START)
+sim-restores: env   ## restores with deletes, expiry, slot moves and faults, simulated: 200 seeds; SEEDS=m START=n JOBS=2
+	$(PY) -m tests.installation --preset restores --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
 
 sim-zones: env   ## NODES=48 simulated nodes in three zones form a cluster, grow, and lose a zone; SEED=n
 	$(PY) -m iotdb_cluster.simulation --zones $(or $(NODES),48) --precision $(PRECISION) --seeds 1 --seed $(SEED)

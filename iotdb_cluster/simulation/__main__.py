@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import logging
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -17,11 +18,9 @@ import click
 
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.growth import run_sequence
-from iotdb_cluster.simulation.links.scenario import run_links
-from iotdb_cluster.simulation.mistakes import run_mistakes
-from iotdb_cluster.simulation.outages import run_outages
 from iotdb_cluster.simulation.runs import SeedOutcome, current_commit, run_seeds
 from iotdb_cluster.simulation.swarm import run_seed
+from iotdb_cluster.simulation.thresholds import PACKAGE
 from iotdb_cluster.simulation.zone_loss import run_zone_loss
 
 MINUTES_MAX = 240.0
@@ -46,9 +45,9 @@ def _seeds(seed: int, seeds: int | None, deadline: float) -> Iterator[int]:
 @click.option("--rollups", "focus", flag_value="rollups", help="Run the workloads of materialized views in every seed.")
 @click.option("--corrections", "focus", flag_value="corrections", help="Run those of UPDATE and DELETE in every seed.")
 @click.option("--signals", "focus", flag_value="signals", help="Run that of a wide, sparse table in every seed.")
-@click.option("--mistakes", is_flag=True, help="Mistyped TTLs and wrong clocks instead of the swarm.")
-@click.option("--outages", is_flag=True, help="A node that catches up by snapshots, instead of the swarm.")
-@click.option("--links", is_flag=True, help="Two clusters that a link connects, instead of the swarm.")
+@click.option("--mistakes", is_flag=True, help="The installation test, with mistyped TTLs and wrong clocks.")
+@click.option("--outages", is_flag=True, help="The installation test, with nodes that catch up by snapshots.")
+@click.option("--links", is_flag=True, help="The installation test, with faults of its link.")
 @click.option("--zones", type=click.IntRange(6), help="Form a cluster of this many nodes and lose a zone.")
 @click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Timestamp unit.")
 @click.option("--log", "level", default="", help="Log level of the nodes; by default they log nothing.")
@@ -69,8 +68,11 @@ def main(
     level: str,
 ) -> None:
     """Run simulated clusters. If a seed fails, print its last events and how to repeat it, and exit with 1."""
-    if (outages or links) and precision != "ms":
-        raise click.UsageError("--outages and --links use milliseconds: leave out --precision")
+    if preset := "links" if links else "outages" if outages else "mistakes" if mistakes else "":
+        values = {"preset": preset, "seed": seed, "seeds": seeds or 1, "jobs": jobs, "minutes": minutes}
+        values |= {"precision": precision, "log": level or "CRITICAL"}
+        options = [f"--{name}={value}" for name, value in values.items()] + ["--keep-going"] * keep_going
+        sys.exit(subprocess.call([sys.executable, "-m", "tests.installation", *options], cwd=PACKAGE.parent))
     if level:
         logging.basicConfig(level=level.upper(), format="%(levelname)s %(name)s: %(message)s")
     else:
@@ -84,12 +86,6 @@ def main(
         if growth
         else partial(run_seed, precision=precision, tables=tables, focus=focus or "")
     )
-    if mistakes:
-        scenario = partial(run_mistakes, precision=precision)
-    if outages:
-        scenario = partial(run_outages)
-    if links:
-        scenario = partial(run_links)
     if zones:
         scenario = partial(run_zone_loss, precision=precision, nodes=zones)
     for run in run_seeds(_seeds(seed, seeds, began + minutes * 60), jobs, scenario):
@@ -106,7 +102,7 @@ def main(
     costs = [run.cpu_s for run in finished] or [0.0]
     three_node_costs = [run.cpu_s for run in finished if run.result is not None and run.result.nodes == 3] or [0.0]
     summary = {
-        "target": "sim-links" if links else "sim-zones" if zones else "sim-membership" if growth else "sim",
+        "target": "sim-zones" if zones else "sim-membership" if growth else "sim",
         "ok": not failures,
         "seed": seed,
         "precision": precision,

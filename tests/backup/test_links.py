@@ -11,8 +11,8 @@ import zstandard
 
 from iotdb_cluster.meta import commands
 from iotdb_cluster.simulation.file_loss import DiskImage, put_back
-from iotdb_cluster.simulation.links.clusters import BACKUP
 from iotdb_cluster.simulation.nodes import send_nodetool_command
+from tests.support.link_ends import BACKUP
 from tests.support.linked_clusters import LinkedClusters, ScriptedCluster
 from tests.support.simulated_backups import SETTINGS, Files, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial

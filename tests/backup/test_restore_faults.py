@@ -1,4 +1,4 @@
-"""A restore loses nothing under a power cut at any disk call, or under random faults."""
+"""A restore loses nothing under a power cut at any disk call, or if old files are put back."""
 
 from __future__ import annotations
 
@@ -10,17 +10,11 @@ import pytest
 from iotdb_cluster.simulation.file_loss import put_back, take_image
 from iotdb_cluster.simulation.nodes import small_groups
 from iotdb_cluster.storage.disk.filenames import ABSENT, MANIFEST
-from tests.backup.restore_faults import run_seed
 from tests.backup.scenario import Fleet
 from tests.support.simulated_backups import wait_for_job
 
 pytestmark = pytest.mark.slow
 PARTS = 16
-
-
-@pytest.mark.parametrize("seed", range(12))
-def test_random_faults(seed: int) -> None:
-    assert run_seed(seed)
 
 
 @pytest.mark.parametrize("part", range(PARTS))

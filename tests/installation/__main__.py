@@ -9,15 +9,19 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, as_completed, wait
 from dataclasses import replace
 from functools import partial
+from itertools import count, takewhile
 
 import click
 
+from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.runs import current_commit
 from tests.installation.known_faults import KnownFault
 from tests.installation.pairs import Pairs
-from tests.installation.plan import ROUNDS, Plan, Rounds, draw_plan, parse_rounds, with_upgrade
+from tests.installation.plan import ROUNDS, Plan, Rounds, draw_plan, parse_rounds
+from tests.installation.presets import PRESETS
 from tests.installation.processes import run_on_processes
 from tests.installation.reduction import reduce_failure
 from tests.installation.scenario import Outcome
@@ -35,16 +39,32 @@ def _run_all(run: Run, plans: Iterable[Plan], jobs: int) -> Iterator[tuple[Outco
     if jobs == 1:
         yield from map(partial(_timed, run), plans)
         return
-    with multiprocessing.get_context("fork").Pool(jobs) as pool:
-        yield from pool.imap(partial(_timed, run), plans)
+    with ProcessPoolExecutor(jobs, multiprocessing.get_context("fork")) as pool:
+        running = set()
+        for plan in plans:  # drawn only when a process is free, because the time may be up by then
+            running.add(pool.submit(_timed, run, plan))
+            if len(running) == jobs:
+                ended, running = wait(running, return_when=FIRST_COMPLETED)
+                yield from (future.result() for future in ended)
+        yield from (future.result() for future in as_completed(running))
+
+
+def _seeds(first: int, seeds: int | None, minutes: float | None) -> Iterable[int]:
+    if minutes is None:
+        return range(first, first + (seeds or 1))
+    deadline = time.monotonic() + 60 * minutes
+    return takewhile(lambda _: time.monotonic() < deadline, range(first, first + seeds) if seeds else count(first))
 
 
 @click.command()
 @click.option("--seed", default=1, show_default=True, help="The first seed.")
-@click.option("--seeds", type=click.IntRange(1), default=1, help="The number of seeds.")
+@click.option("--seeds", type=click.IntRange(1), help="The number of seeds; by default 1, or any with --minutes.")
+@click.option("--minutes", type=click.FloatRange(0, min_open=True), help="Start no further seed after this time.")
+@click.option("--preset", type=click.Choice(list(PRESETS)), help="Concentrate on one subject.")
 @click.option("--jobs", type=click.IntRange(1, 64), default=1, help="Processes.")
 @click.option("--rounds", type=click.IntRange(0, 30), default=ROUNDS, show_default=True)
 @click.option("--nodes", type=click.IntRange(1, 3), help="The size of the edge, instead of the seed's.")
+@click.option("--precision", type=click.Choice(list(PER_MS)), help="The edge's unit of time, instead of the seed's.")
 @click.option("--steps", type=parse_rounds, help="Rounds such as update:7+crash,merge, instead of the seed's.")
 @click.option("--devices", help="Only these devices write, such as rest,mqtt_rule.")
 @click.option("--processes", is_flag=True, help="Use real processes, and upgrade them from the previous release.")
@@ -55,10 +75,13 @@ def _run_all(run: Run, plans: Iterable[Plan], jobs: int) -> Iterator[tuple[Outco
 @click.option("--log", "level", default="CRITICAL", help="The log level of simulated nodes.")
 def main(
     seed: int,
-    seeds: int,
+    seeds: int | None,
+    minutes: float | None,
+    preset: str | None,
     jobs: int,
     rounds: int,
     nodes: int | None,
+    precision: str | None,
     steps: Rounds | None,
     devices: str | None,
     processes: bool,
@@ -72,13 +95,13 @@ def main(
     logging.basicConfig(level=level.upper(), format="%(levelname)s %(name)s: %(message)s")
     run = partial(run_on_processes if processes else simulate, excused=() if strict else tuple(KnownFault))
     flags = " --strict" * strict + " --processes" * processes
-    plans = [draw_plan(number, rounds, nodes) for number in range(seed, seed + seeds)]
-    if processes:
-        plans = list(map(with_upgrade, plans))
-    if steps is not None:
-        plans = [replace(plan, rounds=steps) for plan in plans]
-    if devices is not None:
-        plans = [replace(plan, devices=tuple(filter(None, devices.split(",")))) for plan in plans]
+    writers = None if devices is None else tuple(filter(None, devices.split(",")))
+    given = {"rounds": steps, "devices": writers, "precision": precision}
+    changes = {name: value for name, value in given.items() if value is not None}
+    plans = (
+        replace(draw_plan(number, rounds, nodes, preset or "", on_processes=processes), **changes)
+        for number in _seeds(seed, seeds, minutes)
+    )
 
     pairs = Pairs()
     counts: Counter[str] = Counter()
@@ -97,10 +120,18 @@ def main(
             if not keep_going:
                 break
 
+    if seeds and counts["runs"] < seeds and not failures:
+        failures.append(f"only {counts['runs']} of {seeds} seeds have started in time: raise --minutes")
     if reports_pairs:
         print(pairs.report())
     print(pairs.summary())
-    summary = {"target": "sim-installation", "ok": not failures, "seed": seed, "failures": failures, **counts}
+    summary = {
+        "target": f"sim-{preset or 'installation'}",
+        "ok": not failures,
+        "seed": seed,
+        "failures": failures,
+        **counts,
+    }
     print(json.dumps(summary | {"commit": current_commit()}))
     sys.exit(1 if failures else 0)
 

@@ -8,9 +8,10 @@ from collections.abc import Mapping, Sequence
 from random import Random
 
 from tests.installation.installation import FIRST_NAMES, Definitions, Installation
-from tests.installation.model import ABSENT, EXAMPLES_MAX, Row, States, Violation, check_rows
-from tests.installation.queries import ALL_ROWS, MATERIALIZED_VIEWS, VIEW_COLUMNS, Result, draw_query
-from tests.installation.sessions import Sessions, retry
+from tests.installation.model import EXAMPLES_MAX, Row, Violation
+from tests.installation.queries import ALL_ROWS, HOURLY, MATERIALIZED_VIEWS, VIEW_COLUMNS, Result, draw_query
+from tests.installation.sessions import Sessions, retry, until
+from tests.installation.side_tables import SideTable
 from tests.installation.wire import RequestFailed
 
 REMOVALS = ("DELETE FROM {table}", "DROP TABLE IF EXISTS {table}", "DROP DATABASE IF EXISTS cold")
@@ -84,42 +85,24 @@ async def check_edge(installation: Installation, rng: Random) -> None:
     await Reader("the customer", installation.edge, rng, "acme").check_database("cold", defined, rows)
     models = {(row.unit, defined.models.get(row.unit)) for row in rows}
     await operator.expect("SELECT DISTINCT {unit}, model FROM {table}", list(models))
+    for name, side in defined.side_tables.items():
+        await operator.expect(ALL_ROWS.sql.format_map(FIRST_NAMES | {"table": f"cold.{name}"}), [*side.live.values()])
+        await installation.edge.execute(f"REFRESH MATERIALIZED VIEW cold.{name}_hourly")
+        windows = HOURLY.result([*side.live.values(), *side.expired])
+        await operator.expect(f"SELECT {VIEW_COLUMNS['hourly']} FROM cold.{name}_hourly", windows)
 
 
-async def check_center(installation: Installation, rng: Random, past_states: States) -> None:
-    """Check the center after `check_edge`. `past_states` are all that the edge's rows may ever have had."""
-    model = installation.at_center
-    sent = [*installation.rows, *installation.defined.expired]
-    states = {row.key: frozenset([row]) for row in (*sent, *model.own_rows)}
-    for row in model.own_rows:
-        if any(condition.holds(row) for condition in model.range_deletes):
-            states[row.key] |= ABSENT
-
-    # Before its horizon, the center keeps rows and values that the edge has lost or removed.
-    required = {row.key for row in (*sent, *model.protected)}
-    for key, past in past_states.items():
-        if key[0] <= model.horizon:
-            versions = [row for row in past if row]
-            mixed = frozenset(one._replace(door=other.door) for one in versions for other in versions)
-            states[key] = mixed if key in required else mixed | ABSENT
-
-    await installation.edge.execute("FLUSH LINK up")
-    reader = Reader("the center", installation.center, rng)
-    rows = await reader.rows()
-    check_rows("the center", rows, states)
-    await reader.check_queries(FIRST_NAMES | {"table": "fleet.rooms"}, rows, 1)
-    if model.horizon:
-        model.protected = [row for row in rows if row.time < installation.start_ms]
-    if not model.has_view_break:
-        await reader.check_views("fleet", sent)
+async def check_archive(installation: Installation, rng: Random) -> None:
+    reader = Reader("the archive", installation.edge, rng)
+    await reader.expect("SELECT time, content FROM archive.documents", installation.defined.documents)
 
 
 async def check_doctor(installation: Installation, sessions: Sessions) -> None:
     """Check that `doctor` reports no damage that did not happen, and that all problems without a cause end."""
     justified = [TEST_MACHINE]
-    if installation.refusals or installation.restores or installation.counts["forged"]:
+    if installation.refusals or installation.at_center.has_lost or installation.counts["forged"]:
         justified.append(REJECTIONS)
-    if installation.at_center.has_view_break or installation.at_center.own_rows:
+    if installation.at_center.has_lost or installation.at_center.has_view_break or installation.at_center.own_rows:
         justified.append(KEPT_ROWS)
 
     def is_damaged(address: str) -> bool:
@@ -146,6 +129,15 @@ async def check_space_is_freed(installation: Installation, rng: Random) -> None:
     """Remove all data, and wait until no node of the edge has a data file."""
     edge = installation.edge
     await edge.execute("DROP LINK IF EXISTS up")
+    if machines := edge.cluster.machines:
+        groups = [machines.nodes[node].context.machines for node in edge.cluster.members]
+        await until(
+            "the removal of the link's trackers",
+            lambda: not any(replica.data.links.trackers for replicas in groups for replica in replicas.values()),
+        )
+    for name in list(installation.defined.side_tables):
+        await SideTable(installation, name, rng).drop()
+    await edge.execute("DROP DATABASE IF EXISTS archive")
     await edge.execute("DROP MQTT RULE rooms")
     await installation.center.execute("DROP SITE IF EXISTS depot")
     for name in reversed(MATERIALIZED_VIEWS):

@@ -6,6 +6,7 @@ from contextlib import AbstractContextManager
 from typing import Literal, Protocol
 
 from iotdb_cluster.runtime.world import World
+from tests.installation.machines import Machines
 
 Port = Literal["meta", "client", "nodetool", "web", "mqtt", "postgres"]
 Address = tuple[str, int]
@@ -16,7 +17,10 @@ class Cluster(Protocol):
 
     world: World  # the network and the clock of clients
     members: list[int]
+    founders: list[int]
     repository: str
+    per_ms: int  # units of its timestamps
+    machines: Machines | None  # in the simulation
 
     def address(self, node: int, port: Port) -> Address: ...
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -9,10 +10,13 @@ from dataclasses import dataclass, field
 from random import Random
 
 from tests.installation.cluster import Cluster
+from tests.installation.copies import CopyModel
 from tests.installation.interfaces import insert_statement
 from tests.installation.known_faults import KnownFault
-from tests.installation.model import Change, Insert, Row, States, TableModel
-from tests.installation.queries import ALL_ROWS, DOORS, HOUR, MATERIALIZED_VIEWS, MINUTE, TEMPS, Condition
+from tests.installation.line import Line
+from tests.installation.model import Change, Insert, Key, Row, States, TableModel
+from tests.installation.presets import WEEK
+from tests.installation.queries import ALL_ROWS, DOORS, HOUR, MATERIALIZED_VIEWS, MINUTE, TEMPS, Condition, Result
 from tests.installation.sessions import Sessions, password_of
 
 SITES = ("north", "south", "east")
@@ -21,6 +25,18 @@ HISTORY_HOURS = 6
 # Past rows lie at the start of their hour. A TTL that ends just after them hides no further row during a run.
 FILLED_MS = 15 * MINUTE
 LINE_CHARS_MAX = 260
+FEW_DELETES = 3  # per day, at a center that holds deletes
+ARCHIVE_WEEKS = 6
+DOCUMENT_BYTES = 20_000  # a smaller file is verified whenever it is opened
+
+
+@dataclass
+class SideRows:
+    """The content of a side table. One client changes it, so each row has one state."""
+
+    oldest_age: int  # that has not expired
+    live: dict[Key, Row] = field(default_factory=dict)
+    expired: list[Row] = field(default_factory=list)
 
 
 @dataclass
@@ -33,7 +49,9 @@ class Definitions:
     customer_sites: set[str] = field(default_factory=lambda: {"north"})
     granted_tags: list[str] = field(default_factory=lambda: ["site"])  # the names in the customer's conditions
     expired: list[Row] = field(default_factory=list)  # the materialized views and the center keep these
-    models: dict[str, str] = field(default_factory=dict)  # an attribute, by unit
+    models: dict[str, str | None] = field(default_factory=dict)  # an attribute, by unit
+    side_tables: dict[str, SideRows] = field(default_factory=dict)
+    documents: Result = field(default_factory=list)
 
 
 @dataclass
@@ -49,8 +67,14 @@ class CenterModel:
     own_rows: list[Row] = field(default_factory=list)  # loaded there, under the edge's name
     range_deletes: list[Condition] = field(default_factory=list)  # only these may remove such rows
     has_view_break: bool = False  # it may then keep any earlier row of a materialized view
-    protected: list[Row] = field(default_factory=list)  # the rows that it was seen to have before its horizon
-    horizon: int = 0  # no earlier than that of the last break
+    other_sites_rows: list[Row] = field(default_factory=list)
+    own_view_rows: Result = field(default_factory=list)  # in its copy of the hourly view
+    models: dict[str, str | None] = field(default_factory=dict)  # the edge's attributes at the last check
+    copies: dict[str, CopyModel] = field(default_factory=dict)  # by table
+
+    @property
+    def has_lost(self) -> bool:
+        return any(copy.has_lost for copy in self.copies.values())
 
 
 @dataclass(eq=False)
@@ -65,7 +89,8 @@ class Refusal:
 class Installation:
     """An edge with the table `cold.rooms`, and a center that receives it as `fleet.rooms`."""
 
-    def __init__(self, edge: Cluster, center: Cluster, seed: int, units: list[str]) -> None:
+    def __init__(self, edge: Cluster, center: Cluster, seed: int, units: list[str], line: Line | None) -> None:
+        self.line = line  # in the simulation
         self.now_ms = edge.world.clock.wall_ms
         self.start_ms = self.now_ms()
         self.history: list[str] = []
@@ -82,7 +107,7 @@ class Installation:
         self.defined = Definitions(self.current_hour - HISTORY_HOURS * HOUR)
         self.table = TableModel()
         self.rows: list[Row] = []  # as of the last check
-        self.at_center = CenterModel()
+        self.at_center = CenterModel(copies={"rooms": CopyModel(self.start_ms)})
         self.backup: Backup | None = None
         self.restores = 0  # that have replaced the table
         self.refusals: list[Refusal] = []
@@ -143,24 +168,38 @@ class Installation:
             "CREATE OR REPLACE MQTT RULE rooms TOPIC 'json/{{{site}}}/{{{unit}}}' INTO {table} WITH (time='t')"
         )
 
-    async def set_up(self, rng: Random) -> None:
-        edge = self.edge
+    async def set_up(self, rng: Random, *, holds_deletes: bool) -> None:
+        options = "tag='origin'" + f", deletes_per_day={FEW_DELETES}" * holds_deletes
         await self.center.until_serving()
         await self.center.execute(f"CREATE USER gateway '{password_of('gateway')}'")
-        await self.center.execute("CREATE SITE depot USER gateway INTO DATABASE fleet WITH (tag='origin')")
+        await self.center.execute(f"CREATE SITE depot USER gateway INTO DATABASE fleet WITH ({options})")
+        await self.set_up_edge(rng)
 
+    async def _fill_archive(self, rng: Random) -> None:
+        """Write a table that no client reads before the end of the run, so that damage to it stays unnoticed."""
+        await self.edge.execute("CREATE DATABASE IF NOT EXISTS archive")
+        await self.edge.execute("CREATE TABLE IF NOT EXISTS archive.documents (content TEXT)")
+        for age in range(1, ARCHIVE_WEEKS + 1):
+            document = (self.current_hour - age * WEEK, b64encode(rng.randbytes(DOCUMENT_BYTES)).decode())
+            self.defined.documents.append(document)
+            await self.edge.execute(f"INSERT INTO archive.documents (time, content) VALUES {document}")
+
+    async def set_up_edge(self, rng: Random) -> None:
+        edge = self.edge
         await edge.until_serving()
-        await edge.execute("CREATE DATABASE cold")
-        await edge.execute("CREATE TABLE {table} (site TAG, unit TAG, model ATTRIBUTE, temp INT32, door STRING)")
+        await edge.execute("CREATE DATABASE IF NOT EXISTS cold")
+        await edge.execute(
+            "CREATE TABLE IF NOT EXISTS {table} (site TAG, unit TAG, model ATTRIBUTE, temp INT32, door STRING)"
+        )
         await self.keep_from(self.defined.oldest_hour)
         await edge.nodetool("erase-expired")
         await self.define_views()
 
-        await edge.execute("CREATE ROLE devices")
+        await edge.execute("CREATE ROLE devices", repeated="already")
         await self.admit_devices()
         for unit in self.sites:
             await self.create_user(unit)
-            await edge.execute(f"GRANT ROLE devices TO {unit}")
+            await edge.execute(f"GRANT ROLE devices TO {unit}", repeated="already")
         await self.create_user("acme")
         await edge.execute("GRANT ALL ON DATABASE cold WHERE site = 'north' TO USER acme")
 
@@ -169,7 +208,8 @@ class Installation:
         await self.insert(
             [self.new_row(rng, unit, hour + rng.randrange(FILLED_MS)) for hour in hours for unit in units]
         )
+        await self._fill_archive(rng)
         await edge.execute("FLUSH")
         host, port = self.center.cluster.address(self.center.cluster.members[0], "web")
         login = f"USER gateway PASSWORD '{password_of('gateway')}'"
-        await edge.execute(f"CREATE LINK up FOR DATABASE cold TO 'http://{host}:{port}' {login}")
+        await edge.execute(f"CREATE LINK IF NOT EXISTS up FOR DATABASE cold TO 'http://{host}:{port}' {login}")

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from tests.installation.cluster import Port
 from tests.installation.model import Row
-from tests.installation.sessions import check_status, execute_in, thrift_session
+from tests.installation.sessions import check_status, execute_in, in_units, thrift_session
 from tests.installation.wire import Login, RequestFailed, execute_on_postgres_port, post, publish
 
 Names = Mapping[str, str]
@@ -42,7 +42,7 @@ def _lines(names: Names, rows: Sequence[Row]) -> list[str]:
 
 async def write_sql(login: Login, names: Names, rows: Sequence[Row]) -> None:
     with thrift_session(login) as client:
-        await execute_in(client, insert_statement(rows).format_map(names))
+        await execute_in(client, in_units(insert_statement(rows).format_map(names), login.per_ms))
 
 
 async def write_tablet(login: Login, names: Names, rows: Sequence[Row]) -> None:
@@ -57,7 +57,7 @@ async def write_tablet(login: Login, names: Names, rows: Sequence[Row]) -> None:
             deviceId=_table(names),
             measurements=_columns(names),
             values=b"".join(packed(cell) for column in columns for cell in column),
-            timestamps=struct.pack(f">{len(rows)}q", *times),
+            timestamps=struct.pack(f">{len(rows)}q", *(time * login.per_ms for time in times)),
             types=[STRING, STRING, INT32, STRING],
             size=len(rows),
             writeToTable=True,
@@ -73,7 +73,7 @@ async def write_rest(login: Login, names: Names, rows: Sequence[Row]) -> None:
         "column_names": _columns(names),
         "column_categories": ["TAG", "TAG", "FIELD", "FIELD"],
         "data_types": ["STRING", "STRING", "INT32", "STRING"],
-        "timestamps": [row.time for row in rows],
+        "timestamps": [row.time * login.per_ms for row in rows],
         "values": [row[1:] for row in rows],
     }
     status, body = await post(login, "/rest/table/v1/insertTablet", json.dumps(tablet).encode())

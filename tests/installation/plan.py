@@ -3,25 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import cache
 from random import Random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from iotdb_cluster.common.precision import PER_MS
 from tests.installation.interfaces import INTERFACES
-from tests.installation.queries import HOUR
+from tests.installation.presets import CHOICES, EDGE_SETTINGS, PRESETS
 from tests.installation.steps import STEPS
 
 ROUNDS = 4
 STEPS_PER_ROUND = (3, 5)
-SETTINGS = {
-    "partition_interval_ms": (HOUR, 2 * HOUR, 168 * HOUR),
-    "partition_shards": (1, 1, 2),
-    "shard_min_devices": (1,),
-    "shared_shards_min": (0, 0, 2),
-    "memtable_flush_bytes": (4_096, 65_536),
-    "log_entries_max": (20, 20, 10_000),
-    "cleanup_interval_ms": (1_000, 10_000),
-    "scrub_interval_ms": (4_000, 168 * HOUR),
-}
+SERIES_SEEDS = 300  # seeds 1 to 300 have all pairs of steps, and so have 301 to 600
+NEW_PAIR_FACTOR = 12  # makes a step more likely for each pair that it adds to its series
 
 
 class PlannedStep(NamedTuple):
@@ -29,6 +23,11 @@ class PlannedStep(NamedTuple):
 
     name: str
     seed: int
+
+    @property
+    def is_delayed(self) -> bool:
+        """Whether it starts later than its round. Most statements take milliseconds, and would then overlap nothing."""
+        return self.seed % 4 == 3
 
 
 Rounds = tuple[tuple[PlannedStep, ...], ...]
@@ -42,16 +41,38 @@ class Plan:
     nodes: int
     rounds: Rounds
     devices: tuple[str, ...] = tuple(INTERFACES)  # those that write
+    preset: str = ""
+    precision: str = "ms"
+
+    def choice(self, name: str) -> Any:
+        return _choose(name, self.seed, self.preset)
 
     @property
-    def settings(self) -> dict[str, int]:
-        return {name: Random(f"{name}:{self.seed}").choice(values) for name, values in SETTINGS.items()}
+    def settings(self) -> dict[str, Any]:
+        return {name: self.choice(name) for name in EDGE_SETTINGS} | {
+            "replication": self.choice("replicas_of_two_nodes") if self.nodes == 2 else self.nodes,
+            "timestamp_precision": self.precision,
+        }
+
+    @property
+    def center_settings(self) -> dict[str, Any]:
+        return {
+            "replication": self.choice("center_nodes"),
+            "timestamp_precision": max(self.precision, self.choice("center_precision"), key=PER_MS.__getitem__),
+        }
 
     @property
     def options(self) -> str:
         """The command line options that repeat this plan."""
         steps = ",".join("+".join(f"{name}:{seed}" for name, seed in steps) for steps in self.rounds)
-        return f"--seed {self.seed} --nodes {self.nodes} --steps '{steps}' --devices '{','.join(self.devices)}'"
+        preset = f" --preset {self.preset}" if self.preset else ""
+        edge = f"--nodes {self.nodes} --precision {self.precision}"
+        return f"--seed {self.seed}{preset} {edge} --steps '{steps}' --devices '{','.join(self.devices)}'"
+
+
+def _choose(name: str, seed: int, preset: str) -> Any:
+    choices = {**CHOICES, **PRESETS[preset].choices} if preset else CHOICES
+    return Random(f"{name}:{seed}").choice(choices[name])
 
 
 def parse_rounds(text: str) -> Rounds:
@@ -66,25 +87,80 @@ def parse_rounds(text: str) -> Rounds:
     return tuple(tuple(map(parse_step, part.split("+"))) for part in text.split(",") if part)
 
 
-def draw_plan(seed: int, rounds: int = ROUNDS, nodes: int | None = None) -> Plan:
-    rng = Random(f"plan:{seed}")
-    nodes = nodes or Random(f"nodes:{seed}").choice((1, 3))
-    # Each seed favors some steps, so that rare combinations recur within its rounds.
-    weights = {name: step.weight * rng.choice((1, 1, 4)) for name, step in STEPS.items() if step.nodes_min <= nodes}
+class _Series:
+    """Draws the plans of consecutive seeds. Without a preset, each prefers the pairs that the earlier ones lack."""
 
-    def draw_round() -> tuple[PlannedStep, ...]:
+    def __init__(self, first_seed: int, rounds: int, nodes: int | None, preset: str, on_processes: bool) -> None:
+        self._first_seed = first_seed
+        self._rounds = rounds
+        self._nodes = nodes
+        self._preset = preset
+        self._plans: list[Plan] = []
+        names = PRESETS[preset].steps if preset else sorted(STEPS)
+        names = [name for name in names if not (on_processes and STEPS[name].is_simulated)]
+        self._leading = PRESETS[preset].leading.split() if preset else names
+        self._compatible = {
+            name: {other for other in names if not STEPS[name].conflict(STEPS[other])} for name in names
+        }
+        # By step, those that it has yet to overlap, to follow and to precede.
+        self._to_overlap = {name: set() if preset else set(self._compatible[name]) for name in names}
+        self._to_follow = {name: set() if preset else set(names) for name in names}
+        self._to_precede = {name: set() if preset else set(names) for name in names}
+
+    def plan(self, seed: int) -> Plan:
+        while (next_seed := self._first_seed + len(self._plans)) <= seed:
+            self._plans.append(self._draw_plan(next_seed))
+        return self._plans[seed - self._first_seed]
+
+    def _draw_plan(self, seed: int) -> Plan:
+        rng = Random(f"plan:{seed}")
+        nodes = self._nodes or _choose("nodes", seed, self._preset)
+        names = [name for name in self._compatible if STEPS[name].nodes_min <= nodes]
+        # Each seed favors some steps, so that rare combinations recur within its rounds.
+        weights = {name: STEPS[name].weight * rng.choice((1, 1, 4)) for name in names}
+        rounds: Rounds = ()
+        for _ in range(self._rounds):
+            rounds += (self._draw_round(rng, weights, {step.name for steps in rounds[-1:] for step in steps}),)
+        return Plan(seed, nodes, rounds, preset=self._preset, precision=_choose("precision", seed, self._preset))
+
+    def _draw_round(self, rng: Random, weights: dict[str, float], previous: set[str]) -> tuple[PlannedStep, ...]:
         steps = []
+        simultaneous: set[str] = set()
         possible = list(weights)
+
+        def weight(name: str) -> float:
+            new_pairs = len(self._to_overlap[name] & simultaneous) + len(self._to_follow[name] & previous)
+            has_missing_pairs = not (self._to_overlap[name] | self._to_precede[name]).isdisjoint(weights)
+            return float(weights[name] * NEW_PAIR_FACTOR ** (2 * new_pairs + has_missing_pairs))
+
         for _ in range(rng.randint(*STEPS_PER_ROUND)):
-            (name,) = rng.choices(possible, [weights[name] for name in possible])
+            candidates = possible if steps else [name for name in possible if name in self._leading]
+            (name,) = rng.choices(candidates, list(map(weight, candidates)))
             steps.append(PlannedStep(name, rng.randrange(1_000)))
-            possible = [other for other in possible if not STEPS[name].conflict(STEPS[other])]
+            possible = [other for other in possible if other in self._compatible[name]]
+
+            self._to_follow[name] -= previous
+            for other in previous:
+                self._to_precede[other].discard(name)
+            if not steps[-1].is_delayed:
+                self._to_overlap[name] -= simultaneous
+                for other in simultaneous:
+                    self._to_overlap[other].discard(name)
+                simultaneous.add(name)
         return tuple(steps)
 
-    return Plan(seed, nodes, tuple(draw_round() for _ in range(rounds)))
+
+_series = cache(_Series)
 
 
-def with_upgrade(plan: Plan) -> Plan:
+def draw_plan(
+    seed: int, rounds: int = ROUNDS, nodes: int | None = None, preset: str = "", *, on_processes: bool = False
+) -> Plan:
+    plan = _series(seed - (seed - 1) % SERIES_SEEDS, rounds, nodes, preset, on_processes).plan(seed)
+    return _with_upgrade(plan) if on_processes else plan
+
+
+def _with_upgrade(plan: Plan) -> Plan:
     """Add a rolling restart to the first round, in place of the steps that cannot overlap it."""
     upgrade = PlannedStep("rolling_restart", plan.seed)
     kept = [step for steps in plan.rounds[:1] for step in steps if not STEPS[step.name].conflict(STEPS[upgrade.name])]

@@ -13,11 +13,13 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from itertools import count
 from pathlib import Path
+from typing import Any
 
 import uvloop
 
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
+from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.runtime.world import real_world
 from tests.installation.cluster import Address, Port
 from tests.installation.known_faults import KnownFault
@@ -39,31 +41,37 @@ PORT_KEYS: dict[Port, str] = {
 # An offset reserves 20 web and 20 client ports. Clusters have at most 10 nodes, so the rest is free for these.
 BORROWED_RANGES: dict[Port, Port] = {"mqtt": "web", "postgres": "client"}
 NODES_MAX = 10
+SETTING_KEYS = {
+    "replication": "default_replica_num",
+    "memtable_flush_bytes": "memtable_size_threshold",
+    "cleanup_interval_ms": "metadata_cleanup_interval_ms",
+    "log_entries_max": "max_persist_raft_log_number_on_disk",
+    **{name: name for name in ("partition_shards", "shard_min_devices", "scrub_interval_ms", "timestamp_precision")},
+}
 
 
-def _keys_of(settings: Mapping[str, int]) -> dict[str, int]:
+def _keys_of(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return the configuration keys for those settings of a plan that have one."""
-    return {
-        "partition_interval": settings["partition_interval_ms"] // 1000,
-        "memtable_size_threshold": settings["memtable_flush_bytes"],
-        "metadata_cleanup_interval_ms": settings["cleanup_interval_ms"],
-        "max_persist_raft_log_number_on_disk": settings["log_entries_max"],
-        **{name: settings[name] for name in ("partition_shards", "shard_min_devices", "scrub_interval_ms")},
-    }
+    keys = {key: settings[name] for name, key in SETTING_KEYS.items() if name in settings}
+    if "partition_interval_ms" in settings:
+        keys["partition_interval"] = settings["partition_interval_ms"] // 1000
+    return keys
 
 
 class NodeProcesses:
     """Implements `Cluster`. Nodes run the source in `checkout` until they are stopped cleanly."""
 
-    def __init__(self, directory: Path, size: int, keys: Mapping[str, int], checkout: Path) -> None:
+    def __init__(self, directory: Path, size: int, settings: Mapping[str, Any], checkout: Path) -> None:
         self.world = real_world()
         self.members = list(range(1, size + 1))
         self.repository = str(directory / "repository")
+        self.per_ms = PER_MS[settings["timestamp_precision"]]
+        self.machines = None
         self._directory = directory
-        self._founders = list(self.members)
+        self.founders = list(self.members)
         self._numbers = count(size + 1)
         self._offset = free_offset()
-        self._keys = {**KEYS, **keys, "default_replica_num": size}
+        self._keys = {**KEYS, **_keys_of(settings)}
         self._checkouts = dict.fromkeys(self.members, checkout)
         self._arguments: dict[int, list[str]] = {}
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
@@ -131,7 +139,7 @@ class NodeProcesses:
         return node
 
     def wipe(self) -> None:
-        self.members = list(self._founders)
+        self.members = list(self.founders)
         for node in self.members:
             shutil.rmtree(self._layout(node).directory)
             self._configure(node)
@@ -173,8 +181,10 @@ def run_on_processes(plan: Plan, excused: Collection[KnownFault] = tuple(KnownFa
 
     async def run() -> Outcome:
         with (
-            closing(NodeProcesses(directory / "edge", plan.nodes, _keys_of(plan.settings), previous)) as edge,
-            closing(NodeProcesses(directory / "center", 1, {}, ROOT)) as center,
+            closing(NodeProcesses(directory / "edge", plan.nodes, plan.settings, previous)) as edge,
+            closing(
+                NodeProcesses(directory / "center", plan.choice("center_nodes"), plan.center_settings, ROOT)
+            ) as center,
         ):
             for cluster in (edge, center):
                 for node in cluster.members:

@@ -6,21 +6,26 @@ import asyncio
 import traceback
 from collections import Counter
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 from random import Random
 
-from tests.installation import checks
+from tests.installation import center_checks, checks
 from tests.installation.cluster import Cluster
 from tests.installation.devices import Device
 from tests.installation.installation import Installation
 from tests.installation.interfaces import INTERFACES
 from tests.installation.known_faults import KnownFault
-from tests.installation.model import States, Violation
+from tests.installation.line import Line
+from tests.installation.model import Violation
 from tests.installation.pairs import Pairs
 from tests.installation.plan import Plan, PlannedStep
 from tests.installation.steps import STEPS
+from tests.installation.wire import RequestFailed
 
-START_DELAYS_S = (0.02, 0.02, 0.3, 2.0)  # most statements take milliseconds, and overlap only if they start together
+START_DELAYS_S = (0.05, 0.3, 2.0)
+APPROVAL_S = 1.5  # between two looks of the center's administrator for held deletes
 LIMIT_MS = 40 * 60_000  # of a run; after that, rows would expire by themselves
 LEAD_S = 0.5  # for which devices write before the first step of a round
 
@@ -47,25 +52,50 @@ class Outcome:
 
 
 class Scenario:
-    def __init__(self, plan: Plan, edge: Cluster, center: Cluster, excused: Collection[KnownFault]) -> None:
+    def __init__(
+        self, plan: Plan, edge: Cluster, center: Cluster, excused: Collection[KnownFault], line: Line | None = None
+    ) -> None:
         self._plan = plan
-        self._installation = Installation(edge, center, plan.seed, list(INTERFACES))
+        self._installation = Installation(edge, center, plan.seed, list(INTERFACES), line)
         self._devices = {unit: Device(self._installation, unit, excused) for unit in plan.devices}
         self._pairs = Pairs()
 
     async def run(self) -> None:
-        installation = self._installation
         rng = Random(f"installation:{self._plan.seed}")
-        with installation.table.watch() as past_states:
-            await installation.set_up(rng)
-            await self._check(rng, past_states)
-            installation.history.clear()  # the set-up is the same in all runs
-            for number, steps in enumerate(self._plan.rounds, 1):
-                installation.note(f"-- round {number}")
+        holds_deletes = self._plan.choice("holds_deletes")
+        await self._installation.set_up(rng, holds_deletes=holds_deletes)
+        has_ended = asyncio.Event()
+
+        async def run_rounds() -> None:
+            await self._run_rounds(rng)
+            has_ended.set()
+
+        await asyncio.gather(run_rounds(), *([self._accept_deletes(has_ended)] if holds_deletes else []))
+
+    async def _accept_deletes(self, has_ended: asyncio.Event) -> None:
+        center = self._installation.center
+        while not has_ended.is_set():
+            if any(site["held_deletes"] for site in await center.records("SHOW SITES")):
+                with suppress(RequestFailed):  # they are listed again unless it has taken effect
+                    await center.execute_once("ALTER SITE depot ACCEPT DELETES")
+                    self._installation.note("at the center, held deletes are accepted")
+                    self._installation.counts["approvals"] += 1
+            await asyncio.sleep(APPROVAL_S)
+
+    async def _run_rounds(self, rng: Random) -> None:
+        installation = self._installation
+        await self._check(rng)
+        installation.history.clear()  # the set-up is the same in all runs
+        for number, steps in enumerate(self._plan.rounds, 1):
+            installation.note(f"-- round {number}")
+            with installation.table.watch() as states:
                 await self._run_round(steps)
-                await self._check(Random(f"check:{self._plan.seed}:{steps[:1]}"), past_states)
+            installation.at_center.copies["rooms"].record(chain.from_iterable(states.values()))
+            await self._check(Random(f"check:{self._plan.seed}:{steps[:1]}"))
 
         installation.note("-- final checks")
+        await center_checks.check_link_is_complete(installation, rng)
+        await checks.check_archive(installation, rng)
         await checks.check_replicas(installation.edge)
         await checks.check_doctor(installation, installation.center)
         await checks.check_space_is_freed(installation, rng)
@@ -86,17 +116,18 @@ class Scenario:
 
     async def _run_step(self, step: PlannedStep) -> None:
         rng = Random(f"{step.name}:{step.seed}")
-        await asyncio.sleep(rng.uniform(0, rng.choice(START_DELAYS_S)))
+        delay_s = rng.uniform(0, rng.choice(START_DELAYS_S))
+        await asyncio.sleep(delay_s if step.is_delayed else 0)
         self._installation.note(f"[{step.name}]")
         with self._pairs.running(step.name):
             await STEPS[step.name].action(self._installation, rng)
 
-    async def _check(self, rng: Random, past_states: States) -> None:
+    async def _check(self, rng: Random) -> None:
         installation = self._installation
         installation.note("-- checks")
         await installation.edge.until_serving()
         await checks.check_edge(installation, rng)
-        await checks.check_center(installation, rng, past_states)
+        await center_checks.check_center(installation, rng)
         await checks.check_doctor(installation, installation.edge)
         for device in self._devices.values():
             installation.counts.update(fault.value for fault, row in device.doubtful if row not in installation.rows)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from fractions import Fraction
 from random import Random
 from typing import Any, TypeVar
 
@@ -29,10 +31,25 @@ POLL_S = 0.3
 SUCCESS_CODES = (200, 400)  # the second suggests another node
 INTERNAL_ERROR = 305
 TRANSIENT_CODES = (301, 508, 606, 720)  # from docs/status-codes.md
+# Steps and the model use milliseconds. No other number of theirs is as large as a timestamp.
+TIMESTAMP = re.compile(r"\b\d{13}\b")
+TIMESTAMP_MIN = 10**12
+JOB_BUGS = re.compile(r"internal error|differs from the backup")  # repeating the job would hide these
 
 
 def password_of(user: str) -> str:
     return "root" if user == "root" else f"secret-of-{user}"
+
+
+def in_units(statement: str, per_ms: int) -> str:
+    """Convert the timestamps in a statement from milliseconds."""
+    return TIMESTAMP.sub(lambda match: str(int(match[0]) * per_ms), statement)
+
+
+def _model_value(cell: Any, per_ms: int) -> Any:
+    if isinstance(cell, int) and cell >= TIMESTAMP_MIN * per_ms:
+        return Fraction(cell, per_ms) if cell % per_ms else cell // per_ms
+    return cell.decode() if isinstance(cell, bytes) else cell
 
 
 def check_status(code: int, message: str | None) -> None:
@@ -44,9 +61,15 @@ def check_status(code: int, message: str | None) -> None:
 
 
 @contextmanager
-def thrift_session(login: Login, *, tables: bool = True) -> Iterator[SimulatedClient]:
+def thrift_session(login: Login, *, tables: bool = True, version: str | None = None) -> Iterator[SimulatedClient]:
     client = SimulatedClient(
-        login.world, *login.address, TIMEOUT_S * 1000, user=login.user, password=login.password, tables=tables
+        login.world,
+        *login.address,
+        TIMEOUT_S * 1000,
+        user=login.user,
+        password=login.password,
+        tables=tables,
+        version=version,
     )
     try:
         yield client
@@ -76,6 +99,17 @@ async def retry(work: str, attempt: Callable[[], Awaitable[T]]) -> T:
         await asyncio.sleep(RETRY_S + RETRY_GROWTH * (clock() - began))
 
 
+async def until(work: str, is_done: Callable[[], bool | Awaitable[bool]]) -> None:
+    """Wait for a condition, as patiently as `retry`."""
+
+    async def attempt() -> None:
+        result = is_done()
+        if not (result if isinstance(result, bool) else await result):
+            raise RequestFailed("it is still not done")
+
+    await retry(work, attempt)
+
+
 class Sessions:
     """The clients of one cluster. Each attempt connects to a random member.
 
@@ -93,9 +127,25 @@ class Sessions:
         self._note = note
         self._job_lock = asyncio.Lock()  # a node runs one job at a time
 
-    def login(self, port: Port, user: str) -> Login:
-        address = self.cluster.address(self._random.choice(self.cluster.members), port)
-        return Login(self.cluster.world, address, user, password_of(user))
+    def login(self, port: Port, user: str, node: int = 0) -> Login:
+        address = self.cluster.address(node or self._random.choice(self.cluster.members), port)
+        return Login(self.cluster.world, address, user, password_of(user), self.cluster.per_ms)
+
+    def _render(self, template: str, *, tables: bool = True) -> str:
+        """Return the statement to send, and record it."""
+        statement = in_units(template.format_map(self._names()), self.cluster.per_ms)
+        self.statements.add((statement, tables))
+        return statement
+
+    async def execute_once(self, template: str, user: str = "root", *, tables: bool = True) -> None:
+        """Raise RequestFailed unless a statement succeeds. Tree statements without a path are those of 0.12."""
+        statement = self._render(template, tables=tables)
+        version = "V_1_0" if "root." in statement else None
+        with thrift_session(self.login("client", user), tables=tables, version=version) as client:
+            if tables or version:
+                await execute_in(client, statement)
+            else:
+                await client.execute(statement)
 
     async def execute(self, template: str, user: str = "root", *, repeated: str = "", tables: bool = True) -> bool:
         """Execute a statement, and return whether it had to be resent.
@@ -105,19 +155,13 @@ class Sessions:
         errors: list[str] = []
 
         async def attempt() -> None:
-            statement = template.format_map(self._names())
-            self.statements.add((statement, tables))
             try:
-                with thrift_session(self.login("client", user), tables=tables) as client:
-                    if tables:
-                        await execute_in(client, statement)
-                    else:
-                        await client.execute(statement)
+                await self.execute_once(template, user, tables=tables)
             except RequestFailed as error:
                 if errors and repeated and repeated in str(error):
                     return
                 if str(error) not in errors:
-                    self._note(f"{statement[:30]}... fails with {error}")
+                    self._note(f"{template.format_map(self._names())[:30]}... fails with {error}")
                 errors.append(str(error))
                 raise
 
@@ -125,15 +169,18 @@ class Sessions:
         await retry(" ".join(template.split()[:2]), attempt)
         return bool(errors)
 
-    async def select(self, template: str, user: str = "root") -> Result:
-        async def attempt() -> list[dict[str, Any]]:
-            statement = template.format_map(self._names())
-            self.statements.add((statement, True))
-            with thrift_session(self.login("client", user)) as client:
-                return await client.select(statement)
+    async def records(self, template: str, user: str = "root", node: int = 0) -> list[dict[str, Any]]:
+        """Return the rows of a query, with their cells by column name."""
 
-        records = await retry("a query", attempt)
-        return [tuple(cell.decode() if isinstance(cell, bytes) else cell for cell in row.values()) for row in records]
+        async def attempt() -> list[dict[str, Any]]:
+            with thrift_session(self.login("client", user, node)) as client:
+                return await client.select(self._render(template))
+
+        rows = await retry("a query", attempt)
+        return [{name: _model_value(cell, self.cluster.per_ms) for name, cell in row.items()} for row in rows]
+
+    async def select(self, template: str, user: str = "root") -> Result:
+        return [tuple(record.values()) for record in await self.records(template, user)]
 
     async def send(self, command: str, node: int = 0, **fields: Any) -> dict[str, Any]:
         """Send a nodetool command once. Raises RequestFailed."""
@@ -173,6 +220,8 @@ class Sessions:
                         break
                     await asyncio.sleep(POLL_S)
                     progress = await self.send("job", node)
+                if JOB_BUGS.search(progress["failure"]):
+                    raise Violation(f"nodetool {command} fails", progress["failure"])
                 if progress["failure"] or not progress["ended"]:
                     raise RequestFailed(progress["failure"] or str(progress))
             except RequestFailed as error:

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import logging
+import sys
 from collections.abc import Collection, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
+from functools import partial
 from itertools import count
 from random import Random
 from typing import Any
-from urllib.parse import urlsplit
+from unittest.mock import patch
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
-from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, ChannelError, Endpoint
+from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.server.http.listener import WebPort
 from iotdb_cluster.server.mqtt.listener import MqttPort
@@ -22,43 +25,22 @@ from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.postgres.listener import PostgresPort
 from iotdb_cluster.simulation import nodes
 from iotdb_cluster.simulation.checked_node import ComparingNode
-from iotdb_cluster.simulation.file_loss import put_back
 from iotdb_cluster.simulation.nodes import node_name
 from iotdb_cluster.simulation.swarm import cheap_passwords
 from iotdb_cluster.simulation.thresholds import draw_thresholds, preset, use_thresholds
 from iotdb_cluster.simulation.world import Simulation
 from tests.installation.cluster import Address, Port
 from tests.installation.known_faults import KnownFault
+from tests.installation.line import Line, LineChannel
+from tests.installation.machines import DISK_RESERVE_BYTES, GRACE_S, DiskCopy, Machines
 from tests.installation.plan import Plan
 from tests.installation.queries import HOUR
 from tests.installation.scenario import LIMIT_MS, Outcome, Scenario
-from tests.installation.wire import Login, RequestFailed, post
 
 PORTS = {"meta": nodes.META_PORT, "client": nodes.CLIENT_PORT, "web": 18080, "mqtt": 1883, "postgres": 5432}
 CENTER_NODE = 51
 POWER_CUT_SHARE = 0.7  # of the crashes
-SMALL_GROUPS_SHARE = 0.25  # of the seeds; pages of a few rows make each read several times as costly
-
-
-class _LinkChannel:
-    """Carries the requests of a link over the simulated network, in place of aiohttp's client."""
-
-    def __init__(self, world: World, endpoint: Endpoint) -> None:
-        url = urlsplit(endpoint.url)
-        self._login = Login(world, (url.hostname, url.port), endpoint.user, endpoint.password)
-
-    async def post(self, body: bytes, timeout_ms: float) -> bytes:
-        try:
-            async with asyncio.timeout(timeout_ms / 1000):
-                status, response = await post(self._login, "/link", body, LINK_CONTENT_TYPE)
-        except (RequestFailed, TimeoutError):
-            raise ChannelError("the center cannot be reached") from None
-        if status != 200:
-            raise ChannelError(response.decode(), is_lasting=status < 500)
-        return response
-
-    async def close(self) -> None:
-        """Do nothing, since each request has its own connection."""
+SETTINGS = {"web_plain_passwords": True, "ttl_grace_ms": GRACE_S * 1000, "disk_free_min_bytes": DISK_RESERVE_BYTES}
 
 
 def _open_ports(world: World, node: ComparingNode) -> None:
@@ -78,25 +60,29 @@ class SimulatedNodes:
 
     repository = "/repository"
 
-    def __init__(self, simulation: Simulation, first: int, size: int, settings: Mapping[str, Any]) -> None:
+    def __init__(
+        self, simulation: Simulation, first: int, size: int, settings: Mapping[str, Any], line: Line | None = None
+    ) -> None:
         self.world = simulation.world(f"clients{first}")
         self.members = list(range(first, first + size))
+        self.per_ms = PER_MS[settings["timestamp_precision"]]
+        self.machines = Machines(simulation)
         self._simulation = simulation
-        self._founders = list(self.members)
+        self.founders = list(self.members)
         self._numbers = count(first + size)
-        self._settings = {"replication": size, "web_plain_passwords": True, "ttl_grace_ms": 24 * HOUR, **settings}
+        self._settings = {**SETTINGS, **settings}
         self._random = Random(f"crashes:{simulation.seed}:{first}")
-        self._nodes: dict[int, ComparingNode] = {}
+        self._line = line
         for node in self.members:
-            self._create(node, self._founders)
+            self._create(node, self.founders)
 
     def _create(self, number: int, seeds: list[int], **joining: Any) -> None:
         name = node_name(number)
         settings = nodes.node_settings(name, map(node_name, seeds), mqtt_listen_host=name, **self._settings, **joining)
 
         async def main(world: World) -> None:
-            linked = replace(world, open_channel=lambda endpoint: _LinkChannel(world, endpoint))
-            node = self._nodes[number] = ComparingNode(linked, settings)
+            linked = replace(world, open_channel=partial(LineChannel, self._line, world)) if self._line else world
+            node = self.machines.nodes[number] = ComparingNode(linked, settings)
             await node.run(lambda: _open_ports(world, node))
 
         self._simulation.add_node(name, main)
@@ -114,7 +100,7 @@ class SimulatedNodes:
             self._simulation.crash(node_name(node), power_cut=self._random.random() < POWER_CUT_SHARE)
 
     async def stop(self, node: int) -> None:
-        self._simulation.run_as(node_name(node), self._nodes[node].request_stop)
+        self._simulation.run_as(node_name(node), self.machines.nodes[node].request_stop)
         await asyncio.wait([self._simulation.nodes[node_name(node)].task])
 
     def add(self, replaces: int = 0) -> int:
@@ -124,11 +110,9 @@ class SimulatedNodes:
         return node
 
     def wipe(self) -> None:
-        self.members = list(self._founders)
+        self.members = list(self.founders)
         for node in self.members:
-            disk = self._simulation.nodes[node_name(node)].disk
-            put_back(disk, {})
-            disk.damaged_paths.clear()
+            self.machines.replace_disk(node, DiskCopy({}))
 
     @contextmanager
     def hanging(self, node: int) -> Iterator[None]:
@@ -150,16 +134,25 @@ class SimulatedNodes:
             self._simulation.network.unblock(*route)
 
     def data_files(self, node: int) -> dict[str, int]:
-        files = self._simulation.nodes[node_name(node)].disk.files("/data")
+        files = self.machines.disk(node).files("/data")
         return {path: size for path, size in files if path.endswith(".chunk")}
 
     def flip_bit(self, node: int, path: str, offset: int) -> None:
-        self._simulation.nodes[node_name(node)].disk.flip(path, offset)
+        self.machines.disk(node).flip(path, offset)
 
 
-def _thresholds(seed: int) -> dict[str, float]:
-    has_small_groups = Random(f"groups:{seed}").random() < SMALL_GROUPS_SHARE
-    return draw_thresholds(seed) | (preset("small_groups") if has_small_groups else {})
+def _thresholds(plan: Plan) -> dict[str, float]:
+    drawn = draw_thresholds(plan.seed, plan.choice("changed_thresholds"))
+    return drawn | (preset("small_groups") if plan.choice("has_small_groups") else {})
+
+
+def _failing_on_logged_bugs(simulation: Simulation) -> AbstractContextManager[object]:
+    """Fail the run if a background job, such as the sender of a link, only logs an unexpected exception."""
+
+    def report(_: logging.Logger, message: str, *_args: object) -> None:
+        simulation.loop.call_exception_handler({"message": message, "exception": sys.exception()})
+
+    return patch.object(logging.Logger, "exception", report)
 
 
 @contextmanager
@@ -176,11 +169,19 @@ def _rare_collections() -> Iterator[None]:
 
 def simulate(plan: Plan, excused: Collection[KnownFault] = tuple(KnownFault)) -> Outcome:
     nodes.warm_up_parsers()
-    with cheap_passwords(), _rare_collections(), use_thresholds(_thresholds(plan.seed)), Simulation(plan.seed) as simulation:
+    with (
+        cheap_passwords(),
+        _rare_collections(),
+        use_thresholds(_thresholds(plan)),
+        Simulation(plan.seed) as simulation,
+        _failing_on_logged_bugs(simulation),
+    ):
         simulation.expected = lambda _, error: isinstance(error, NodeRemoved)
-        edge = SimulatedNodes(simulation, 1, plan.nodes, plan.settings)
-        center = SimulatedNodes(simulation, CENTER_NODE, 1, {"partition_interval_ms": 3 * HOUR})
-        scenario = Scenario(plan, edge, center, excused)
+        center_settings = plan.center_settings | {"partition_interval_ms": 5 * HOUR}
+        center = SimulatedNodes(simulation, CENTER_NODE, plan.choice("center_nodes"), center_settings)
+        line = Line(simulation, center, plan.choice("round_trip_ms"))
+        edge = SimulatedNodes(simulation, 1, plan.nodes, plan.settings, line)
+        scenario = Scenario(plan, edge, center, excused, line)
         try:
             simulation.run(scenario.run(), LIMIT_MS)
         except Exception as error:

@@ -38,7 +38,8 @@ def existing_kinds() -> dict[str, set[str]]:
 
 def _kind_of(text: str, is_for_tables: bool) -> tuple[str, str]:
     if not is_for_tables:
-        return "tree", type(parse(text, ParseContext())).__name__
+        dialect = [CURRENT_DIALECT] if "root." in text else []
+        return "tree", type(parse(text, ParseContext(), *dialect)).__name__
     statement = parse_statement(text, ParseContext(), "cold")
     if isinstance(statement, TreeStatement):
         return "tree", type(parse(statement.text, ParseContext(), CURRENT_DIALECT)).__name__

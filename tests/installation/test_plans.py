@@ -3,19 +3,34 @@
 import shlex
 from collections import Counter
 from dataclasses import replace
-from itertools import combinations
+from itertools import pairwise, permutations, product
+
+import pytest
 
 from tests.installation.pairs import Pairs
-from tests.installation.plan import Plan, draw_plan, parse_rounds
+from tests.installation.plan import SERIES_SEEDS, Plan, draw_plan, parse_rounds
+from tests.installation.presets import PRESETS
 from tests.installation.reduction import reduce_failure
 from tests.installation.scenario import Outcome
 from tests.installation.steps import STEPS
 
 
-def test_seeds_draw_all_steps_and_no_conflicting_ones() -> None:
-    rounds = [[step.name for step in steps] for seed in range(60) for steps in draw_plan(seed).rounds]
-    assert {name for names in rounds for name in names} == set(STEPS)
-    assert not any(STEPS[one].conflict(STEPS[other]) for names in rounds for one, other in combinations(names, 2))
+def test_a_series_of_seeds_has_all_possible_pairs_and_no_others() -> None:
+    plans = [draw_plan(seed) for seed in range(1, SERIES_SEEDS + 1)]
+    all_pairs = set(product(STEPS, STEPS))
+    successive = [pair for plan in plans for rounds in pairwise(plan.rounds) for pair in product(*rounds)]
+    assert {(one.name, other.name) for one, other in successive} == all_pairs
+
+    possible = {(one, other) for one, other in all_pairs if not STEPS[one].conflict(STEPS[other])}
+    concurrent = [pair for plan in plans for steps in plan.rounds for pair in permutations(steps, 2)]
+    assert {(one.name, other.name) for one, other in concurrent} == possible
+    assert {(one.name, other.name) for one, other in concurrent if not (one.is_delayed or other.is_delayed)} == possible
+
+
+@pytest.mark.parametrize("preset", PRESETS)
+def test_a_preset_draws_exactly_its_steps(preset: str) -> None:
+    rounds = [steps for seed in range(1, 40) for steps in draw_plan(seed, preset=preset).rounds]
+    assert {step.name for steps in rounds for step in steps} == set(PRESETS[preset].steps)
 
 
 def test_printed_options_give_the_same_rounds() -> None:

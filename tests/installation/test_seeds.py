@@ -2,18 +2,25 @@
 
 import pytest
 
-from tests.installation.plan import draw_plan, with_upgrade
+from tests.installation.plan import draw_plan
+from tests.installation.presets import PRESETS
 from tests.installation.processes import run_on_processes
 from tests.installation.simulated import simulate
 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("nodes", [1, 3])
-def test_a_short_seed_keeps_all_promises(nodes: int) -> None:
-    outcome = simulate(draw_plan(nodes, rounds=2, nodes=nodes))
+@pytest.mark.parametrize("preset", PRESETS)
+def test_a_short_seed_keeps_all_promises(preset: str) -> None:
+    outcome = simulate(draw_plan(1, rounds=2, preset=preset))
     assert not outcome.failure, outcome.report
     assert outcome.counts["readings"] > 20
+
+
+@pytest.mark.parametrize("preset", ["", *PRESETS])
+def test_a_whole_seed_keeps_all_promises(preset: str) -> None:
+    outcome = simulate(draw_plan(2, preset=preset))
+    assert not outcome.failure, outcome.report
 
 
 def test_a_seed_repeats_exactly() -> None:
@@ -23,5 +30,5 @@ def test_a_seed_repeats_exactly() -> None:
 
 
 def test_real_processes_keep_all_promises_during_an_upgrade() -> None:
-    outcome = run_on_processes(with_upgrade(draw_plan(1, rounds=1, nodes=1)))
+    outcome = run_on_processes(draw_plan(1, rounds=1, nodes=1, on_processes=True))
     assert not outcome.failure, outcome.report

@@ -30,6 +30,7 @@ class Login(NamedTuple):
     address: Address
     user: str
     password: str
+    per_ms: int = 1  # units of the cluster's timestamps
 
 
 class _Receiver(asyncio.Protocol):

@@ -10,8 +10,8 @@ import pytest
 
 from iotdb_cluster.links import messages
 from iotdb_cluster.runtime.channels import Endpoint
-from iotdb_cluster.simulation.links.wan import SentRequest
 from tests.support.linked_clusters import PASSWORD, LinkedClusters
+from tests.support.simulated_wan import SentRequest
 
 RECORDINGS = Path(__file__).parent / "link-messages"
 REQUEST_KINDS = {1: 6, 2: 7}  # by version

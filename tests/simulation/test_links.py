@@ -1,17 +1,8 @@
 """Two simulated clusters that a link connects."""
 
-import pytest
-
 from iotdb_cluster.links.messages import Append
-from iotdb_cluster.simulation.links.scenario import run_links
-from iotdb_cluster.simulation.links.wan import Fate
 from tests.support.linked_clusters import LinkedClusters
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [15, 35, 37, 39, 41])
-def test_center_agrees_with_the_model(seed: int) -> None:
-    assert run_links(seed).acknowledged > 50
+from tests.support.simulated_wan import Fate
 
 
 def test_link_continues_after_each_accident_of_the_simulated_clusters() -> None:

@@ -19,9 +19,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Self, TypeVar
 
 from iotdb_cluster.links import messages
-from iotdb_cluster.simulation.links.clusters import Record, SimulatedCluster
-from iotdb_cluster.simulation.links.wan import Fate, SimulatedWan
 from iotdb_cluster.simulation.world import Simulation
+from tests.support.link_ends import Record, SimulatedCluster
+from tests.support.simulated_wan import Fate, SimulatedWan
 
 LIMIT_MS = 300_000
 WEEK_MS = 604_800_000

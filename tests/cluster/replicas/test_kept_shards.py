@@ -17,7 +17,6 @@ from iotdb_cluster.runtime.world import read_file, replace_file
 from iotdb_cluster.simulation.client import InsertRow
 from iotdb_cluster.simulation.file_loss import put_back, take_image
 from iotdb_cluster.simulation.nodes import NAMES
-from iotdb_cluster.simulation.outages import COLD, DATA, WARM, OutageCluster
 from iotdb_cluster.simulation.powercut import ForkPool
 from iotdb_cluster.simulation.swarm import cheap_passwords
 from iotdb_cluster.simulation.world import WALL_START_MS, Simulation
@@ -26,6 +25,7 @@ from iotdb_cluster.storage.chunk.layout import HEADER
 from iotdb_cluster.storage.disk.filenames import parse_shard_name
 from iotdb_cluster.storage.disk.manifest import Manifest, manifest_bytes
 from iotdb_cluster.storage.maintenance.scheduler import CompactionScheduler
+from tests.cluster.replicas.outage_cluster import COLD, DATA, WARM, OutageCluster
 
 pytestmark = pytest.mark.slow
 

@@ -9,9 +9,9 @@ import pytest
 from iotdb_cluster.coordinator.links import connection
 from iotdb_cluster.coordinator.links.progress import LinkProgress
 from iotdb_cluster.links import messages
-from iotdb_cluster.simulation.links.wan import Fate
 from tests.support.linked_clusters import LinkedClusters
 from tests.support.linked_meters import DAY_MS, assert_equal, center_rows, create_meters, insert, link_status, verify
+from tests.support.simulated_wan import Fate
 
 YEAR_MS = 365 * DAY_MS
 

@@ -12,8 +12,7 @@ from iotdb_cluster.coordinator.links import sender
 from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.data import link_buffers
 from iotdb_cluster.links import messages
-from iotdb_cluster.simulation.links import wan
-from iotdb_cluster.simulation.links.wan import Fate, SentRequest
+from tests.support import simulated_wan as wan
 from tests.support.linked_clusters import PASSWORD, LinkedClusters
 from tests.support.linked_meters import (
     DAY_MS,
@@ -26,6 +25,7 @@ from tests.support.linked_meters import (
     link_status,
     verify,
 )
+from tests.support.simulated_wan import Fate, SentRequest
 
 NO_GRACE = {"ttl_grace_ms": 0}
 

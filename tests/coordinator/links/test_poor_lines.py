@@ -11,9 +11,9 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.links import receiver
 from iotdb_cluster.links import messages
-from iotdb_cluster.simulation.links.wan import Fate
 from tests.support.linked_clusters import WEEK_MS, LinkedClusters
 from tests.support.linked_meters import DAY_MS, assert_equal, create_meters, insert, link_status, verify
+from tests.support.simulated_wan import Fate
 
 FIELDS = "a, b, c"
 OLD = f"WHERE time < {DAY_MS}"

@@ -1,6 +1,31 @@
 """Everything that can happen to an installation while its devices write."""
 
-from tests.installation.steps import backups, definitions, faults, links, members, rows, upkeep
+from tests.installation.steps import (
+    backups,
+    definitions,
+    disks,
+    faults,
+    links,
+    losses,
+    members,
+    mistakes,
+    rows,
+    side_tables,
+    upkeep,
+)
 from tests.installation.steps.registry import STEPS
 
-__all__ = ["STEPS", "backups", "definitions", "faults", "links", "members", "rows", "upkeep"]
+__all__ = [
+    "STEPS",
+    "backups",
+    "definitions",
+    "disks",
+    "faults",
+    "links",
+    "losses",
+    "members",
+    "mistakes",
+    "rows",
+    "side_tables",
+    "upkeep",
+]

@@ -6,14 +6,24 @@ import asyncio
 from copy import deepcopy
 from random import Random
 
+from iotdb_cluster.backup.restore.reasons import InsertReason
 from tests.installation.checks import Reader, names_in, refresh_views
+from tests.installation.cluster import Cluster
 from tests.installation.installation import Backup, Installation
 from tests.installation.known_faults import KnownFault
-from tests.installation.model import check_rows
-from tests.installation.sessions import password_of
+from tests.installation.model import Violation, check_rows
+from tests.installation.sessions import Sessions, password_of
 from tests.installation.steps.registry import Subject, step
 
-DEFINITIONS = Subject.TABLE | Subject.COLUMNS | Subject.TTL | Subject.CUSTOMER | Subject.ACCOUNTS | Subject.ATTRIBUTES
+DEFINITIONS = (
+    Subject.TABLE
+    | Subject.COLUMNS
+    | Subject.TTL
+    | Subject.CUSTOMER
+    | Subject.ACCOUNTS
+    | Subject.ATTRIBUTES
+    | Subject.SIDE_TABLES
+)
 INSERTED_SHARE = 0.3  # of the restores; the others install files
 
 
@@ -24,25 +34,40 @@ async def _take_backup(installation: Installation) -> Backup:
     return installation.backup
 
 
-async def _restore(installation: Installation, rng: Random, repeated: str, **selection: str) -> None:
-    edge = installation.edge
-    listing = await edge.nodetool("backups", edge.cluster.members[0], repository=edge.cluster.repository)
+async def restore_latest(sessions: Sessions, rng: Random, repeated: str, **selection: str) -> None:
+    cluster = sessions.cluster
+    listing = await sessions.nodetool("backups", cluster.members[0], repository=cluster.repository)
     snapshot = listing["snapshots"][-1]["id"]
     insert_rows = rng.random() < INSERTED_SHARE
-    await edge.job("restore", repeated=repeated, snapshot=snapshot, insert_rows=insert_rows, **selection)
+    result = await sessions.job("restore", repeated=repeated, snapshot=snapshot, insert_rows=insert_rows, **selection)
+    reasons = {part["reason"] for part in result.get("inserted", ())} - {InsertReason.SMALL, InsertReason.UNDECLARED}
+    if reasons and not insert_rows:
+        raise Violation("a restore inserts rows although it could install files", reasons)
 
 
-def _go_back_to(installation: Installation, backup: Backup) -> None:
+def lose_all_nodes(cluster: Cluster) -> None:
+    """Replace a cluster with a new, empty one."""
+    for node in cluster.members:
+        cluster.kill(node)
+    cluster.wipe()
+    for node in cluster.members:
+        cluster.start(node)
+
+
+def go_back_to(installation: Installation, backup: Backup) -> None:
     installation.restores += 1
     installation.table.replace(backup.states)
     installation.defined = deepcopy(backup.definitions)
     installation.at_center.has_view_break = True
 
 
-async def _finish_recovery(installation: Installation) -> None:
+async def finish_recovery(installation: Installation, *tables: str) -> None:
+    """Wait until the center has noticed the break of some tables, by default of all."""
     await installation.edge.nodetool("erase-expired")  # a restored TTL has a new grace period
     await installation.edge.execute("FLUSH LINK up")
-    installation.at_center.horizon = installation.now_ms()
+    copies = installation.at_center.copies
+    for name in tables or copies:
+        copies[name].record_break(installation.now_ms())
 
 
 @step(2, changes=Subject.BACKUP, needs=DEFINITIONS)
@@ -55,7 +80,7 @@ async def back_up(installation: Installation, rng: Random) -> None:
 @step(2, changes=Subject.BACKUP, needs=DEFINITIONS)
 async def restore_copy(installation: Installation, rng: Random) -> None:
     backup = installation.backup or await _take_backup(installation)
-    await _restore(installation, rng, "exists", database="cold", new_database="rescued")
+    await restore_latest(installation.edge, rng, "exists", database="cold", new_database="rescued")
     reader = Reader("the restored copy", installation.edge, rng)
     rows = await reader.rows(names_in("rescued", backup.definitions))
     check_rows("the restored copy", rows, backup.states)
@@ -69,10 +94,10 @@ async def drop_and_restore_table(installation: Installation, rng: Random) -> Non
     backup = await _take_backup(installation)
     with installation.refusing(KnownFault.DROPPED_TABLE):
         await installation.edge.execute("DROP TABLE IF EXISTS {table}")
-        _go_back_to(installation, backup)
+        go_back_to(installation, backup)
         await asyncio.sleep(rng.uniform(0, 2))
         table = installation.defined.names["table"].removeprefix("cold.")
-        await _restore(installation, rng, "exists", database="cold", table=table)
+        await restore_latest(installation.edge, rng, "exists", database="cold", table=table)
     await installation.define_views()
 
     # A grant on the database no longer follows a tag that was renamed in the dropped table.
@@ -81,7 +106,7 @@ async def drop_and_restore_table(installation: Installation, rng: Random) -> Non
         defined.granted_tags.append(defined.names["site"])
         for site in sorted(defined.customer_sites):
             await installation.edge.execute(f"GRANT ALL ON DATABASE cold WHERE {{site}} = '{site}' TO USER acme")
-    await _finish_recovery(installation)
+    await finish_recovery(installation, "rooms")
 
 
 @step(1.5, changes=Subject.BACKUP | Subject.TABLE | Subject.CLUSTER, needs=DEFINITIONS)
@@ -90,17 +115,13 @@ async def restore_cluster(installation: Installation, rng: Random) -> None:
     edge = installation.edge
     backup = installation.backup or await _take_backup(installation)
     installation.note("all nodes are lost")
-    for node in edge.cluster.members:
-        edge.cluster.kill(node)
-    edge.cluster.wipe()
+    lose_all_nodes(edge.cluster)
     installation.damaged_node = 0
-    _go_back_to(installation, backup)
+    go_back_to(installation, backup)
 
-    for node in edge.cluster.members:
-        edge.cluster.start(node)
     await edge.until_serving()
-    await _restore(installation, rng, "has databases")
+    await restore_latest(installation.edge, rng, "has databases")
     await edge.until_reported("paused")
     await edge.execute(f"ALTER LINK up PASSWORD '{password_of('gateway')}'")
     await edge.execute("ALTER LINK up RESUME")
-    await _finish_recovery(installation)
+    await finish_recovery(installation)

@@ -1,4 +1,4 @@
-"""Faults of machines, disks and networks. All but a flipped bit end by themselves."""
+"""Faults of machines and networks, which end by themselves."""
 
 from __future__ import annotations
 
@@ -8,6 +8,10 @@ from random import Random
 from tests.installation.installation import Installation
 from tests.installation.sessions import Sessions
 from tests.installation.steps.registry import Subject, step
+
+STATEMENT_S = 0.03  # a fault waits up to this long, so that it strikes within the statements that start with it
+POWER_CUT_WAIT_S = 3
+POWER_POLL_S = 0.25
 
 
 async def _interrupt(installation: Installation, sessions: Sessions, nodes: list[int], seconds: float) -> None:
@@ -22,20 +26,45 @@ async def _interrupt(installation: Installation, sessions: Sessions, nodes: list
 
 @step(3, needs=Subject.AVAILABILITY)
 async def crash(installation: Installation, rng: Random) -> None:
+    await asyncio.sleep(rng.uniform(0, STATEMENT_S))
     node = rng.choice(installation.edge.cluster.members)
     await _interrupt(installation, installation.edge, [node], rng.uniform(0.1, 2))
 
 
 @step(needs=Subject.AVAILABILITY)
 async def blackout(installation: Installation, rng: Random) -> None:
+    await asyncio.sleep(rng.uniform(0, STATEMENT_S))
     await _interrupt(installation, installation.edge, list(installation.edge.cluster.members), rng.uniform(0.1, 2))
 
 
-@step(2, changes=Subject.AVAILABILITY, needs=Subject.CLUSTER, nodes_min=3)
+async def _cut_power_at_disk_call(installation: Installation, node: int, rng: Random) -> None:
+    cluster = installation.edge.cluster
+    disk = cluster.machines.disk(node)
+    calls = rng.randrange(1, rng.choice((30, 120, 400)))
+    installation.note(f"node {node} will lose power after {calls} disk calls")
+    disk.cut_at = disk.calls + calls
+    for _ in range(int(POWER_CUT_WAIT_S / POWER_POLL_S)):
+        await asyncio.sleep(POWER_POLL_S)
+        if not cluster.machines.is_running(node):
+            break
+    disk.cut_at = None
+    if node in cluster.members:
+        cluster.start(node)
+
+
+@step(2, needs=Subject.AVAILABILITY, is_simulated=True)
+async def power_cut(installation: Installation, rng: Random) -> None:
+    for _ in range(rng.randint(1, 2)):
+        await _cut_power_at_disk_call(installation, rng.choice(installation.edge.cluster.members), rng)
+
+
+@step(4, changes=Subject.AVAILABILITY, needs=Subject.CLUSTER, nodes_min=3)
 async def outage(installation: Installation, rng: Random) -> None:
-    """Keep a node down for longer than a short log reaches back."""
+    """Keep a node down for longer than a short log reaches back. It may lose power while it catches up."""
     node = rng.choice(installation.edge.cluster.members)
     await _interrupt(installation, installation.edge, [node], rng.uniform(8, 14))
+    if installation.edge.cluster.machines and rng.random() < 0.5:
+        await _cut_power_at_disk_call(installation, node, rng)
 
 
 @step(needs=Subject.CLUSTER)
@@ -56,18 +85,6 @@ async def isolate(installation: Installation, rng: Random) -> None:
 
 @step()
 async def crash_center(installation: Installation, rng: Random) -> None:
-    await _interrupt(installation, installation.center, installation.center.cluster.members, rng.uniform(0.1, 5))
-
-
-@step(3, needs=Subject.CLUSTER, nodes_min=3)
-async def flip_bits(installation: Installation, rng: Random) -> None:
-    cluster = installation.edge.cluster
-    if installation.damaged_node not in cluster.members:
-        if installation.damaged_node:
-            return  # its replacement may not have all data yet
-        installation.damaged_node = rng.choice(cluster.members)
-    files = [(path, size) for path, size in sorted(cluster.data_files(installation.damaged_node).items()) if size]
-    for path, size in rng.sample(files, min(len(files), rng.choice((1, 3, 8)))):
-        offset = rng.randrange(size)
-        installation.note(f"a bit flips on node {installation.damaged_node}, at byte {offset} of {path}")
-        cluster.flip_bit(installation.damaged_node, path, offset)
+    await _interrupt(
+        installation, installation.center, [rng.choice(installation.center.cluster.members)], rng.uniform(0.1, 5)
+    )

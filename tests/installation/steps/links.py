@@ -6,7 +6,9 @@ import asyncio
 from random import Random
 
 from tests.installation.installation import Installation
+from tests.installation.queries import HOURLY, VIEW_COLUMNS
 from tests.installation.steps.registry import Subject, step
+from tests.support.simulated_wan import Fate
 
 
 @step(changes=Subject.LINK, needs=Subject.CLUSTER)
@@ -22,10 +24,36 @@ async def verify_link(installation: Installation, _: Random) -> None:
     await installation.edge.select("VERIFY LINK up")
 
 
-@step(2)
+@step(2, is_simulated=True)
+async def cut_line(installation: Installation, rng: Random) -> None:
+    with installation.line.cut():
+        await asyncio.sleep(rng.uniform(0.5, 7))
+
+
+@step(2, is_simulated=True)
+async def disturb_requests(installation: Installation, rng: Random) -> None:
+    """Lose or hold some of the link's next requests or their responses, and deliver those that were held earlier."""
+    line = installation.line
+    for _ in range(rng.randint(1, 3)):
+        line.fates += [*[Fate.DELIVERED] * rng.randrange(6), rng.choice((*Fate, Fate.HELD))]
+    await asyncio.sleep(rng.uniform(0, 2))
+    await line.deliver_held()
+
+
+@step(3, needs=Subject.CENTER)
 async def load_at_center(installation: Installation, rng: Random) -> None:
-    """Give the center the history of a device that the edge does not know."""
-    rows = [installation.new_row(rng, "retired", installation.late_time(rng)) for _ in range(40)]
-    installation.at_center.own_rows += rows
-    values = ", ".join(str(("depot", *row)) for row in rows)
-    await installation.center.execute(f"INSERT INTO {{table}} (origin, time, site, unit, temp, door) VALUES {values}")
+    """Give the center history that the edge lacks: of the edge's site, of another one, and in the copy of a view."""
+    model = installation.at_center
+    center = installation.center
+    for origin, loaded in (("depot", model.own_rows), ("harbor", model.other_sites_rows)):
+        units = rng.choices(["retired", *installation.sites], k=40)
+        rows = [installation.new_row(rng, unit, installation.late_time(rng)) for unit in units]
+        loaded.extend(rows)
+        values = ", ".join(str((origin, *row)) for row in rows)
+        await center.execute(f"INSERT INTO {{table}} (origin, time, site, unit, temp, door) VALUES {values}")
+
+    unit = f"retired{len(model.own_view_rows)}"
+    windows = HOURLY.result([row._replace(unit=unit) for row in rows])
+    model.own_view_rows += windows
+    values = ", ".join(str(("depot", *window)) for window in windows)
+    await center.execute(f"INSERT INTO fleet.hourly (origin, {VIEW_COLUMNS['hourly']}) VALUES {values}")

@@ -29,6 +29,10 @@ class Subject(Flag):
     MEMBERS = auto()
     AVAILABILITY = auto()
     MODE = auto()
+    CENTER = auto()
+    SIDE_TABLES = auto()
+    CLOCKS = auto()
+    SPACE = auto()
 
 
 REASONS = {
@@ -45,6 +49,10 @@ REASONS = {
     Subject.MEMBERS: "a cluster makes one change of members at a time",
     Subject.AVAILABILITY: "one step would start a node that the other keeps down",
     Subject.MODE: "one step would end the read-only mode of the other",
+    Subject.CENTER: "the model must know the center's members and its own rows when it is copied or lost",
+    Subject.SIDE_TABLES: "the model of the side tables has one state for each row",
+    Subject.CLOCKS: "one wrong clock is outvoted only if the others are right",
+    Subject.SPACE: "one step would free the disk that the other has filled",
 }
 
 
@@ -55,6 +63,7 @@ class Step:
     changes: Subject
     needs: Subject
     nodes_min: int
+    is_simulated: bool  # it needs `Cluster.machines`, which real processes lack
 
     def conflict(self, other: Step) -> str:
         """Return why the two steps cannot overlap, or an empty string."""
@@ -66,12 +75,17 @@ STEPS: dict[str, Step] = {}
 
 
 def step(
-    weight: float = 1, *, changes: Subject = Subject.NONE, needs: Subject = Subject.NONE, nodes_min: int = 1
+    weight: float = 1,
+    *,
+    changes: Subject = Subject.NONE,
+    needs: Subject = Subject.NONE,
+    nodes_min: int = 1,
+    is_simulated: bool = False,
 ) -> Callable[[Action], Action]:
     """Declare a step, which has the name of its function."""
 
     def declare(action: Action) -> Action:
-        STEPS[action.__name__] = Step(action, weight, changes, needs, nodes_min)
+        STEPS[action.__name__] = Step(action, weight, changes, needs, nodes_min, is_simulated)
         return action
 
     return declare

@@ -83,16 +83,21 @@ async def delete_by_value(installation: Installation, rng: Random) -> None:
 async def delete_device(installation: Installation, rng: Random) -> None:
     unit = installation.example(rng).unit
     condition = of_unit(unit)
+    installation.at_center.range_deletes.append(condition)
     statement = f"DELETE DEVICES FROM {{table}} WHERE {condition.sql}"
     await installation.change(Correction(condition.holds, lambda _: None), statement)
     installation.defined.models.pop(unit, None)
 
 
-@step(changes=Subject.ATTRIBUTES, needs=Subject.TABLE)
+@step(changes=Subject.ATTRIBUTES, needs=Subject.TABLE | Subject.TTL)
 async def set_attribute(installation: Installation, rng: Random) -> None:
+    models = installation.defined.models
     unit = installation.example(rng).unit
-    model = installation.defined.models[unit] = f"mark{rng.randrange(100)}"
-    await installation.edge.execute(f"UPDATE {{table}} SET model = '{model}' WHERE {of_unit(unit).sql}")
+    changes = {unit: f"mark{rng.randrange(100)}"} | {other: None for other in models if rng.random() < 0.5}
+    for unit, model in changes.items():
+        models[unit] = model
+        value = repr(model) if model else "NULL"
+        await installation.edge.execute(f"UPDATE {{table}} SET model = {value} WHERE {of_unit(unit).sql}")
 
 
 @step(2, needs=Subject.TABLE)

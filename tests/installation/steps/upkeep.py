@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
+from iotdb_cluster.node import ClusterNode
+from iotdb_cluster.storage import MergeRequest
 from tests.installation.installation import Installation
+from tests.installation.sessions import until
 from tests.installation.steps.registry import Subject, step
 
 LISTINGS = (
@@ -33,6 +36,20 @@ async def flush(installation: Installation, _: Random) -> None:
 async def merge(installation: Installation, rng: Random) -> None:
     await installation.edge.execute("FLUSH")
     await installation.edge.execute(rng.choice(("MERGE", "FULL MERGE")), tables=False)
+
+
+@step(needs=Subject.MEMBERS, nodes_min=2, is_simulated=True)
+async def merge_one_node(installation: Installation, rng: Random) -> None:
+    """Flush and merge on one node, so that the replicas have different files."""
+    cluster = installation.edge.cluster
+
+    async def flush_and_merge(node: ClusterNode) -> None:
+        for group in list(node.context.machines):
+            await node.maintenance.checkpointer.checkpoint(group)
+        for machine in node.context.machines.values():
+            machine.data.store.compaction.request_merge(MergeRequest.FULL)
+
+    await until("a merge", lambda: cluster.machines.try_on(rng.choice(cluster.members), flush_and_merge))
 
 
 @step(changes=Subject.MODE, needs=Subject.CLUSTER)

@@ -15,7 +15,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.channels import Channel, ChannelError, Endpoint, RequestTooLarge
-from iotdb_cluster.simulation.links.clusters import SimulatedCluster
+from tests.support.link_ends import SimulatedCluster
 
 FAILURE_S: Final = (0.01, 1.0)  # the time after which a sender notices a loss
 NEW_NODE_SHARE: Final = 0.02  # of the requests; a load balancer gives a new TCP connection to another node

@@ -1,0 +1,87 @@
+"""What only the simulation can do to a cluster: reach its disks, its clocks and the inside of its nodes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
+from typing import NamedTuple
+
+from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.node import ClusterNode
+from iotdb_cluster.simulation.disk import SimulatedDisk
+from iotdb_cluster.simulation.file_loss import DiskImage, put_back, take_image
+from iotdb_cluster.simulation.nodes import node_name
+from iotdb_cluster.simulation.world import Simulation
+
+GRACE_S = 90  # of a shortened TTL or a step of the clocks; longer than any mistake lasts
+DISK_RESERVE_BYTES = 16 * MIB
+
+
+class DiskCopy(NamedTuple):
+    files: DiskImage
+    damaged_paths: frozenset[str] = frozenset()
+
+
+class Machines:
+    """The simulated machines of a cluster, by the numbers of their nodes."""
+
+    def __init__(self, simulation: Simulation) -> None:
+        self.nodes: dict[int, ClusterNode] = {}  # as of their last start
+        self._simulation = simulation
+
+    def is_running(self, node: int) -> bool:
+        return self._simulation.is_running(node_name(node))
+
+    def disk(self, node: int) -> SimulatedDisk:
+        return self._simulation.nodes[node_name(node)].disk
+
+    def copy_disk(self, node: int) -> DiskCopy:
+        return DiskCopy(take_image(self.disk(node)), frozenset(self.disk(node).damaged_paths))
+
+    def replace_disk(self, node: int, copy: DiskCopy) -> None:
+        """Replace all files of a stopped node, which does not count as damage."""
+        disk = self.disk(node)
+        disk.cut_at = None
+        put_back(disk, copy.files)
+        disk.damaged_paths = set(copy.damaged_paths)
+
+    @contextmanager
+    def wrong_clocks(self, nodes: Sequence[int], step_ms: int) -> Iterator[None]:
+        clocks = [self._simulation.nodes[node_name(node)].clock for node in nodes]
+        for clock in clocks:
+            clock.jump(step_ms)
+        yield
+        for clock in clocks:
+            clock.jump(-step_ms)
+
+    @contextmanager
+    def expecting_rejection(self, node: int) -> Iterator[None]:
+        """Allow a node to exit because its peers reject it."""
+        is_expected = self._simulation.expected
+        self._simulation.expected = lambda name, error: (
+            is_expected(name, error) or (name == node_name(node) and isinstance(error, NodeRejected))
+        )
+        yield
+        self._simulation.expected = is_expected
+
+    async def try_on(self, node: int, work: Callable[[ClusterNode], Awaitable[object]]) -> bool:
+        """Run work inside a node, and return False if that does not serve, refuses it or stops."""
+
+        async def attempt() -> bool:
+            if not self.nodes[node].serving:
+                return False
+            try:
+                await work(self.nodes[node])
+            except CallerError:
+                return False
+            return True
+
+        machine = self._simulation.nodes[node_name(node)]
+        if (run := machine.run) is None:
+            return False
+        task = self._simulation.spawn_on(machine.name, attempt())
+        await asyncio.wait([task])
+        return not task.cancelled() and machine.run is run and task.result()
