@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -15,6 +16,8 @@ from tests.installation.side_tables import SideTable
 from tests.installation.wire import RequestFailed
 
 REMOVALS = ("DELETE FROM {table}", "DROP TABLE IF EXISTS {table}", "DROP DATABASE IF EXISTS cold")
+MAINTENANCE_S = 11  # two rounds of expiry, and one of cleanup
+OVERDUE_MS = 4_000
 
 # Findings of `doctor`, by the cause that justifies them.
 DAMAGE = re.compile(r"corrupt|damage|repaired|replicas differ|salvaged")
@@ -118,6 +121,20 @@ async def check_doctor(installation: Installation, sessions: Sessions) -> None:
             raise Violation("doctor reports damage that did not happen", invented)
 
     await retry("the wait for a clean report from doctor", attempt)
+
+
+async def check_maintenance(installation: Installation) -> None:
+    """Check that no job of a simulated node stays blocked or keeps failing. `doctor` would wait longer than a run."""
+    clusters = [sessions.cluster for sessions in (installation.edge, installation.center)]
+    nodes = [cluster.machines.nodes[node] for cluster in clusters if cluster.machines for node in cluster.members]
+
+    async def attempt() -> None:
+        if overdue := {node.context.id: jobs for node in nodes if (jobs := node.context.runner.overdue(OVERDUE_MS))}:
+            raise RequestFailed(str(overdue))
+
+    if nodes:
+        await asyncio.sleep(MAINTENANCE_S)
+        await retry("the wait for overdue maintenance jobs", attempt)
 
 
 async def check_replicas(sessions: Sessions) -> None:

@@ -97,6 +97,7 @@ class Scenario:
         await center_checks.check_link_is_complete(installation, rng)
         await checks.check_archive(installation, rng)
         await checks.check_replicas(installation.edge)
+        await checks.check_maintenance(installation)
         await checks.check_doctor(installation, installation.center)
         await checks.check_space_is_freed(installation, rng)
 

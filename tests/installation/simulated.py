@@ -17,6 +17,7 @@ from unittest.mock import patch
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.runtime import job_activity
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.server.http.listener import WebPort
 from iotdb_cluster.server.mqtt.listener import MqttPort
@@ -40,6 +41,7 @@ from tests.installation.scenario import LIMIT_MS, Outcome, Scenario
 PORTS = {"meta": nodes.META_PORT, "client": nodes.CLIENT_PORT, "web": 18080, "mqtt": 1883, "postgres": 5432}
 CENTER_NODE = 51
 POWER_CUT_SHARE = 0.7  # of the crashes
+FORGET_FAILURES_MS = 30_000  # of maintenance work that is no longer attempted
 SETTINGS = {"web_plain_passwords": True, "ttl_grace_ms": GRACE_S * 1000, "disk_free_min_bytes": DISK_RESERVE_BYTES}
 
 
@@ -172,6 +174,7 @@ def simulate(plan: Plan, excused: Collection[KnownFault] = tuple(KnownFault)) ->
     with (
         cheap_passwords(),
         _rare_collections(),
+        patch.object(job_activity, "FORGET_MS", FORGET_FAILURES_MS),
         use_thresholds(_thresholds(plan)),
         Simulation(plan.seed) as simulation,
         _failing_on_logged_bugs(simulation),

@@ -14,7 +14,7 @@ from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.tables.changes import AnyChange
 from iotdb_cluster.tables.parsing.parser import parse_statement
 from iotdb_cluster.tables.statements import Define, TableStatement, TreeStatement
-from tests.installation.plan import Plan, PlannedStep
+from tests.installation.plan import STEPS_PER_ROUND, Plan, PlannedStep, parse_rounds
 from tests.installation.simulated import simulate
 from tests.installation.steps import STEPS
 
@@ -54,9 +54,20 @@ def test_each_kind_is_sent_or_excluded_with_a_reason(group: str) -> None:
 
 @pytest.mark.slow
 def test_the_steps_send_exactly_the_listed_kinds() -> None:
-    names = [name for name, step in STEPS.items() if step.nodes_min == 1]
-    names.insert(names.index("resize"), "resize")  # the second one removes a node
-    outcome = simulate(Plan(1, 1, tuple((PlannedStep(name, 1),) for name in names), devices=()))
+    # These seeds choose the side table in the tree. A second resize removes a node.
+    first = parse_rounds("mistype_side_ttl:13+resize,change_side_table:1+delete_device,recreate_side_table:0")
+    rounds: list[list[str]] = []
+    for name in (name for name, step in STEPS.items() if step.nodes_min == 1):
+        fitting = (names for names in rounds if not any(STEPS[name].conflict(STEPS[other]) for other in names))
+        if names := next((names for names in fitting if len(names) < max(STEPS_PER_ROUND)), None):
+            names.append(name)
+        else:
+            rounds.append([name])
+    rounds.sort(key=lambda names: "resize" not in names)  # before the added node is lost
+    plan = Plan(9, 1, first + tuple(tuple(PlannedStep(name, 1) for name in names) for names in rounds), devices=())
+    assert plan.choice("holds_deletes")
+
+    outcome = simulate(plan)
     assert not outcome.failure, outcome.report
     sent = {_kind_of(*statement) for statement in outcome.statements}
     sent |= {("nodetool", command) for command in outcome.commands}

@@ -36,20 +36,20 @@ async def _has_true_time(installation: Installation, node: int) -> bool:
 async def mistype_side_ttl(installation: Installation, rng: Random) -> None:
     """Give a table, a view, a database or a device far too short a TTL. New rows must still be accepted."""
     edge = installation.edge
+    target = rng.choice(("source", "view", "device"))
     table = await pick_side_table(installation, rng)
     unit = rng.choice(UNITS)
     ttl_ms = rng.choice((365, 3 * DAY))
-    target = rng.choice(("source", "view", "device" if table.is_in_tree else "source"))
-    if target == "source":
-        await table.set_ttl(ttl_ms)
-        correct = partial(table.set_ttl, table.ttl_ms)
-    elif target == "view":
+    if target == "view":
         statement = f"ALTER MATERIALIZED VIEW cold.{table.name}_hourly SET PROPERTIES TTL="
         await edge.execute(f"{statement}{ttl_ms}")
         correct = partial(edge.execute, f"{statement}'INF'")
-    else:
+    elif target == "device" and table.is_in_tree:
         await edge.execute(f"SET TTL TO {device_path(unit)} {ttl_ms}", tables=False)
         correct = partial(edge.execute, f"UNSET TTL FROM {device_path(unit)}", tables=False)
+    else:
+        await table.set_ttl(ttl_ms)
+        correct = partial(table.set_ttl, table.ttl_ms)
 
     await asyncio.sleep(rng.uniform(0, 2))
     await table.insert(unit, [0])
