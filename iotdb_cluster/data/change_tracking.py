@@ -1,4 +1,4 @@
-"""Records which time ranges of a materialized view are out of date. See docs/design/materialized-views.md.
+"""Records which times and groups of a materialized view are out of date. See docs/design/materialized-views.md.
 
 Each data group has one tracker per view, identified by the id of the view's hidden database. Trackers are part of the
 replicated state, so a change and its record are applied atomically.
@@ -16,7 +16,15 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, subtract, unite
-from iotdb_cluster.data.bodies import EntryBody, EntryKind, EntryScope
+from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope
+from iotdb_cluster.data.changed_devices import (
+    ChangeGrid,
+    DeviceChange,
+    add_change,
+    block_changes,
+    selector_of,
+    without_times,
+)
 from iotdb_cluster.data.changed_ranges import merge_ranges, with_rows
 from iotdb_cluster.data.changes import (
     AttributesSet,
@@ -46,11 +54,27 @@ class TrackedSource(msgspec.Struct, frozen=True):
     version: str
 
 
+class TrackerDetail(msgspec.Struct):
+    """The changes of a tracker that concern only some devices. Since cluster level 10.
+
+    `new_common` and `new` are the changes that were pending at the last claim, which has `replaced` an earlier one.
+    The holder of both claims thus knows exactly what has changed between them.
+    """
+
+    step: int  # of the `ChangeGrid`
+    pending: list[DeviceChange] = []
+    claimed: list[DeviceChange] = []
+    replaced: tuple[int, int, int] = (0, 0, 0)
+    new_common: Intervals = ()
+    new: list[DeviceChange] = []
+
+
 class ChangeTracker(msgspec.Struct):
     """One data group's record of the changes that a view may not reflect yet.
 
     `claim` is the node, start number and sequence of the last claim's request id. Changes since then are pending, and
-    earlier ones are claimed.
+    earlier ones are claimed. The times in `pending` and `claimed` apply to all devices. The two lists of devices have
+    those whose attributes have changed.
     """
 
     source: TrackedSource
@@ -59,6 +83,14 @@ class ChangeTracker(msgspec.Struct):
     claimed: Intervals = ()
     pending_devices: tuple[str, ...] = ()
     claimed_devices: tuple[str, ...] = ()
+    detail: TrackerDetail | msgspec.UnsetType = msgspec.UNSET
+
+    def summary(self) -> ChangeTracker:
+        """Return a copy in which all changes apply to all devices."""
+        detail = self.detail or TrackerDetail(0)
+        pending = unite([self.pending, *(change.times for change in detail.pending)])
+        claimed = unite([self.claimed, *(change.times for change in detail.claimed)])
+        return msgspec.structs.replace(self, pending=pending, claimed=claimed, detail=msgspec.UNSET)
 
     def record(self, change: DataChange, *, is_own: bool) -> None:
         """Record a change of a source, or if it `is_own`, of the view's rows: an earlier refresh may still write."""
@@ -67,7 +99,7 @@ class ChangeTracker(msgspec.Struct):
                 if not is_own or not self.is_from_claimant(change.request):
                     self.add_rows(change.blocks)
             case RangeDeleted():
-                self.add_ranges(((change.low, change.high),))
+                self.add_selected(((change.low, change.high),), map(selector_of, change.patterns))
             case AttributesSet():
                 for key in self.source.attributes:
                     if key in change.outdated_devices:
@@ -83,9 +115,21 @@ class ChangeTracker(msgspec.Struct):
     def add_ranges(self, ranges: Intervals) -> None:
         self.pending = merge_ranges(self.pending, ranges)
 
+    def add_selected(self, times: Intervals, selectors: Iterable[str]) -> None:
+        if self.detail:
+            self.pending = add_change(self.detail.pending, self.pending, times, selectors)
+        else:
+            self.add_ranges(times)
+
     def add_rows(self, blocks: Sequence[Block]) -> None:
-        """Record the grid cells in which these blocks have rows."""
-        self.pending = with_rows(self.pending, blocks, self.source.width, self.source.origin)
+        """Record the devices of these blocks, and the grid cells in which they have rows."""
+        if not self.detail:
+            self.pending = with_rows(self.pending, blocks, self.source.width, self.source.origin)
+            return
+        grid = ChangeGrid(self.source.width, self.source.origin, self.detail.step)
+        for block in filter(len, blocks):
+            for times, devices in block_changes(block, self.pending, grid):
+                self.add_selected(times, devices)
 
     def add_devices(self, devices: Iterable[str]) -> None:
         if self.pending == ALL_TIME:
@@ -100,20 +144,21 @@ class ChangeTracker(msgspec.Struct):
         return (request.node, request.start) == (node, start) and request.sequence > sequence
 
 
-class ClaimChanges(EntryBody[ChangeTracker], frozen=True):
+class ClaimChanges(EntryBody[ChangeTracker], frozen=True, omit_defaults=True):
     """A log entry that begins a refresh: it creates the tracker if necessary, and claims its pending changes."""
 
     kind: ClassVar = EntryKind.CLAIM_CHANGES
     scope: ClassVar = EntryScope.DATABASE
     needs_request: ClassVar = True
     source: TrackedSource
+    step: Count = 0  # since cluster level 10: unless it is 0, the tracker gets a `TrackerDetail`
 
 
-class ReleaseChanges(EntryBody[None], frozen=True):
+class ReleaseChanges(EntryBody[None], frozen=True, omit_defaults=True):
     """A log entry that removes the `refreshed` ranges from a claim, unless a later claim has replaced it.
 
     The claimed devices are replaced by `device_ranges`, the times of their rows and of the counter readings that
-    follow a change.
+    follow a change. Since cluster level 10, `device_changes` has such times with the selectors of their devices.
     """
 
     kind: ClassVar = EntryKind.RELEASE_CHANGES
@@ -122,6 +167,7 @@ class ReleaseChanges(EntryBody[None], frozen=True):
     claim: tuple[int, int, int]
     refreshed: Intervals
     device_ranges: Intervals
+    device_changes: tuple[tuple[Intervals, tuple[str, ...]], ...] = ()
 
 
 class ChangeTrackers:
@@ -152,13 +198,22 @@ class ChangeTrackers:
 
     # --- refreshes ----------------------------------------------------------------------------------------------------
 
-    def claim(self, view: int, source: TrackedSource, request: RequestId, stored: Iterable[int]) -> None:
+    def claim(self, view: int, source: TrackedSource, request: RequestId, stored: Iterable[int], step: int = 0) -> None:
         """Claim a view's pending changes. `stored` are the ids of the databases that have data in this group."""
         tracker = self.by_view.get(view)
         if tracker is None or tracker.source != source:
             tracker = self._start(view, source, stored)
-        tracker.claim = request.node, request.start, request.sequence
+        if step:
+            tracker.detail = tracker.detail or TrackerDetail(step)
+            tracker.detail.step = step
         tracker.claimed = merge_ranges(tracker.claimed, tracker.pending)
+        if detail := tracker.detail:
+            for change in detail.pending:
+                tracker.claimed = add_change(detail.claimed, tracker.claimed, change.times, change.selectors)
+            detail.replaced = tracker.claim
+            detail.new_common, detail.new = tracker.pending, detail.pending
+            detail.pending = []
+        tracker.claim = request.node, request.start, request.sequence
         tracker.claimed_devices = tuple(sorted({*tracker.claimed_devices, *tracker.pending_devices}))
         tracker.pending, tracker.pending_devices = (), ()
 
@@ -175,6 +230,11 @@ class ChangeTrackers:
         if tracker is not None and tracker.claim == body.claim:
             tracker.claimed = merge_ranges(subtract(unite([tracker.claimed, body.device_ranges]), body.refreshed))
             tracker.claimed_devices = ()
+            if detail := tracker.detail:
+                detail.claimed = without_times(detail.claimed, body.refreshed)
+                detail.new_common, detail.new = (), []
+                for times, selectors in body.device_changes:
+                    tracker.claimed = add_change(detail.claimed, tracker.claimed, times, selectors)
 
     # --- links --------------------------------------------------------------------------------------------------------
 
@@ -203,6 +263,10 @@ class ChangeTrackers:
             tracker.add_ranges(other.pending)
             tracker.claimed = merge_ranges(tracker.claimed, other.claimed)
             tracker.add_devices(other.pending_devices + other.claimed_devices)
+            if other.detail:
+                tracker.detail = tracker.detail or TrackerDetail(other.detail.step)
+                for change in other.detail.pending + other.detail.claimed:
+                    tracker.add_selected(change.times, change.selectors)
         for database_id in arriving:
             for view, tracker in self.watching.get(database_id, ()):
                 if view not in imported.by_view or imported.by_view[view].source != tracker.source:
@@ -214,7 +278,8 @@ class ChangeTrackers:
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields of a checkpoint or an export. Empty ones are omitted, as older nodes expect."""
-        views = {"trackers": msgspec.to_builtins(sorted(self.by_view.items()))} if self.by_view else {}
+        trackers = msgspec.to_builtins(sorted(self.by_view.items()), order="deterministic")
+        views = {"trackers": trackers} if self.by_view else {}
         return views | self.links.to_json()
 
     @classmethod

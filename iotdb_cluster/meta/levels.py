@@ -45,6 +45,7 @@ class Features(NamedTuple):
     file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
     exclusive_restores: bool  # clients cannot write until a full restore is complete
     secrets: bool  # accounts have generated secrets, and a password change can name the hash that it replaces
+    changes_by_device: bool  # the trackers of materialized views record which devices have changed
     exact_counts: bool  # a replica counts points as of exactly the log index that it reports
     outvoted_remains: bool  # a salvage falls back on the files of outvoted replicas
     overwrite_checks: bool  # a backup records the shards whose overlapping files hold no overwritten value
@@ -68,6 +69,7 @@ FEATURE_LEVELS: Final = {
     "file_summaries": 9,
     "exclusive_restores": 10,
     "secrets": 10,
+    "changes_by_device": 10,
     "exact_counts": 10,
     "outvoted_remains": 10,
     "overwrite_checks": 10,

@@ -14,7 +14,6 @@ from operator import methodcaller
 from typing import TypeVar
 
 import numpy as np
-from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import (
     NodeContext,
@@ -84,7 +83,7 @@ class CensusServing:
         await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
         data = self._node.machines[request.group].data
         tracker = data.tracker(request.view)
-        return TrackerResponse(None if tracker is None else structs.replace(tracker), data.is_receiving)
+        return TrackerResponse(None if tracker is None else tracker.summary(), data.is_receiving)
 
     async def _deletions(self, request: GroupRequest, _: Deadline) -> LastDeletions:
         group = leader_replica(self._node.driver, request.group)

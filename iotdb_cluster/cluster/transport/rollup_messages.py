@@ -19,7 +19,7 @@ class ReadTracker(PeerMessage, frozen=True):
 
 
 class TrackerResponse(PeerMessage, frozen=True):
-    """A group's change tracker, if it has one. While it `is_receiving` slots, it may lack their changes."""
+    """The summary of a group's tracker, if it has one. While it `is_receiving` slots, it may lack their changes."""
 
     tracker: ChangeTracker | None
     is_receiving: bool

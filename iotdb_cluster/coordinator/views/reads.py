@@ -5,20 +5,22 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from contextlib import closing
 from functools import partial
+from typing import TypeVar
 
 import numpy as np
+import pyarrow as pa
 from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.postgres.quoting import quote_name
-from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, unite
+from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, covers, unite
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
-from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, check_result_types
 from iotdb_cluster.coordinator.views.nan_gaps import NanGaps
+from iotdb_cluster.coordinator.views.reader import ScopedReader
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.query.budget import MemoryAccount
@@ -31,22 +33,17 @@ from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
 from iotdb_cluster.table_sql.planner import PlanExtension
 from iotdb_cluster.table_sql.views.analysis import plan_rollup
 from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS, PreviousReadings, ViewCounters
-from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope, ViewLabels, keys_of
+from iotdb_cluster.tables.arrays import integer_array
+from iotdb_cluster.tables.catalog import Table, TableColumn
+from iotdb_cluster.tables.scans.devices import device_count
 from iotdb_cluster.tables.scans.interface import DeviceFilter, ListForm
 
+T = TypeVar("T")
+
+SAMPLED_KEYS_MAX = 20_000  # of each table, from which the bounds of parts are chosen
 FETCH_ROWS = 100_000
 COPIES = 3  # of the rows, at the peak of their comparison
-
-
-class _BoundReader(ClusterTableReader):
-    """A reader that resolves any name to one table. `bind_rollup` has checked the privileges on it."""
-
-    def __init__(self, node: NodeContext, session: Session, table: Table, now_ms: int) -> None:
-        super().__init__(node, session, now_ms)
-        self._table = table
-
-    def table(self, database: str | None, name: str) -> Table:
-        return structs.replace(self._table, database=database or self._table.database, name=name)
 
 
 class RollupReads:
@@ -72,46 +69,60 @@ class RollupReads:
             0, binding.owner, binding.rollup.zone, client, CURRENT_DIALECT, tables=True, database=database
         )
         times = ParseContext(zone_info(self._session.zone), precision=node.settings.timestamp_precision)
-        self.plan = plan_rollup(binding.rollup.query, times, self._reader(binding.source, 0).table)
+        reader = ScopedReader(node, self._session, 0, binding.source, {}, ALL_GROUPS)
+        self.plan = plan_rollup(binding.rollup.query, times, reader.table)
         check_result_types(binding, self.plan.columns)
         hidden = HIDDEN_COLUMNS if self.plan.counters else ()
         self.view = structs.replace(binding.view, columns=(*binding.view.columns, *hidden))
+        self.labels = ViewLabels(binding.source, binding.view, self.plan.key_columns)
 
     def _call(self, text: str = "") -> StatementCall:
         text, zone = text or self._binding.rollup.query, zone_info(self._session.zone)
         return StatementCall(self._session, text, zone, FETCH_ROWS, 0, self._next_query_id())
 
-    def _reader(self, table: Table, now_ms: int) -> _BoundReader:
-        self.latest_ms = max(self.latest_ms, now_ms)
-        return _BoundReader(self._node, self._session, table, now_ms)
+    def _key_columns(self, table: Table) -> dict[int, TableColumn]:
+        """Return the column of the view or of its source for each label that is a key."""
+        if table.id == self.view.id:
+            return {label: table.columns[index] for label, index in self.plan.key_columns.items()}
+        by_id = {column.id: column for column in table.columns}
+        return {label: by_id[label] for label in self.plan.key_columns}
 
-    async def computed_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
+    def _reader(self, table: Table, now_ms: int, scope: GroupScope = ALL_GROUPS) -> ScopedReader:
+        self.latest_ms = max(self.latest_ms, now_ms)
+        return ScopedReader(self._node, self._session, now_ms, table, self._key_columns(table), scope)
+
+    async def computed_rows(
+        self, low: int, high: int, account: MemoryAccount, scope: GroupScope = ALL_GROUPS
+    ) -> list[RowBatch]:
         """Run the view's query on the source's rows in [low, high], and charge its result to `account`."""
         extension = None
         if (counters := self.plan.counters) is not None:
             with closing(MemoryAccount(self._node.query_budget, self._node.settings)) as searched:
-                extension = PreviousReadings(await self._nan_gaps(counters, searched).lookbacks(low, high))
-        return await self._select(self._call(), self._binding.source, (low, high), account, extension)
+                extension = PreviousReadings(await self._nan_gaps(counters, searched, scope).lookbacks(low, high))
+        return await self._select(self._call(), self._binding.source, (low, high), account, scope, extension)
 
-    async def stored_rows(self, low: int, high: int, account: MemoryAccount) -> list[RowBatch]:
-        view = self.view
-        return await self._select(self._call(f"SELECT * FROM {quote_name(view.name)}"), view, (low, high), account)
+    async def stored_rows(
+        self, low: int, high: int, account: MemoryAccount, scope: GroupScope = ALL_GROUPS
+    ) -> list[RowBatch]:
+        call = self._call(f"SELECT * FROM {quote_name(self.view.name)}")
+        return await self._select(call, self.view, (low, high), account, scope)
 
-    async def next_readings(self, changed: Intervals) -> Intervals:
-        """Return time ranges with each counter's first reading after a changed range, whose step may have changed."""
+    async def dependent_times(self, changed: Intervals, scope: GroupScope = ALL_GROUPS) -> Intervals:
+        """Return times in the other windows that depend on changed rows: those of each counter's next reading."""
         node = self._node
         following: Intervals = ()
         if (counters := self.plan.counters) is None:
             return following
+        stale = await node.world.workers.run(self.plan.windows.covering, changed, pool=Pool.LONG)
         # A reading beyond the next changed range is also the first one after that range.
         for unchanged in complement(changed):
-            if unchanged[0] == INT64_MIN:
+            if unchanged[0] == INT64_MIN or covers(stale, *unchanged):
                 continue
             with closing(MemoryAccount(node.query_budget, node.settings)) as account:
                 call = self._call(counters.first_reading_times())
-                batches = await self._select(call, counters.source, unchanged, account)
+                batches = await self._select(call, counters.source, unchanged, account, scope)
                 arrays = [np.asarray(batch.columns[0].values) for batch in batches]
-                if after_gaps := await self._nan_gaps(counters, account).first_reading_times(*unchanged):
+                if after_gaps := await self._nan_gaps(counters, account, scope).first_reading_times(*unchanged):
                     arrays.append(np.array(after_gaps, np.int64))
                 for times in arrays:
                     following = await node.world.workers.run(self._with_times, following, times, pool=Pool.LONG)
@@ -120,9 +131,9 @@ class RollupReads:
     def _with_times(self, ranges: Intervals, times: Int64Array) -> Intervals:
         return coarsen(unite([ranges, self.plan.windows.cells_of(times)]), RANGES_MAX)
 
-    def _nan_gaps(self, counters: ViewCounters, account: MemoryAccount) -> NanGaps:
+    def _nan_gaps(self, counters: ViewCounters, account: MemoryAccount, scope: GroupScope) -> NanGaps:
         async def select(query: str, time_range: tuple[int, int]) -> list[RowBatch]:
-            return await self._select(self._call(query), counters.source, time_range, account)
+            return await self._select(self._call(query), counters.source, time_range, account, scope)
 
         return NanGaps(self._node, counters, select)
 
@@ -132,9 +143,10 @@ class RollupReads:
         table: Table,
         time_range: tuple[int, int],
         account: MemoryAccount,
+        scope: GroupScope,
         extension: PlanExtension | None = None,
     ) -> list[RowBatch]:
-        reader_at = partial(self._reader, table)
+        reader_at = partial(self._reader, table, scope=scope)
         result = await self._queries.execute_in_range(call, reader_at, time_range, extension=extension)
         batches = []
         try:
@@ -182,7 +194,43 @@ class RollupReads:
             times = yield from RowTimeProbe(reader, devices).edges(low, high, newest=newest, any_device=True)
             return list(map(int, times[:1]))
 
-        async def search(runner: QueryStepRunner) -> list[int]:
+        return await self._run(steps)
+
+    async def device_count(self, scope: GroupScope) -> int:
+        """Return about how many devices the source has in a scope."""
+        source = self._binding.source
+
+        def steps(now_ms: int) -> Steps[int]:
+            if scope.is_all and source.view is None:
+                return (yield from device_count(source))
+            return len((yield from self._reader(source, now_ms, scope).devices(source, DeviceFilter({}, ()))))
+
+        return await self._run(steps)
+
+    async def spaced_keys(self, scope: GroupScope, count: int) -> list[str]:
+        """Return up to `count` ascending keys that begin similar shares of a scope. One key means a single group."""
+
+        def sample(table: Table, now_ms: int) -> Steps[pa.Array]:
+            names = [column.name for column in self._key_columns(table).values()]
+            devices = yield from self._reader(table, now_ms, scope).devices(table, DeviceFilter({}, names))
+            keys = keys_of([devices.labels[name] for name in names])
+            sampled = keys.take(integer_array(np.arange(0, len(keys), len(keys) // SAMPLED_KEYS_MAX + 1))).unique()
+            return sampled if len(sampled) > 1 else keys.unique()
+
+        def spaced(samples: list[pa.Array]) -> list[str]:
+            keys = pa.concat_arrays(samples).unique().sort()
+            return [keys[index].as_py() for index in range(0, len(keys), max(1, -(-len(keys) // count)))]
+
+        if not self.plan.key_columns:
+            return []
+        # The view can have groups whose devices are gone.
+        samples = [await self._run(partial(sample, table)) for table in (self._binding.source, self._binding.view)]
+        return await self._node.world.workers.run(spaced, samples, pool=Pool.LONG)
+
+    async def _run(self, steps: Callable[[int], Steps[T]]) -> T:
+        """Run the steps that a function returns for the current time, as a query at strong consistency."""
+
+        async def search(runner: QueryStepRunner) -> T:
             runner.reads.require_latest()
             if needed := runner.query.needed_bytes:
                 await self._executor.queue.acquire(runner.query, needed, needed)

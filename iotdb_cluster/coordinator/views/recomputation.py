@@ -11,8 +11,11 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
-from iotdb_cluster.coordinator.views.refresher import RefreshResult, ViewRefresher
+from iotdb_cluster.coordinator.views.changes import StaleRange
+from iotdb_cluster.coordinator.views.gaps import MissedWindows
+from iotdb_cluster.coordinator.views.ranges import RangeRefresher, RefreshResult
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
+from iotdb_cluster.coordinator.views.slices import SliceWriter
 from iotdb_cluster.coordinator.views.suspects import clear_suspects
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.runtime.world import Pool
@@ -34,7 +37,7 @@ class RecomputedRange:
     incomplete: Intervals = ()
 
 
-class RangeRecomputer(ViewRefresher):
+class RangeRecomputer(SliceWriter):
     """Executes one REFRESH with a time range, on the node of its client.
 
     The data groups take its writes for changes of the view, so the leader corrects any that a newer change overtakes.
@@ -42,18 +45,20 @@ class RangeRecomputer(ViewRefresher):
 
     def __init__(self, services: RefreshServices, binding: RollupBinding) -> None:
         super().__init__(services, binding, Counter())
+        self._ranges = RangeRefresher(self._node, self)
+        self._missed = MissedWindows(self._node, binding, self.windows, self.reads)
         self._stored = binding.rollup.expired
         self._is_overriding = True  # while it is set, the stored cutoffs are ignored and nothing is deleted
         self._outcome = RecomputedRange()
 
-    async def _confirm_binding(self) -> None:
+    async def confirm_binding(self) -> None:
         """Raise unless the cluster accepts writes, and the view's definition and privileges are unchanged."""
         await self._node.meta.barrier(self._node.write_deadline())
         state = self._node.meta.state
         binding = bind_rollup(state, self.binding.view)
         if state.read_only or state.restoring or binding != self.binding:
             raise RefreshSuperseded
-        self._expired = Cutoffs.uniform(INT64_MIN) if self._is_overriding else binding.rollup.expired
+        self.expired = Cutoffs.uniform(INT64_MIN) if self._is_overriding else binding.rollup.expired
 
     def _step_cutoffs(self) -> Cutoffs:
         return self._cutoffs() | self._stored
@@ -70,7 +75,7 @@ class RangeRecomputer(ViewRefresher):
 
     async def recompute(self, starts: Intervals) -> RecomputedRange:
         """Recompute the windows that start at these times. Raises CallerError or `RefreshSuperseded`."""
-        await self._confirm_binding()
+        await self.confirm_binding()
         selected = await self._node.world.workers.run(self.windows.starting_in, starts, pool=Pool.LONG)
         outcome = self._outcome
         outcome.incomplete = await self._incomplete_windows(selected)
@@ -79,8 +84,8 @@ class RangeRecomputer(ViewRefresher):
         unfrozen = await self._unfreeze(computed)
         # The leader has ignored the changes that arrived in these windows since they were read.
         self._is_overriding = False
-        await self._confirm_binding()
-        await self._compute(unite([unfrozen, await self._reads.next_readings(computed)]))
+        await self.confirm_binding()
+        await self._compute(unite([unfrozen, await self.reads.dependent_times(computed)]))
         await self._missed.update((), unite(corrected))
         await clear_suspects(self._node, self.binding.view, self._after_kept_rows(computed))
         outcome.written_rows = self._counters["written"]
@@ -89,9 +94,11 @@ class RangeRecomputer(ViewRefresher):
     async def _compute(self, ranges: Intervals) -> Intervals:
         """Refresh these ranges without a time limit, and return those that no TTL hides."""
         result = RefreshResult(is_complete=True)
+        windows = await self._node.world.workers.run(self.windows.covering, ranges, pool=Pool.LONG)
+        await self._ranges.parts.count_devices()
         is_done = False
         while not is_done:
-            is_done = await self._refresh_ranges(ranges, result)
+            is_done = await self._ranges.refresh([StaleRange(*bounds) for bounds in windows], result)
             if result.window_error is not None:
                 raise result.window_error
         return result.refreshed
@@ -103,7 +110,7 @@ class RangeRecomputer(ViewRefresher):
         incomplete: list[Intervals] = []
         for cutoff in sorted(set(self._stored.by_path.values())):
             first, last = self.windows.bounds(cutoff)
-            is_cut = self._first_unfrozen() <= first < cutoff <= last and intersect([selected, ((first, last),)])
+            is_cut = self.first_unfrozen() <= first < cutoff <= last and intersect([selected, ((first, last),)])
             if is_cut and await self._lacks_first_rows(first, cutoff, last):
                 incomplete.append(((first, last),))
         return unite(incomplete)
@@ -113,17 +120,17 @@ class RangeRecomputer(ViewRefresher):
         node = self._node
         async with self._services.permits:
             with closing(MemoryAccount(node.query_budget, node.settings)) as account:
-                restored = await self._reads.computed_rows(first, cutoff - 1, account)
+                restored = await self.reads.computed_rows(first, cutoff - 1, account)
                 if not sum(map(len, restored)):
-                    return await self._reads.next_row_time(first, last) is not None
-                stored = await self._reads.stored_rows(first, last, account)
-                arguments = self._reads.view, restored, stored, first, last
+                    return await self.reads.next_row_time(first, last) is not None
+                stored = await self.reads.stored_rows(first, last, account)
+                arguments = self.reads.view, restored, stored, first, last
                 differences = await node.world.workers.run(compare_rows, *arguments, pool=Pool.LONG)
         return bool(len(differences.reduced_times))
 
     async def _extent_in_source(self, low: int, high: int) -> Intervals:
         """Return the windows from the first to the last row that the source has in a range."""
-        return self.windows.covering(await self._reads.source_extent(low, high))
+        return self.windows.covering(await self.reads.source_extent(low, high))
 
     def _after_kept_rows(self, computed: Intervals) -> Intervals:
         if self._outcome.newest_kept is None:
@@ -141,7 +148,7 @@ class RangeRecomputer(ViewRefresher):
             start = next((low for low, high in computed if low < cutoff <= high + 1), cutoff)
             return start if start > self.windows.domain[0] else INT64_MIN
 
-        await self._confirm_binding()
+        await self.confirm_binding()
         targets = Cutoffs({path: lowered(cutoff) for path, cutoff in self._stored.by_path.items()})
         targets |= self._cutoffs()  # expiry may be deleting the rows that a TTL hides
         if targets.covers(self._stored):

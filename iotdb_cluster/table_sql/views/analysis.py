@@ -22,6 +22,8 @@ from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColu
 from iotdb_cluster.tables.errors import semantic_error
 
 _OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort", "counter_diff")
+_OPERATIONS_WITHIN_GROUPS = frozenset(("aggregate", "sort", "counter_diff"))  # they read no device of another group
+_OPERATIONS_ON_OWN_ROWS = frozenset(("aggregate", "sort"))  # they read no row of another window
 _OPERATION_NAMES = {"window": "a window function", "gap fill": "gap filling", "diff": "diff"}
 _UNCHECKED_RESETS = (
     "The view will count every decrease of a counter as a reset, without a further warning. If a meter can dip or "
@@ -36,6 +38,10 @@ class RollupPlan:
     `source_columns` has the name and id of each column that it reads. `tag_columns` maps the position of each source
     tag that is a group key to the index of its column in the view. `counters` is set if it has `counter_diff`.
     `zone_rules` identifies the rules of the time zones in which it converts times, and is empty if there are none.
+
+    `key_columns` maps the id of each tag or attribute that is a group key to the index of its column in the view.
+    Groups that differ in one of them can be computed separately. If the query `is_window_local`, each window depends
+    only on its own rows. Both allow shortcuts, and are set only for the operations that are known to suit them.
     """
 
     source: Table
@@ -46,6 +52,8 @@ class RollupPlan:
     counters: ViewCounters | None
     zone_rules: str
     warnings: tuple[str, ...]
+    key_columns: Mapping[int, int]
+    is_window_local: bool
 
 
 def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
@@ -88,6 +96,12 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     if not all(step.is_tolerant for step in workspace.counter_steps.values()):
         warnings = *warnings, _UNCHECKED_RESETS
     zone_rules = rules_digest(translation.regions) if translation.regions else ""
+    keys = {
+        scan.columns.get(field.value.name): index
+        for index, field in enumerate(select.fields)
+        if columns[index].category is Category.TAG and _OPERATIONS_WITHIN_GROUPS.issuperset(translation.operations)
+    }
+    key_columns = {label.id: keys[label] for label in (*scan.table.tags, *scan.table.attributes) if label in keys}
     return RollupPlan(
         scan.table,
         source_columns,
@@ -97,6 +111,8 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         counters,
         zone_rules,
         warnings,
+        key_columns,
+        _OPERATIONS_ON_OWN_ROWS.issuperset(translation.operations),
     )
 
 

@@ -159,10 +159,12 @@ def compare_rows(
     low: int,
     high: int,
     window_length: int | None = None,
+    has_all_groups: bool = True,
 ) -> RowDifferences:
     """Compare the query's rows with the view's in the time range [low, high]. Earlier rows are ignored.
 
     With a `window_length`, the deletes select only rows that are stored. Otherwise they are fewer and wider.
+    Unless the comparison `has_all_groups`, they name each device.
     """
     differences = RowDifferences([], {}, np.empty(0, np.int64))
     if not sum(map(len, (*computed, *stored))):
@@ -180,10 +182,10 @@ def compare_rows(
     def delete(series: str, removed: Int64Array, kept: Int64Array) -> None:
         if not len(removed):
             return
-        if window_length is None:
+        if window_length is None and has_all_groups:
             deletes = _deletes(view, rows, series, removed, kept, (low, high))
         else:
-            runs = rows.runs(removed, window_length)
+            runs = rows.gaps(removed, kept, low, high) if window_length is None else rows.runs(removed, window_length)
             deletes = ((first, last, rows.pattern(device, series)) for device, first, last in runs)
         for first, last, pattern in deletes:
             differences.deletes.setdefault((first, last), []).append(pattern)

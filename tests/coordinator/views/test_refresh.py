@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.coordinator.views import refresher
+from iotdb_cluster.coordinator.views import ranges
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.server.http.rest import calls
 from tests.coordinator.views.support import (
@@ -27,7 +27,7 @@ from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
 
-def test_late_rows_arrive_within_a_minute_and_recompute_only_their_windows(trial: Trial, sql: SqlSession) -> None:
+def test_late_rows_arrive_within_a_minute_and_recompute_only_their_groups(trial: Trial, sql: SqlSession) -> None:
     expected = {(hour * HOUR, meter): hour for hour in range(400) for meter in "ab"}
     insert(sql, [(*key, value) for key, value in expected.items()])
     sql(CREATE_HOURLY)
@@ -36,7 +36,7 @@ def test_late_rows_arrive_within_a_minute_and_recompute_only_their_windows(trial
     expected |= {(3 * HOUR, "a"): 4, (90 * HOUR, "a"): 0, (300 * HOUR, "b"): 150}
     trial.simulation.run_until(60_000)
     assert stored(sql) == [(*key, value) for key, value in expected.items()]
-    assert (metric(trial, "computed_rows_total"), metric(trial, "written_rows_total")) == (806, 803)
+    assert (metric(trial, "computed_rows_total"), metric(trial, "written_rows_total")) == (803, 803)
 
 
 def test_deletes_remove_values_groups_and_windows(sql: SqlSession) -> None:
@@ -127,7 +127,7 @@ def test_long_fill_continues_over_several_refreshes(
         return await computed_rows(*arguments)
 
     monkeypatch.setattr(RollupReads, "computed_rows", slow_query)
-    monkeypatch.setattr(refresher, "PHASE_MS", 200)
+    monkeypatch.setattr(ranges, "PHASE_MS", 200)
     rows = [(week * WEEK, "a", week) for week in range(12)]
     insert(sql, rows[:-1])
     sql(CREATE_HOURLY)
@@ -185,7 +185,7 @@ def test_late_rows_in_a_repeated_hour_update_their_local_windows(sql: SqlSession
 
 @pytest.mark.slow
 def test_fill_gets_past_many_failing_windows(trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(refresher, "FAILED_WINDOWS_MAX", 2)
+    monkeypatch.setattr(ranges, "FAILED_WINDOWS_MAX", 2)
     insert(sql, [(hour * HOUR, "a", hour // 3) for hour in range(4)])
     sql(CREATE_HOURLY.replace("avg(kw)", "6 / CAST(max(kw) AS INT32)"))
     trial.until(lambda: metric(trial, "written_rows_total") > 0)

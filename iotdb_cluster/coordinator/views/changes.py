@@ -1,0 +1,96 @@
+"""Turns the changes of a materialized view into the windows and groups to compute. Importing this loads Arrow."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from functools import reduce
+from itertools import pairwise
+from operator import or_
+from typing import NamedTuple
+
+from iotdb_cluster.common.time_ranges import Intervals, covers, intersect, subtract, unite
+from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.data.changed_devices import DeviceChange
+from iotdb_cluster.table_sql.views.scopes import EVERYTHING, NOTHING, LabelChoice, ViewLabels
+from iotdb_cluster.table_sql.views.windows import RollupWindows
+
+FEW_DEVICES = tunable(32, tiny_views=1)  # computing so many needlessly costs less than another pair of queries
+BRIDGED_WINDOWS_MAX = tunable(24, tests=(0,))  # unchanged windows between two changes of few devices, likewise
+
+
+@dataclass(frozen=True, slots=True)
+class ViewChanges:
+    """The times at which any device may have changed, and the further changes of some devices."""
+
+    common: Intervals = ()
+    by_device: tuple[DeviceChange, ...] = ()
+
+    @property
+    def times(self) -> Intervals:
+        return unite([self.common, *(change.times for change in self.by_device)])
+
+    def __or__(self, other: ViewChanges) -> ViewChanges:
+        return ViewChanges(unite([self.common, other.common]), self.by_device + other.by_device)
+
+
+class StaleRange(NamedTuple):
+    """Consecutive windows in which some `groups` must be computed. Unless that is all, `causes` select them."""
+
+    low: int
+    high: int
+    groups: LabelChoice = EVERYTHING
+    causes: tuple[DeviceChange, ...] = ()
+
+
+def clipped(ranges: Sequence[StaleRange], times: Intervals) -> list[StaleRange]:
+    """Return the parts of some ranges that lie within these times."""
+    return [
+        stale._replace(low=max(low, stale.low), high=min(high, stale.high))
+        for stale in ranges
+        for low, high in times
+        if low <= stale.high and stale.low <= high
+    ]
+
+
+def stale_ranges(
+    changes: ViewChanges, within: Intervals, windows: RollupWindows, labels: ViewLabels
+) -> list[StaleRange]:
+    """Return disjoint ranges that cover the changes `within` some whole windows. Call this on a worker."""
+    causes = [change for change in changes.by_device if intersect([change.times, within])]
+    choices = [labels.groups(change.selectors) for change in causes]
+    covered = [windows.covering(intersect([change.times, within])) for change in causes]
+    unselective = (times for times, choice in zip(covered, choices, strict=True) if choice.is_all)
+    common = unite([windows.covering(intersect([changes.common, within])), *unselective])
+    sizes = [len(choice) * (1 if labels.names_devices(choice) else FEW_DEVICES + 1) for choice in choices]
+
+    def size(members: frozenset[int]) -> int:
+        return sum(map(sizes.__getitem__, members))
+
+    # Neighbors share their queries, unless that would more than double the groups of any of them.
+    runs: list[tuple[int, int, frozenset[int]]] = []
+    smallest = 0
+    for low, high, members in _overlaps([subtract(times, common) for times in covered]):
+        if runs:
+            first, last, earlier = runs[-1]
+            smallest = min(smallest, size(members))
+            together = size(earlier | members)
+            is_near = low - last <= BRIDGED_WINDOWS_MAX * windows.length and not intersect([common, ((last, low),)])
+            if (is_near and together <= FEW_DEVICES) or (low == last + 1 and together <= 2 * smallest):
+                runs[-1] = first, high, earlier | members
+                continue
+        runs.append((low, high, members))
+        smallest = size(members)
+
+    united = {members: reduce(or_, map(choices.__getitem__, members), NOTHING) for members in {run[2] for run in runs}}
+    return [StaleRange(low, high) for low, high in common] + [
+        StaleRange(low, high, united[members], tuple(map(causes.__getitem__, members))) for low, high, members in runs
+    ]
+
+
+def _overlaps(sets: Sequence[Intervals]) -> Iterator[tuple[int, int, frozenset[int]]]:
+    """Cut time at the bounds of some sets, and yield each range that any of them covers, with their indexes."""
+    bounds = sorted({bound for times in sets for low, high in times for bound in (low, high + 1)})
+    for low, stop in pairwise(bounds):
+        if members := frozenset(index for index, times in enumerate(sets) if covers(times, low, low)):
+            yield low, stop - 1, members

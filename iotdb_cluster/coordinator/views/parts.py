@@ -1,0 +1,237 @@
+"""Divides a slice of a materialized view by groups, if they are many or if some fail. Importing this loads Arrow."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from itertools import islice
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.time_ranges import Intervals, intersect
+from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
+from iotdb_cluster.coordinator.views.changes import StaleRange, clipped
+from iotdb_cluster.coordinator.views.slices import SLICE_MS, SliceWriter
+from iotdb_cluster.query.budget import is_over_budget
+from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, EVERYTHING, NOTHING, SEPARATOR, GroupScope, LabelChoice
+
+PART_DEVICES_MAX = tunable(100_000, tests=(20,), tiny_views=3)
+PART_CELLS_MAX = 700_000  # devices times the columns of the view
+PARTS_MAX = tunable(256, tests=(3,))  # into which a slice is divided before any of them has failed
+RECOUNT_MS = 300_000  # between counts of a source in the tree, which must list its devices
+DIVISIONS = 4  # of a part that has failed
+UNFINISHED_SLICES_MAX = tunable(256, tiny_views=2)
+FAILED_GROUPS_MAX = 1_000  # that are set aside in one window
+RETRIED_GROUPS_MAX = 16  # of those, one by one in each refresh
+KEPT_KEYS_MAX = tunable(100_000, tests=(2,))  # of the failed and changed groups of all unfinished slices
+
+
+def is_caused_by_rows(error: CallerError) -> bool:
+    """Return whether a query that has failed with this error may succeed on fewer rows."""
+    return is_permanent(error) or is_over_budget(error)
+
+
+@dataclass(slots=True)
+class SliceProgress:
+    """What remains to be computed in the windows [low, high]. Those before `valid_from` have frozen meanwhile."""
+
+    low: int
+    high: int
+    is_one_window: bool
+    valid_from: int
+    changed: LabelChoice  # the groups for the next pass
+    parts: list[GroupScope] = field(default_factory=list)  # the rest of this pass
+    suspects: list[GroupScope] = field(default_factory=list)  # the divisions of its parts that have failed
+    failed: dict[str, CallerError] = field(default_factory=dict)  # by key; passes leave these groups out
+    unconfined: CallerError | None = None  # an error that was not traced to single groups
+    load: float = 0  # the highest of any part
+    has_rows: bool = False
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self.changed or self.parts or self.suspects)
+
+    @property
+    def error(self) -> CallerError | None:
+        return self.unconfined or (self.failed[min(self.failed)] if self.failed else None)
+
+
+class SliceParts:
+    """Computes the slices of one view part by part, and remembers the `unfinished` ones.
+
+    If it `may_pause`, a slice can continue in a later refresh, which must first report its new changes.
+    """
+
+    def __init__(self, node: NodeContext, writer: SliceWriter) -> None:
+        self._node = node
+        self._writer = writer
+        self._reads = writer.reads
+        self._device_count = 0
+        self._recount_ms = -math.inf
+        self._cuts: list[str] = []  # the keys at which a pass over all groups is divided
+        self._cut_count = 0  # the number of devices for which they were chosen
+        self._failed_last: frozenset[str] = frozenset()  # a group that fails in one window often fails in the next
+        self.unfinished: list[SliceProgress] = []
+        self.may_pause = False
+
+    # --- the size of parts --------------------------------------------------------------------------------------------
+
+    @property
+    def _part_devices(self) -> int:
+        return min(PART_DEVICES_MAX, PART_CELLS_MAX // len(self._reads.view.columns))
+
+    async def count_devices(self) -> None:
+        """Adapt the parts to the size of the source. They change rarely, because each has its own settled states."""
+        now_ms = self._node.world.clock.monotonic_ms()
+        if not self._reads.labels.keys or now_ms < self._recount_ms:
+            return
+        count = self._device_count = await self._reads.device_count(ALL_GROUPS)
+        if not self._cut_count / 2 <= count <= self._cut_count * 1.25:
+            self._cuts = await self._cuts_of(ALL_GROUPS, count)
+            self._cut_count = count
+        if self._writer.binding.source.view is not None:
+            self._recount_ms = now_ms + RECOUNT_MS
+
+    async def _cuts_of(self, scope: GroupScope, devices: int) -> list[str]:
+        parts = min(PARTS_MAX, math.ceil(devices / self._part_devices))
+        return (await self._reads.spaced_keys(scope, parts))[1:] if parts > 1 else []
+
+    async def share_of(self, groups: LabelChoice) -> float:
+        """Return the size of some groups relative to a part of all groups. It is above 0 and at most 1."""
+        if groups.is_all:
+            return 1
+        is_known = self._reads.labels.names_devices(groups)
+        count = len(groups) if is_known else await self._reads.device_count(GroupScope(groups))
+        return min(1, max(1, count) * (len(self._cuts) + 1) / max(1, self._device_count))
+
+    # --- unfinished slices --------------------------------------------------------------------------------------------
+
+    def slice_at(self, low: int, high: int, groups: LabelChoice) -> SliceProgress:
+        """Return the unfinished slice that contains `low`, or a new one from there to at most `high`."""
+        for progress in self.unfinished:
+            if progress.low <= low <= progress.high:
+                return progress
+        high = min([high, *(progress.low - 1 for progress in self.unfinished if progress.low > low)])
+        return SliceProgress(low, high, high == self._writer.windows.bounds(low)[1], low, groups)
+
+    def add_changes(self, stale: Sequence[StaleRange]) -> None:
+        """Add new changes to the unfinished slices, whose finished parts they may concern."""
+        for progress in self.unfinished:
+            for item in clipped(stale, ((progress.low, progress.high),)):
+                progress.changed |= item.groups
+            if len(progress.changed) > KEPT_KEYS_MAX // len(self.unfinished):
+                progress.changed = EVERYTHING
+
+    def keep_only(self, claimed: Intervals, first_unfrozen: int) -> None:
+        """Forget the unfinished slices that are no longer claimed, or that have begun to freeze."""
+        unfrozen = (item for item in self.unfinished if item.low >= first_unfrozen)
+        self.unfinished = [item for item in unfrozen if intersect([claimed, ((item.low, item.high),)])]
+
+    def _remember(self, progress: SliceProgress) -> None:
+        """Keep a slice for the next refresh. One that is forgotten is still claimed, and starts again."""
+        slices = self.unfinished
+        slices.append(progress)
+        while len(slices) > UNFINISHED_SLICES_MAX or sum(len(item.failed) for item in slices[:-1]) > KEPT_KEYS_MAX:
+            slices.remove(min(slices, key=lambda item: (item.has_work, item.low)))
+
+    # --- computing ----------------------------------------------------------------------------------------------------
+
+    async def advance(self, progress: SliceProgress, deadline: Deadline) -> None:
+        """Compute parts of a slice until the deadline. The errors of its rows are raised if it has several windows."""
+        self.unfinished = [item for item in self.unfinished if item is not progress]
+        progress.load = 0
+        is_resumable = progress.is_one_window  # after an error, a longer slice starts again as shorter ones
+        try:
+            failed_before = list(progress.failed)
+            while progress.has_work:
+                await self._compute_next(progress)
+                if deadline.passed and (self.may_pause or progress.error):
+                    break
+            await self._retry(progress, failed_before, deadline)
+            is_resumable = True
+        finally:
+            is_intact = progress.valid_from == progress.low and progress.unconfined is None
+            if is_resumable and is_intact and (progress.has_work or progress.failed):
+                self._remember(progress)
+            self._failed_last = frozenset(progress.failed) or self._failed_last
+
+    async def _compute_next(self, progress: SliceProgress) -> None:
+        # A pass ends before the next begins, or constant changes would keep its last parts from being computed.
+        if not (progress.parts or progress.suspects):
+            is_large = bool(self._cuts) and await self.share_of(progress.changed) == 1
+            progress.parts = GroupScope(progress.changed).divided(self._cuts if is_large else ())
+            progress.changed = NOTHING
+
+        queue = progress.parts or progress.suspects
+        scope = replace(queue[0], excluded=queue[0].excluded.union(progress.failed))
+        patience = self._node.deadline(4 * SLICE_MS)
+        try:
+            await self._compute(progress, scope)
+        except CallerError as error:
+            if not progress.is_one_window:
+                raise
+            if not is_caused_by_rows(error):
+                if patience.passed:  # smaller parts may finish within the timeout of a query
+                    queue[:1] = queue[0].divided((await self._reads.spaced_keys(scope, DIVISIONS))[1:])
+                raise
+            await self._writer.confirm_binding()
+            divisions = await self._isolate(progress, scope, error, is_first=queue is progress.parts)
+            del queue[0]
+            progress.suspects[:0] = divisions
+        else:
+            del queue[0]
+
+    async def _compute(self, progress: SliceProgress, scope: GroupScope) -> None:
+        outcome = await self._writer.refresh(progress.low, progress.high, scope)
+        progress.valid_from = max(progress.valid_from, outcome.valid_from)
+        progress.load = max(progress.load, outcome.load)
+        progress.has_rows |= outcome.has_rows
+
+    async def _isolate(
+        self, progress: SliceProgress, scope: GroupScope, error: CallerError, *, is_first: bool
+    ) -> list[GroupScope]:
+        """Return smaller scopes in place of one that has failed, or record the error if it cannot be divided."""
+        if is_first and scope.chosen.is_all and (likely := self._failed_last - scope.excluded):
+            return [replace(scope, excluded=scope.excluded | likely), replace(scope, chosen=self._choice(*likely))]
+        keys = await self._reads.spaced_keys(scope, DIVISIONS) if len(progress.failed) < FAILED_GROUPS_MAX else []
+        if len(keys) > 1:
+            return scope.divided(keys[1:])
+        if keys:
+            progress.failed[keys[0]] = _of_group(keys[0], error)
+        else:
+            progress.unconfined = error
+        return []
+
+    def _choice(self, *keys: str) -> LabelChoice:
+        return LabelChoice({self._reads.labels.keys: frozenset(keys)})
+
+    async def _retry(self, progress: SliceProgress, keys: Sequence[str], deadline: Deadline) -> None:
+        """Try the groups that failed in earlier refreshes: all together, and then a few in turn."""
+        if not keys or await self._succeeds(progress, keys) or len(keys) == 1:
+            return
+        for key in islice(keys, RETRIED_GROUPS_MAX):
+            await self._succeeds(progress, [key])
+            if deadline.passed:
+                return
+
+    async def _succeeds(self, progress: SliceProgress, keys: Sequence[str]) -> bool:
+        try:
+            await self._compute(progress, GroupScope(self._choice(*keys)))
+        except CallerError as error:
+            if not is_caused_by_rows(error):
+                raise
+            await self._writer.confirm_binding()
+            if len(keys) == 1:  # its next turn comes last
+                del progress.failed[keys[0]]
+                progress.failed[keys[0]] = _of_group(keys[0], error)
+            return False
+        for key in keys:
+            del progress.failed[key]
+        return True
+
+
+def _of_group(key: str, error: CallerError) -> CallerError:
+    return CallerError(error.code, f"{error.message} (in the group {', '.join(map(repr, key.split(SEPARATOR)))})")

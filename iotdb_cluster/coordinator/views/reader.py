@@ -1,0 +1,57 @@
+"""The `TableReader` of a refresh, which sees one table and some of its groups. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+import numpy as np
+from msgspec import structs
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.table_sql.views.scopes import GroupScope
+from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListForm
+
+
+class ScopedReader(ClusterTableReader):
+    """A reader that resolves any name to one table. `bind_rollup` has checked the privileges on it.
+
+    It lists only the devices in `scope`. `keys` has the table's column for each label that is a key of the view.
+    """
+
+    def __init__(
+        self,
+        node: NodeContext,
+        session: Session,
+        now_ms: int,
+        table: Table,
+        keys: Mapping[int, TableColumn],
+        scope: GroupScope,
+    ) -> None:
+        super().__init__(node, session, now_ms)
+        self._table = table
+        self._keys = keys
+        self._scope = scope
+
+    def table(self, database: str | None, name: str) -> Table:
+        return structs.replace(self._table, database=database or self._table.database, name=name)
+
+    def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
+        if self._scope.is_all:
+            return (yield from super().devices(table, wanted))
+
+        tags = dict(wanted.tags)
+        for label, column in self._keys.items():
+            if column.category is Category.TAG and (values := self._scope.chosen.values_of(label)):
+                tags[column.name] = values
+        columns = {*wanted.columns, *(column.name for column in self._keys.values())}
+        wanted = replace(wanted, tags=tags, columns=columns, short_form=ListForm.COMPLETE)
+        listed = yield from super().devices(table, wanted)
+
+        labels = {label: listed.labels[column.name] for label, column in self._keys.items()}
+        is_inside = self._scope.matches(labels, len(listed))
+        return listed if is_inside.all() else listed.take(np.flatnonzero(is_inside))
