@@ -525,6 +525,40 @@ def test_brief_values_of_booleans_and_strings_are_visible(page: Any, port: int, 
     assert stripes == [3, 2]
 
 
+@pytest.mark.parametrize("model", ["table", "tree"])
+def test_states_and_setpoints_last(page: Any, port: int, tmp_path: Path, model: str) -> None:
+    changes = {
+        0: ("run", 50),
+        40: ("idle", 20),
+        60: ("run", 55),
+        120: ("fault", 10),
+        480: ("run", 70),
+        530: ("idle", 20),
+    }
+    rows = ", ".join(str((START_NS + minute * 60 * 10**9, *values)) for minute, values in changes.items())
+    if model == "tree":
+        post(port, "/rest/v2/nonQuery", sql=f"INSERT INTO root.press.d(time, state, target) VALUES {rows}")
+        selection = "s=root.press.d.target&s=root.press.d.state"
+    else:
+        execute(port, "CREATE TABLE press (state STRING, target DOUBLE)", f"INSERT INTO press VALUES {rows}")
+        selection = "database=depot&table=press&field=target&field=state"
+
+    for first, last, fault_share, statistics in ((100, 500, 0.9, ["10", "15.25", "70"]), (200, 300, 1, ["10"] * 3)):
+        low, high = (START_NS // 10**6 + minute * 60_000 for minute in (first, last))
+        page.goto(f"{page.url.partition('#')[0]}#explore?{selection}&from={low}&to={high}")
+        expect_texts(page.locator(".legend tbody tr:first-child td:nth-child(n+4):nth-child(-n+6)"), statistics)
+        page.screenshot(path=tmp_path / f"from_{first}.png")
+        width = page.locator(".u-over").bounding_box()["width"]
+        line = painted(page, 1, alpha_min=60)
+        bottom = max(y for _, y in line)
+        assert len({x for x, _ in line}) > 0.95 * width
+        for pixels in (painted(page, "bad", alpha_min=60), [(x, y) for x, y in line if y > bottom - 6]):
+            assert len({x for x, _ in pixels}) / width == pytest.approx(fault_share, abs=0.04)
+
+    page.get_by_label("Drawing").select_option(label="lines with gaps")
+    page.get_by_text("No points in this range").wait_for()
+
+
 def test_fields_with_different_scales_are_stacked(page: Any, port: int, tmp_path: Path) -> None:
     fields = {"level1": (2, 0.2), "level2": (4, 0.5), "rpm": (1_450, 30), "bar": (0.02, 0.001), "kwh": (9e6, 500)}
     lines = []

@@ -8,6 +8,7 @@ import { axisStyle, axisWidth, placeTooltip, pngOf, sizeOf } from "./canvas.js";
 import { colorOf, css } from "./colors.js";
 import { gapsOf, runsOf } from "./gaps.js";
 import { drawLanes, heightOfLanes } from "./lanes.js";
+import { drawSteps } from "./lasting.js";
 import { Legend } from "./legend.js";
 import { addNavigation, addTouch } from "./navigation.js";
 import { PANEL_PX_MIN, drawPanels, layOut, panelsOf, scaleRange, ticksOf, titleOf } from "./panels.js";
@@ -90,10 +91,10 @@ export class Chart {
     const lines = picture.lines.map((line, at) => ({ ...line, at })).filter((line) => !this.hidden.has(line.series.id));
     const drawn = lines.filter((line) => line.series.isNumber);
     this.lanes = lines.filter((line) => !line.series.isNumber);
-    for (const line of drawn) line.gaps = gapsOf(picture.times, line, picture.step);
+    for (const line of drawn) line.gaps = line.isLasting ? [] : gapsOf(picture.times, line, picture.step);
     this.panels = panelsOf(drawn);
     const groups = [...this.panels.map((panel) => panel.lines), this.lanes];
-    const members = groups.map((group) => group.map((line) => [line.series.id, line.at]));
+    const members = groups.map((group) => group.map((line) => [line.series.id, line.at, line.isLasting]));
     const signature = JSON.stringify([members, Boolean(picture.bars)]);
     const theme = document.documentElement.dataset.theme;
     this.drawn = drawn;
@@ -148,7 +149,10 @@ export class Chart {
           (plot) => drawPanels(plot, this.panels),
           (plot) => (this.picture.bars ? drawBars(plot, this.picture, this.panels, scaleOf) : this.drawBands(plot)),
         ],
-        draw: [(plot) => drawLanes(plot, this.picture, this.lanes)],
+        draw: [
+          (plot) => drawSteps(plot, this.picture, this.drawn),
+          (plot) => drawLanes(plot, this.picture, this.lanes),
+        ],
         setSelect: [(plot) => this.selected(plot)],
         setCursor: [(plot) => this.point(plot)],
         setSeries: [(_, index) => (this.nearest = index)],
@@ -210,13 +214,13 @@ export class Chart {
     ];
   }
 
-  line({ series, at: colorIndex }, index, scale) {
+  line({ series, isLasting, at: colorIndex }, index, scale) {
     return {
       label: series.id,
       scale,
       stroke: colorOf(colorIndex),
       width: 1.6,
-      ...(this.picture.bars && { paths: () => null }),
+      ...((this.picture.bars || isLasting) && { paths: () => null }),
       value: (_, value) => number(value),
       points: {
         show: false,
@@ -260,8 +264,10 @@ export class Chart {
 
   /** Adds the outline of a line's band to the canvas's current path. */
   traceBand(plot, index) {
-    const { lows, highs } = this.drawn[index];
-    for (const run of runsOf(this.drawn[index])) {
+    const { lows, highs, isLasting } = this.drawn[index];
+    const runs = runsOf(this.drawn[index]);
+    // A lasting value does not vary between its windows.
+    for (const run of isLasting ? runs.flat().map((point) => [point]) : runs) {
       const spread = run.length === 1 ? [-3, 3] : [0]; // a single window becomes a bar
       const edge = (bounds) =>
         run.flatMap((point) =>

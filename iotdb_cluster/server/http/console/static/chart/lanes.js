@@ -3,6 +3,7 @@
 
 import { css, stateColorOf, trueColorOf } from "./colors.js";
 import { gapsOf } from "./gaps.js";
+import { lastingRuns, readingsOf, seemLasting } from "./lasting.js";
 import { labelOf } from "./picture.js";
 
 const LANE_PX = 24;
@@ -31,8 +32,10 @@ function fittedLabel(ctx, series, width) {
   return fraction >= 1 ? label : `${label.slice(0, Math.max(0, label.length * fraction - 1))}…`;
 }
 
-/** Returns a lane's blocks. Each ends where the next begins, or at its last point if a gap follows. */
-function blocks({ times, step, to }, line) {
+/** Returns a lane's blocks. Each ends where the next begins, or at its last point if an outage follows. */
+function blocks(picture, line) {
+  if (line.isLasting ?? seemLasting(readingsOf(picture, line), false)) return lastingRuns(picture, line);
+  const { times, step, to } = picture;
   const breaks = new Set(gapsOf(times, line, step).map(([before]) => times[before]));
   const runs = [];
   line.values.forEach((value, index) => {

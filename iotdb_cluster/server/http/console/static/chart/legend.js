@@ -3,6 +3,7 @@
 import { button, make, refill } from "../dom.js";
 import { age, countOf, formatTime, hasValue, number } from "../formats.js";
 import { markOf } from "./colors.js";
+import { lastingRuns } from "./lasting.js";
 import { labelOf } from "./picture.js";
 
 const LOOKBACK_MAX = 50; // times that are searched for a line's value before the pointer
@@ -10,20 +11,21 @@ const OVERDUE_INTERVALS = 3;
 const OVERDUE_MS_MIN = 60_000;
 
 /** Returns the cell with the age of a line's newest value, marked if several of its usual intervals have passed. */
-function ageCell({ series, values }, { times, step, newest, plan, bars }) {
+function ageCell({ series, values, isLasting }, { times, step, newest, plan, bars }) {
   const drawn = times.filter((_, index) => hasValue(values[index]));
   const isMean = plan?.isMean && !bars && drawn.length > 0;
   const time = isMean ? Math.min(Date.now(), drawn.at(-1) + step / 2) : newest?.get(series.id)?.time;
   if (time === undefined) return make("td", { class: "age" });
   const interval = drawn.length > 1 ? (drawn.at(-1) - drawn[0]) / (drawn.length - 1) : step;
-  const isOverdue = Date.now() - time > Math.max(OVERDUE_MS_MIN, OVERDUE_INTERVALS * interval);
+  const isOverdue = !isLasting && Date.now() - time > Math.max(OVERDUE_MS_MIN, OVERDUE_INTERVALS * interval);
   return make("td", { class: `age ${isOverdue ? "warn" : "soft"}`, title: formatTime(time) }, age(time));
 }
 
 /** Returns the lowest, mean and highest value of a line, or empty strings if it is not numeric. */
-function statistics({ series, values, lows, highs, counts }) {
+function statistics(line, picture) {
+  const { series, values, lows, highs, counts, earlier } = line;
   if (!series.isNumber) return ["", "", ""];
-  let [low, high, sum, points] = [Infinity, -Infinity, 0, 0];
+  let [low, high, sum, points] = [earlier?.value ?? Infinity, earlier?.value ?? -Infinity, 0, 0];
   values.forEach((value, index) => {
     if (!hasValue(value)) return;
     low = Math.min(low, lows[index]);
@@ -31,6 +33,10 @@ function statistics({ series, values, lows, highs, counts }) {
     sum += value * counts[index];
     points += counts[index];
   });
+  const runs = line.isLasting ? lastingRuns(picture, line) : [];
+  const duration = runs.reduce((total, { from, to }) => total + (to - from), 0);
+  const integral = runs.reduce((total, { value, from, to }) => total + value * (to - from), 0);
+  if (duration) return [low, integral / duration, high].map(number);
   return points ? [low, sum / points, high].map(number) : ["", "", ""];
 }
 
@@ -89,7 +95,7 @@ export class Legend {
       make("td", {}, key),
       this.cells[index],
       ageCell(line, this.picture),
-      statistics(line).map((text) => make("td", {}, text)),
+      statistics(line, this.picture).map((text) => make("td", {}, text)),
       make("td", {}, action && button(action.label, action.run, { symbol: action.symbol, bare: true, class: "quiet" })),
     );
   }
@@ -102,8 +108,12 @@ export class Legend {
     const isPointing = hasValue(times[index]);
     this.parent.classList.toggle("pointing", isPointing);
     this.when.textContent = isPointing ? formatTime(times[index] - step / 2) : newest ? "newest" : "last";
-    lines.forEach(({ series, values }, row) => {
-      const candidates = isPointing ? values.slice(Math.max(0, index - lookback), index + 1) : values;
+    lines.forEach(({ series, values, lasts, isLasting, earlier }, row) => {
+      const candidates = !isPointing
+        ? values
+        : isLasting
+          ? [earlier?.value, ...values.slice(0, index + 1).map((value, at) => lasts[at] ?? value)]
+          : values.slice(Math.max(0, index - lookback), index + 1);
       const value = newest && !isPointing ? newest.get(series.id)?.value : candidates.findLast(hasValue);
       this.cells[row].textContent = hasValue(value) ? number(value) : "–";
     });

@@ -16,8 +16,8 @@ const stemOf = (name) => name.replace(/\d+|(?<![a-z])[a-z](?![a-z])/gi, "");
 const union = (ranges) => [Math.min(...ranges.map(([low]) => low)), Math.max(...ranges.map(([, high]) => high))];
 
 /** Returns the lowest and highest value of a line, including its band, at the indexes for which `isShown` holds. */
-function rangeOf({ lows, highs }, isShown = () => true) {
-  let [min, max] = [Infinity, -Infinity];
+function rangeOf({ lows, highs, earlier }, isShown = () => true) {
+  let [min, max] = earlier && isShown(-1) ? [earlier.value, earlier.value] : [Infinity, -Infinity];
   lows.forEach((low, index) => {
     if (!hasValue(low) || !isShown(index)) return;
     min = Math.min(min, low);

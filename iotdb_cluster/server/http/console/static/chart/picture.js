@@ -3,6 +3,7 @@
 // A picture is { from, to, step, times, lines }, with times in ms. `step` is the width of its windows, or 0 for points.
 // If it has `bars`, the [start, end] of each time's period, it is drawn as bars instead of lines.
 // A line is { series, values, counts, lows, highs }. These arrays are as long as `times`, with undefined for no value.
+// `lasting.js` describes the further properties of states and setpoints.
 // A series is { id, prefix, name, axis, unit, type, isNumber }. Its label is the prefix followed by the name.
 
 import { hasValue } from "../formats.js";
@@ -29,12 +30,12 @@ export function assemble(seriesList, allSamples) {
   const lines = new Map(
     seriesList.map((series) => [
       series,
-      { series, values: column(), counts: column(), lows: column(), highs: column() },
+      { series, values: column(), counts: column(), lows: column(), highs: column(), lasts: column() },
     ]),
   );
   let hasMerged = false;
-  for (const { series, time, value, count = 1, low = value, high = value } of samples) {
-    const [{ values, counts, lows, highs }, index] = [lines.get(series), indexes.get(time)];
+  for (const { series, time, value, count = 1, low = value, high = value, last } of samples) {
+    const [{ values, counts, lows, highs, lasts }, index] = [lines.get(series), indexes.get(time)];
     const before = counts[index] ?? 0;
     hasMerged ||= before > 0;
     counts[index] = before + count;
@@ -44,6 +45,7 @@ export function assemble(seriesList, allSamples) {
       if (!before || high > highs[index]) highs[index] = high;
     } else {
       values[index] = before ? (values[index] * before + Number(value) * count) / counts[index] : Number(value);
+      lasts[index] = finite(last);
       lows[index] = Math.min(lows[index] ?? Infinity, Number(low));
       highs[index] = Math.max(highs[index] ?? -Infinity, Number(high));
     }

@@ -4,7 +4,7 @@ import { button, dropDown, icon, make, pager, refill } from "../dom.js";
 import { countOf, span, tagText } from "../formats.js";
 import { PERIODS } from "./increases.js";
 import { LINES_PER_PAGE } from "./points.js";
-import { MODES, RANKINGS, SILENCES, TOP_COUNTS } from "./selection.js";
+import { DRAWINGS, MODES, RANKINGS, SILENCES, TOP_COUNTS } from "./selection.js";
 
 const isOffered = (mode, source) => mode !== "increase" || Boolean(source.increases);
 const isAvailable = (mode, source) =>
@@ -44,6 +44,7 @@ function modeOptions(mode, selection, source, change) {
     dropDown(label, choices, selection[name], (value) => change({ mode, [name]: value }));
   const groups = [[null, "of all devices"], ...source.labels.map((label) => [label, `by ${label}`])];
   const grouping = source.labels.length > 0 && choice("Group by", "by", groups);
+  const drawing = choice("Drawing", "drawing", Object.entries(DRAWINGS));
   if (mode === "mean") return [grouping];
   if (mode === "increase") {
     const periods = Object.keys(PERIODS).map((period) => [period, `per ${period}`]);
@@ -62,6 +63,7 @@ function modeOptions(mode, selection, source, change) {
         Object.entries(RANKINGS).map(([name, { text }]) => [name, `with the ${text}`]),
       ),
       source.averaged.length > 1 && make("span", { class: "soft" }, `of ${source.averaged[0].name}`),
+      drawing,
     ];
   if (mode === "silent")
     return [
@@ -75,7 +77,7 @@ function modeOptions(mode, selection, source, change) {
         ["latest", "until the latest data"],
       ]),
     ];
-  return [];
+  return [drawing];
 }
 
 /** Shows the controls. `source` is null until it has opened. `change` and `remove` update the selection. */

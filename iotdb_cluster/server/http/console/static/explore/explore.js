@@ -13,6 +13,7 @@ import { NodeUnreachable, withTimeout } from "../server.js";
 import { repeat } from "../ticking.js";
 import { modeOf, showBuilder } from "./builder.js";
 import { loadIncreases } from "./increases.js";
+import { withLasting } from "./lasting_lines.js";
 import { load, loadNew, loadOutline } from "./points.js";
 import { firstRange, mainExtent, rangeOf, recentBounds, writeRange } from "./ranges.js";
 import { NOTHING, RANKINGS, paramsOf, selectionOf, toggled } from "./selection.js";
@@ -291,10 +292,13 @@ class Explorer {
     const [picture, newest] = await Promise.all([
       plan.period
         ? loadIncreases(source, plan, bounds, signal)
-        : load(source, plan, bounds, this.stage.clientWidth, signal),
+        : load(source, plan, bounds, this.stage.clientWidth, signal).then((loaded) =>
+            withLasting(source, loaded, this.selection.drawing, signal),
+          ),
       this.newest(plan, signal),
     ]);
-    const hint = !picture.times.length && !picture.hasNonFinite && (await this.suggestLatest(bounds, signal));
+    const isEmpty = !picture.times.length && !picture.lines.some(({ earlier }) => earlier);
+    const hint = isEmpty && !picture.hasNonFinite && (await this.suggestLatest(bounds, signal));
     signal.throwIfAborted();
     this.show({ ...picture, newest });
     this.showControls();

@@ -6,11 +6,13 @@
 //   planDevices(), planMean(), planTop() a plan, which is { series, isMean, paging }
 //   windows(plan), points(plan)         { samples, sql }; the SQL is for the user
 //   planIncrease(), increases(plan)     the same for the bars of counters; only tables have these two
-//   newest(plan)                        the id of each series -> { time, value }, without points in the future
+//   newest(plan, signal, before)        the id of each series -> { time, value }, by default before the future
+//   recent(series, count)               the newest samples of one series, in descending order
 //   lastSeen(bounds)                    { devices: [{ name, time, selection }], isComplete }; the time may be null
 //
 // Bounds are { from, to } in ms. For `extent` and `lastSeen`, one of the two may be missing.
 
+import { readingsOf } from "../chart/lasting.js";
 import { assemble } from "../chart/picture.js";
 import { hasValue, isNumeric, readable } from "../formats.js";
 import { toTimestamp } from "../server.js";
@@ -57,7 +59,7 @@ export async function pageOf(listing, wanted, size) {
 }
 
 /** Loads windows of `step` ms, or points if that is 0. */
-async function loadStep(source, plan, { from, to }, step, signal) {
+export async function loadStep(source, plan, { from, to }, step, signal) {
   if (!plan.series.length) return { plan, from, to, step, times: [], lines: [] };
   const { samples, sql } = step
     ? await source.windows(
@@ -110,11 +112,12 @@ export async function loadNew(source, picture, { from, to }, signal) {
   const splice = (old, added) =>
     old && [...old.filter((_, index) => times[index] >= from - step && times[index] < end), ...added];
   const lines = picture.lines.map((line, index) => {
-    const parts = ["values", "lows", "highs", "counts"].map((part) => [
+    const parts = ["values", "lows", "highs", "counts", "lasts"].map((part) => [
       part,
       splice(line[part], newer.lines[index][part]),
     ]);
-    return { series: line.series, ...Object.fromEntries(parts) };
+    const dropped = line.isLasting ? readingsOf(picture, line).findLast(({ time }) => time < from - step) : undefined;
+    return { ...line, ...Object.fromEntries(parts), earlier: dropped ?? line.earlier, loadedTo: to };
   });
   return { ...picture, times: splice(times, newer.times), lines, from, to };
 }

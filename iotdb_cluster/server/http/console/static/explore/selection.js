@@ -13,6 +13,7 @@ export const MODES = [
   ["increase", "Increase"],
   ["silent", "Silent devices"],
 ];
+export const DRAWINGS = { auto: "lines or steps", lines: "lines with gaps", steps: "steps that last" };
 export const TOP_COUNTS = [3, 5, 10, 20, 50];
 export const RANKINGS = {
   mean: { text: "highest mean", aggregate: "avg", order: "DESC" },
@@ -31,6 +32,7 @@ const OPTIONS = {
   page: [0, integerIn(0, 1e9)],
   by: [null, (text) => text], // the tag whose values each get a mean or an increase
   period: ["day", oneOf(Object.keys(PERIODS))],
+  drawing: ["auto", oneOf(Object.keys(DRAWINGS))],
   count: [5, oneOf(TOP_COUNTS)],
   ranking: ["mean", oneOf(Object.keys(RANKINGS))],
   silence: [15 * MINUTE, oneOf(SILENCES)],

@@ -168,7 +168,8 @@ export class TableSource {
     const aggregatesOf = (field) => {
       const [name, operand] = [quoteName(field.name), asNumber(field)];
       const value = isMean || isNumeric(field.type) ? `avg(${operand})` : `last(${name})`;
-      return { value, low: `min(${operand})`, high: `max(${operand})`, count: `count(${name})` };
+      const last = plan.hasLasts && { last: `last(${name})` };
+      return { value, low: `min(${operand})`, high: `max(${operand})`, count: `count(${name})`, ...last };
     };
     const window = `date_bin(${durationOf(step)}, ${this.time}) AS ${this.time}`;
     const select = (items) =>
@@ -201,10 +202,19 @@ export class TableSource {
     return { sql: `${sql}\nORDER BY 1`, samples: this.samples(await this.query(sql, signal), plan, () => ["value"]) };
   }
 
-  async newest(plan, signal) {
+  async recent({ axis, filters }, count, signal) {
+    const field = quoteName(axis);
+    const device = filters.map(([tag, value]) => hasAnyOf(tag, [value]));
+    const conditions = [this.during({ to: futureStart() }), `${field} IS NOT NULL`, ...device];
+    const sql = this.select([this.time, field], conditions);
+    const rows = await this.query(`${sql} ORDER BY 1 DESC LIMIT ${count}`, signal);
+    return rows.map(([time, value]) => ({ time: toMs(time, this.unitsPerMs), value }));
+  }
+
+  async newest(plan, signal, before = futureStart()) {
     const names = plan.fields.map(({ name }) => quoteName(name));
     const items = [0, ...plan.keys, ...names.flatMap((name) => [`last(${name})`, `last_by(${this.time}, ${name})`])];
-    const conditions = [this.during({ to: futureStart() }), ...plan.conditions];
+    const conditions = [this.during({ to: before }), ...plan.conditions];
     const rows = await this.query(this.select(items, conditions, plan.keys), signal);
     const samples = this.samples(rows, plan, () => ["value", "at"]).filter(({ at }) => at !== null);
     return new Map(samples.map(({ series, value, at }) => [series?.id, { value, time: toMs(at, this.unitsPerMs) }]));

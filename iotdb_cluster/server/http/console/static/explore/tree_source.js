@@ -1,6 +1,7 @@
 // The queries that chart series of the tree. See `points.js` for the methods of a source.
 
 import { hasValue, isNumeric } from "../formats.js";
+import { futureStart } from "../present.js";
 import { fixedListing } from "../schema/listing.js";
 import { belowRoot, lastNode, parentPath, unquote } from "../schema/paths.js";
 import { listSeries, newestOf } from "../schema/series.js";
@@ -162,11 +163,12 @@ export class TreeSource {
     });
   }
 
-  async windows({ series, isMean }, { from, to }, step, signal) {
+  async windows({ series, isMean, hasLasts }, { from, to }, step, signal) {
     const [start, end] = [from, to].map((ms) => toTimestamp(ms, this.unitsPerMs));
     const windows = `GROUP BY ([${start}, ${end}), ${durationOf(step)})`;
     if (isMean) return this.meanWindows(series, windows, signal);
-    const partsOf = ({ isNumber, type }) => (isNumber ? NUMBER_PARTS : type === "BLOB" ? BLOB_PARTS : LANE_PARTS);
+    const numberParts = hasLasts ? { ...NUMBER_PARTS, last: "last_value" } : NUMBER_PARTS;
+    const partsOf = ({ isNumber, type }) => (isNumber ? numberParts : type === "BLOB" ? BLOB_PARTS : LANE_PARTS);
     const callOf = ({ id, type }, name) => {
       const needsCast = type in ORDERED_TYPES && [LANE_PARTS.low, LANE_PARTS.high].includes(name);
       return `${name}(${needsCast ? `CAST(${belowRoot(id)} AS ${ORDERED_TYPES[type]})` : belowRoot(id)})`;
@@ -216,9 +218,15 @@ export class TreeSource {
     return { sql, samples: series.flatMap((entry, index) => this.samples(entry, times, [["value", columns[index]]])) };
   }
 
-  newest({ series }, signal) {
+  async recent(series, count, signal) {
+    const sql = `SELECT ${belowRoot(series.id)} FROM root WHERE ${this.during({ to: futureStart() })}`;
+    const { times, columns } = await this.readColumns(`${sql} ORDER BY TIME DESC LIMIT ${count}`, 1, signal);
+    return this.samples(series, times, [["value", columns[0]]]);
+  }
+
+  newest({ series }, signal, before) {
     const paths = series.map(({ id }) => id);
-    return newestOf(paths, signal);
+    return newestOf(paths, signal, before);
   }
 
   async lastSeen(bounds, signal) {

@@ -37,10 +37,10 @@ export function listSeries(pattern, { containing, signal } = {}) {
 }
 
 /** Fetches the newest points of series, except those dated in the future, as path -> { time, value }. */
-export async function newestOf(paths, signal) {
+export async function newestOf(paths, signal, before = futureStart()) {
   const unitsPerMs = await perMs();
   const { times, columns } = await rows(
-    `SELECT LAST ${paths.map(belowRoot).join(", ")} FROM root WHERE time < ${toTimestamp(futureStart(), unitsPerMs)}`,
+    `SELECT LAST ${paths.map(belowRoot).join(", ")} FROM root WHERE time < ${toTimestamp(before, unitsPerMs)}`,
     paths.length,
     signal,
   );
