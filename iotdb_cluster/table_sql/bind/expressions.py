@@ -728,9 +728,7 @@ def _counter_diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments:
     device = workspace.device_of(joined(values))
     call = SqlCall([*values, *options], workspace.calendar, device=tuple(map(ColumnRef, device)))
     if weight_of(workspace, values[0].sql) is not None:
-        if options:
-            raise unsupported("counter_diff with options over HOLD")
-        return growth_in_span(workspace, call)
+        return growth_in_span(workspace, call, compiler.select_state.doubtful_resets)
 
     def column_of(form: SqlScalarFunction) -> SqlValue:
         value = form.translate(call)

@@ -141,7 +141,7 @@ def _plan_of(workspace: Workspace, result: Relation) -> QueryPlan:
         view_calendars=workspace.view_calendars,
     )
     if workspace.span_weights:
-        complete_held_scans(plan)
+        complete_held_scans(workspace, plan)
     return plan
 
 

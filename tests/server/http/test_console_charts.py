@@ -549,7 +549,7 @@ def test_states_and_setpoints_last(page: Any, port: int, tmp_path: Path, model: 
         expect_texts(page.locator(".legend tbody tr:first-child td:nth-child(n+4):nth-child(-n+6)"), statistics)
         page.screenshot(path=tmp_path / f"from_{first}.png")
         width = page.locator(".u-over").bounding_box()["width"]
-        line = painted(page, 1, alpha_min=60)
+        line = painted(page, 1, alpha_min=100)  # lanes are paler
         bottom = max(y for _, y in line)
         assert len({x for x, _ in line}) > 0.95 * width
         for pixels in (painted(page, "bad", alpha_min=60), [(x, y) for x, y in line if y > bottom - 6]):

@@ -101,7 +101,7 @@ AGGREGATES = {
     "max(kw)": lambda ticks: max(_known(ticks, "start") + _known(ticks, "end"), default=None),
     "last(state, time)": lambda ticks: next(reversed(_known(ticks, "state")), None),
     "sum(counter_diff(kwh))": lambda ticks: _sum(_known(ticks, "growth")),
-    # T "sum(counter_diff(kwh, tolerance => 25))": lambda ticks: _sum(_known(ticks, "tolerant_growth")),
+    "sum(counter_diff(kwh, tolerance => 25))": lambda ticks: _sum(_known(ticks, "tolerant_growth")),
 }
 CONDITIONS = {
     "meter <> 'x'": lambda _: True,

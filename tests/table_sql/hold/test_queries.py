@@ -91,6 +91,29 @@ def test_error(db, run, text):
         run(db, text)
 
 
+WARNINGS = {
+    f"SELECT sum(kw) FROM {DAYS}": "each span of HOLD once",
+    f"SELECT stddev(x) FROM (SELECT kw AS x FROM {DAYS}) s": "each span of HOLD once",
+    f"SELECT sum(kw * seconds) / sum(seconds) FROM {DAYS}": "unknown as 0",
+    f"SELECT avg(kw) FROM {DAYS} WHERE extract(hour FROM time) = 17": "in which it starts",
+    "SELECT avg(kw) FROM HOLD(fans) GROUP BY date_trunc('day', time)": "in which it starts",
+    "SELECT avg(kw) FROM HOLD(fans) WHERE time > (SELECT min(time) FROM jobs)": "only at constant times",
+    f"SELECT sum(counter_diff(kw)) FROM {DAYS}": "counted as a reset",
+    f"SELECT sum(counter_diff(kw, tolerance => kw / 10)) FROM {DAYS}": None,
+    f"SELECT sum(kw * seconds) / sum(seconds) FROM {DAYS} WHERE kw IS NOT NULL": None,
+    f"SELECT stddev(kw) FROM {DAYS} WHERE time = window_start": None,
+    f"SELECT avg(kw), max(kw), count(kw), sum(counter_diff(kwh)) FROM {DAYS} GROUP BY date_trunc('month', time)": None,
+}
+
+
+@both_dialects
+@pytest.mark.parametrize("text", WARNINGS)
+def test_warning(db, run, text):
+    run(db, text)
+    assert len(db.warnings) == bool(WARNINGS[text])
+    assert all(WARNINGS[text] in warning for warning in db.warnings)
+
+
 def test_values_of_all_types_last(db):
     _, rows = db.query("SELECT ok, due, data FROM HOLD(jobs, 1d, 2d, PREFIX => 'h_') ORDER BY time")
     assert rows == [(True, 20250102, b"\xff")] * 2 + [(None, None, None)] * 2

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from enum import StrEnum
 
@@ -10,9 +10,9 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction, SqlCall
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
-from iotdb_cluster.table_sql.expressions.types import DOUBLE, INT16, is_numeric
+from iotdb_cluster.table_sql.expressions.types import BOOLEAN, DOUBLE, INT16, is_numeric
 from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value, computed_value
-from iotdb_cluster.table_sql.functions.aggregates.readings import _growth
+from iotdb_cluster.table_sql.functions.aggregates.readings import counter_growth, is_doubtful_reset
 from iotdb_cluster.table_sql.functions.aggregates.sums import WEIGHTED_MEAN
 from iotdb_cluster.table_sql.plan.held_spans import HeldSpans, Method, SpanColumn, SpanPart, Track
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
@@ -117,21 +117,33 @@ def _held_field(workspace: Workspace, name: str) -> tuple[ScanPlan, HeldSpans, T
     return None
 
 
-def growth_in_span(workspace: Workspace, call: SqlCall) -> SqlValue:
-    """Return a span's share of a counter's step from one reading to the next. Raises CallerError."""
-    held = _held_field(workspace, call.values[0].name)
-    if held is None or not held[0].is_time(call.values[1].name):
+def growth_in_span(workspace: Workspace, call: SqlCall, reset_tests: dict[str, Callable[[], SqlValue]]) -> SqlValue:
+    """Return a span's share of a counter's step from one reading to the next. Raises CallerError.
+
+    A call without options adds its test for doubtful resets to `reset_tests`.
+    """
+    counter, time, *options = call.values
+    held = _held_field(workspace, counter.name)
+    if held is None or not held[0].is_time(time.name):
         raise semantic_error(
             "over HOLD, counter_diff takes a field, and belongs in the SELECT that has HOLD in its FROM: compute with "
             "its result instead, as in sum(counter_diff(wh)) / 1000"
         )
     scan, form, (field, *_) = held
-    track = Track(field, Method.COUNTER)
+    track = Track(field, Method.COUNTER, only_positive=bool(options))
     earlier, later = (
         span_column(workspace, scan, form, SpanColumn(part, track), scan.table.by_name[field].type)
         for part in (SpanPart.EARLIER_READING, SpanPart.LATER_READING)
     )
     share = span_column(workspace, scan, form, SpanColumn(SpanPart.SHARE, track), DOUBLE)
     workspace.span_weights[share.name] = Weight.INCLUDED
-    step = _growth(replace(call, values=[later, *call.values[1:]]), later.sql, earlier.sql)
+
+    # All spans of a step must judge it alike.
+    options = [SqlValue(option.sql.with_columns({counter.name: later.sql}), option.type) for option in options]
+    if not form.columns.keys().isdisjoint(set(joined(options).columns) - {later.name}):
+        raise semantic_error("over HOLD, the options of counter_diff can read tags, attributes and the counter itself")
+    call = replace(call, values=[later, time, *options])
+    if not options:
+        reset_tests[share.name] = lambda: computed_value(is_doubtful_reset(call, later.sql, earlier.sql), BOOLEAN)
+    step = counter_growth(call, later.sql, earlier.sql)
     return computed_value(Sql("{} * {}", step, share), DOUBLE)

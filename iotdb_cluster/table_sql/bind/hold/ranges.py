@@ -9,6 +9,8 @@ from operator import itemgetter
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.table_sql.bind.hold.warnings import warn_about_spans
+from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.nodes import Compare
 from iotdb_cluster.table_sql.expressions.range_tests import RangeTests, boundary_times, carried, satisfying_times
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
@@ -24,7 +26,7 @@ from iotdb_cluster.table_sql.plan.scans import ScanPlan
 _TIME_PARTS = (SpanPart.START, SpanPart.WINDOW_START, SpanPart.WINDOW_END)
 
 
-def complete_held_scans(plan: QueryPlan) -> None:
+def complete_held_scans(workspace: Workspace, plan: QueryPlan) -> None:
     """Give each scan of HOLD its tracks and its time range, and drop the conditions that the range replaces."""
     conditions: dict[ScanPlan, list[Condition]] = {scan: [] for scan in plan.scans()}
     for node in plan.top_down():
@@ -39,6 +41,7 @@ def complete_held_scans(plan: QueryPlan) -> None:
             tracks = (track for name, (_, track) in form.columns.items() if track and name in used)
             form.tracks = tuple(dict.fromkeys(tracks))
             _select_times(scan, form, own)
+            warn_about_spans(workspace, plan, scan, form, own)
     plan.replace_nodes(_without_applied_conditions)
 
 

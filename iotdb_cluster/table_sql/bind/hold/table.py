@@ -69,7 +69,7 @@ def hold_table(node: WindowTable, compiler: SqlCompiler, table: Callable[[exp.Ex
 
     seconds = form.name_of(SpanPart.SECONDS)
     workspace.span_weights.update({name: seconds for name, column in form.columns.items() if column.track})
-    workspace.span_weights[seconds] = Weight.INCLUDED
+    workspace.span_weights[seconds] = workspace.span_weights[form.name_of(SpanPart.END)] = Weight.INCLUDED
     if bins is not None:
         workspace.time_keys.bins[ColumnRef(form.name_of(SpanPart.WINDOW_START))] = bins
     return replace(source, fields=[*added, *held])

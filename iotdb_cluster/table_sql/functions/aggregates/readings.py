@@ -130,14 +130,14 @@ def counter_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
     return (_tolerant_growth if len(call.values) > 2 else _growth)(call, value, previous)
 
 
-def _is_doubtful_reset(_call: SqlCall, value: Sql, previous: Sql) -> Sql:
+def is_doubtful_reset(_call: SqlCall, value: Sql, previous: Sql) -> Sql:
     test = partial(Sql, f"({{v}} < {{p}} AND ({{v}} = 0 OR {{v}} > CAST({{p}} AS DOUBLE) * {DIP_SHARE_MIN}))")
     return test(value, previous) if value.name and previous.name else bind(test("v", "p"), v=value, p=previous)
 
 
 def _has_doubtful_reset(call: SqlCall, partials: Partials | None = None) -> Sql:
     value, previous, _ = _step(_skipping_nan(call))
-    sql = Sql("bool_or({})", _is_doubtful_reset(call, value, previous))
+    sql = Sql("bool_or({})", is_doubtful_reset(call, value, previous))
     return sql if partials is None else Sql("bool_or({})", partials.aggregate(sql, BOOLEAN))
 
 
@@ -326,8 +326,8 @@ COUNTER_DIFF = SqlScalarFunction(
     "counter_diff(n) -> null, 0.0, 6.0", fallible=True, is_per_device=True,
     from_neighbors=partial(_of_step, counter_growth))
 # The binder adds these two to a query, for `DOUBTFUL_RESET_WARNING`.
-IS_DOUBTFUL_RESET = replace(COUNTER_DIFF, returns=BOOLEAN, build=partial(_of_step, _is_doubtful_reset),
-                            from_neighbors=partial(_of_step, _is_doubtful_reset))
+IS_DOUBTFUL_RESET = replace(COUNTER_DIFF, returns=BOOLEAN, build=partial(_of_step, is_doubtful_reset),
+                            from_neighbors=partial(_of_step, is_doubtful_reset))
 HAS_DOUBTFUL_RESET = _aggregate("doubtful_reset", (_VALUE, _TIME), BOOLEAN, _has_doubtful_reset,
                                 split=_has_doubtful_reset)
 # fmt: on
