@@ -11,6 +11,7 @@ from enum import StrEnum
 from itertools import accumulate
 from typing import Any
 
+from iotdb_cluster.auth.grant_sizes import text_bytes
 from iotdb_cluster.auth.privileges import OPERATION_PRIVILEGES, Privilege
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
@@ -103,6 +104,7 @@ class PatternGrants:
 
     def __init__(self) -> None:
         self._paths: dict[str, dict[GroupedPrivilege, bool]] = {}
+        self.size_bytes = 0
 
     def __bool__(self) -> bool:
         return bool(self._paths)
@@ -125,6 +127,8 @@ class PatternGrants:
         return {path for path, granted in self._paths.items() if not sufficient.isdisjoint(granted)}
 
     def grant(self, privileges: Iterable[GroupedPrivilege], path: str, option: bool) -> None:
+        if path not in self._paths:
+            self.size_bytes += text_bytes([path])
         granted = self._paths.setdefault(path, {})
         for privilege in privileges:
             granted[privilege] = option or granted.get(privilege, False)
@@ -141,6 +145,7 @@ class PatternGrants:
             del self._paths[pattern][privilege]
             if not self._paths[pattern]:
                 del self._paths[pattern]
+                self.size_bytes -= text_bytes([pattern])
         return bool(covered)
 
     def rows(self) -> list[tuple[str, str, bool]]:

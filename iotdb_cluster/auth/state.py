@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
+from operator import attrgetter
 from typing import Any
 
 from iotdb_cluster.auth.grouped_privileges import (
@@ -382,6 +384,13 @@ class AuthState:
         else:
             self._user(name).patterns = new_patterns
 
+    def pattern_grant_bytes(self, name: str, is_role: bool) -> tuple[int, int]:
+        """Return the size of the grouped grants of one user or role, and that of all."""
+        user = self._users.get(name)
+        own = self._role_patterns.get(name) if is_role else None if user is None else user.patterns
+        every = chain(map(attrgetter("patterns"), self._users.values()), self._role_patterns.values())
+        return 0 if own is None else own.size_bytes, sum(map(attrgetter("size_bytes"), every))
+
     def grouped_rows(self, name: str, is_role: bool) -> list[tuple[str, str, str, bool]]:
         """Return (role or "", path, privilege, grant option) rows for a role, or for a user and their roles."""
         if is_role:
@@ -428,6 +437,17 @@ class AuthState:
             del self._table_grants[is_role, name]
         if not grant and (by_tag := self._tag_grants.get((is_role, name))) is not None:
             self._store_tag_grants(name, is_role, by_tag.revoked(privileges, scope, (), option))
+
+    def table_grantees(self) -> list[tuple[bool, str]]:
+        """Return (is_role, name) of the users and roles with table privileges of their own."""
+        return list({**self._table_grants, **self._tag_grants})
+
+    def table_grant_bytes(self, holder: tuple[bool, str] | None = None) -> int:
+        """Return the size of the table privileges of one (is_role, name), or of all users and roles."""
+        if holder is not None:
+            own = self._table_grants.get(holder), self._tag_grants.get(holder)
+            return sum(grants.size_bytes for grants in own if grants is not None)
+        return sum(map(attrgetter("size_bytes"), chain(self._table_grants.values(), self._tag_grants.values())))
 
     def _check_grantee(self, name: str, is_role: bool) -> None:
         if is_role:
@@ -486,6 +506,18 @@ class AuthState:
         self._tag_grants = {
             holder: grants.after_rename(table, table_id, new_names) for holder, grants in self._tag_grants.items()
         }
+
+    def own_tag_grants(self) -> Mapping[tuple[bool, str], TagGrants]:
+        """Return the grants with conditions by (is_role, name), without those that users have through roles."""
+        return self._tag_grants
+
+    def bind_granted_tags(self, holder: tuple[bool, str], table_id: int, names: Mapping[str, tuple[str, ...]]) -> None:
+        """Record the names that the tested tags have in a new table, for the grants with these digests."""
+        if (grants := self._tag_grants.get(holder)) is not None:
+            self._tag_grants[holder] = TagGrants(
+                (grant.with_names_in(table_id, tags) if (tags := names.get(grant.digest)) else grant, option)
+                for grant, option in grants.options.items()
+            )
 
     def keep_renamed_tags_of(self, table_ids: Collection[int]) -> None:
         """Make all grants forget the renamed tags of other tables than these."""

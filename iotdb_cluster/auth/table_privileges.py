@@ -6,6 +6,8 @@ from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from typing import Any, NamedTuple
 
+from iotdb_cluster.auth.grant_sizes import text_bytes
+
 
 class TablePrivilege(StrEnum):
     """A privilege on a table or on a database of the table model."""
@@ -36,6 +38,7 @@ class TableGrants:
 
     def __init__(self) -> None:
         self._scopes: dict[tuple[str, str], dict[TablePrivilege, bool]] = {}  # the value is the grant option
+        self.size_bytes = 0
 
     def __bool__(self) -> bool:
         return bool(self._scopes)
@@ -56,6 +59,8 @@ class TableGrants:
 
     def grant(self, privileges: Iterable[TablePrivilege], scope: GrantScope, option: bool) -> None:
         for privilege in privileges:
+            if scope not in self._scopes:
+                self.size_bytes += text_bytes(scope)
             granted = self._scopes.setdefault((scope.database, scope.table), {})
             granted[privilege] = option or granted.get(privilege, False)
 
@@ -71,6 +76,7 @@ class TableGrants:
                     del granted[privilege]
             if not granted:
                 del self._scopes[key]
+                self.size_bytes -= text_bytes(key)
 
     def rows(self) -> Iterator[tuple[GrantScope, TablePrivilege, bool]]:
         """Yield (scope, privilege, grant option) in a fixed order."""

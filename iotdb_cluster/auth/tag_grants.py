@@ -5,11 +5,15 @@ They are kept apart from `TableGrants`, so that a check that cannot apply a cond
 
 from __future__ import annotations
 
+import json
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from functools import cached_property
+from hashlib import sha256
 from typing import Any, NamedTuple
 
 import msgspec
 
+from iotdb_cluster.auth.grant_sizes import text_bytes
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition, split, tags_of, with_tags
 
@@ -43,6 +47,15 @@ class TagGrant(NamedTuple):
             return self
         if self.scope.table:
             return self._replace(condition=tuple(sorted(with_tags(self.condition, names))))
+        return self.with_names_in(table_id, names)
+
+    @property
+    def digest(self) -> str:
+        """A short identity of the grant, by which a command can refer to it."""
+        return sha256(json.dumps([self.scope, self.privilege, self.condition]).encode()).hexdigest()[:32]
+
+    def with_names_in(self, table_id: int, names: tuple[str, ...]) -> TagGrant:
+        """Return the grant with the names that its tags have in one table. An empty one means that it has none."""
         renamed = dict(self.renamed) | {table_id: names}
         if names == tags_of(self.condition):
             del renamed[table_id]
@@ -65,6 +78,12 @@ class TagGrants:
     def exceeds_limits(self) -> bool:
         values = sum(len(test.values) for grant in self.options for test in grant.condition)
         return len(self.options) > TAG_GRANTS_MAX or values > GRANTED_VALUES_MAX
+
+    @cached_property
+    def size_bytes(self) -> int:
+        tests = (test for grant in self.options for test in grant.condition)
+        scopes = sum(text_bytes(grant.scope) for grant in self.options)
+        return scopes + sum(text_bytes((test.tag, *test.values)) for test in tests)
 
     def on(self, privilege: TablePrivilege, scope: GrantScope) -> Iterator[TagGrant]:
         """Yield the grants of a privilege on this scope, and on those that cover it."""

@@ -62,6 +62,7 @@ _TRANSIENT = frozenset(
 # Overload and permanent limits share a status code. Only the message reaches the clients and nodes of every release.
 _LIMIT_SUFFIX = " (a retry cannot succeed)"
 _ACCOUNT_LIMIT = "the account has reached a limit: "
+NEW_DEVICES_ADVICE = "correct its tags or paths, or raise account_max_new_devices_per_day"  # import recognizes it
 
 
 def limit_exceeded(message: str) -> CallerError:

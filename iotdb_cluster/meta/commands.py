@@ -33,7 +33,7 @@ from iotdb_cluster.meta.partial_restores import RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.tables.catalog import Database, Table
-from iotdb_cluster.tables.changes import CatalogChange
+from iotdb_cluster.tables.changes import CatalogChange, GrantedTags
 
 DATA_REPLICAS_FROM = 100_001  # the first replica id of data groups; the numbers below are for nodes
 FULL_RESTART_BELOW = PREVIOUS_LEVEL  # the `RegisterNode.full_restart` of this release
@@ -682,11 +682,12 @@ class StageTable(_Command, tag="stage_table", omit_defaults=True):
     hashed_path: str = ""  # see `DatabaseRecord`; since level 9
 
 
-class PublishTables(_Command, tag="publish_tables"):
+class PublishTables(_Command, tag="publish_tables", omit_defaults=True):
     """Add the staged tables of a partial restore to a database."""
 
     attempt: int
     database: Database
+    granted_tags: tuple[GrantedTags, ...] = ()  # since level 10
 
 
 class PublishTree(_Command, tag="publish_tree"):

@@ -53,6 +53,7 @@ class Features(NamedTuple):
     operands_without_nan: bool  # a fragment can remove NaN from counters without a query
     copy_reports: bool  # a node reports its room for copies of files, and its stalled transfers
     limited_senders: bool  # a sender with grants by tag shares the tables that it claims, and has a quota of columns
+    inherited_renames: bool  # grants follow renamed tags into new materialized views and restored tables
 
 
 FEATURE_LEVELS: Final = {
@@ -77,6 +78,7 @@ FEATURE_LEVELS: Final = {
     "operands_without_nan": 10,
     "copy_reports": 10,
     "limited_senders": 10,
+    "inherited_renames": 10,
 }
 
 

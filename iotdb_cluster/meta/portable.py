@@ -199,9 +199,20 @@ def _load_links(items: Mapping[str, Any], parts: PortableMetadata, index: int) -
     return Links({**fields, "id": ids.get(name, index)} for name, fields in items.items())
 
 
+def with_surplus_grants(expected: Items, actual: Items) -> list[tuple[str, str]]:
+    """Return ("user" or "role", name) of the expected accounts that have a kind of table grants only in `actual`.
+
+    `install` replaces each kind separately, so it would keep these.
+    """
+    sections = "table privileges", "tag grants"
+    holders = {holder for section in sections for holder in actual[section].keys() - expected[section].keys()}
+    parts = (holder.partition(" ") for holder in sorted(holders))
+    return [(kind, name) for kind, _, name in parts if name in expected[kind]]
+
+
 def differences(expected: Items, actual: Items) -> list[str]:
-    """Name the items of `expected` that are missing or different in `actual`."""
-    return [
+    """Name the items of `expected` that are missing or different in `actual`, and any surplus privileges."""
+    return [f"privileges of {kind} {name}" for kind, name in with_surplus_grants(expected, actual)] + [
         f"{section} {name}"
         for section, named in expected.items()
         for name, value in named.items()

@@ -697,6 +697,7 @@ class MetaState:
             case commands.PublishTables(attempt):
                 restore = restores.publishable(databases, attempt)
                 restores.publish_tables(self.tables, databases, index, restore, command.database, self._stored_ttl)
+                tag_grants.bind_granted_tags(self.auth, self.tables, command.database.name, command.granted_tags)
                 self.links.record_restored_tables(self.tables)
             case commands.PublishTree(definitions=definitions):
                 merged = definitions.merged_with(self.ttl_rules, self.templates)

@@ -17,6 +17,7 @@ from iotdb_cluster.tables.changes import (
     AnyChange,
     CreateDatabase,
     CreateLineDatabase,
+    DefineRollup,
     DropDatabase,
     DropTable,
     RenameColumn,
@@ -56,6 +57,8 @@ def change_tables(
         tag_grants.forget_dropped_tables(auth, catalog)
     if isinstance(change, RenameColumn):
         tag_grants.follow_renamed_tags(auth, catalog, removed)
+    if isinstance(change, DefineRollup) and stored is not None and not removed:
+        tag_grants.bind_granted_tags(auth, catalog, change.database, change.granted_tags or ())
     if stored is not None and stored.has_storage:
         if not removed:
             databases.create_hidden(stored.storage_path, index)

@@ -8,6 +8,7 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.changes import GrantedTags
 
 
 def follow_renamed_tags(auth: AuthState, catalog: TableCatalog, earlier_tables: Iterable[Table]) -> None:
@@ -17,6 +18,13 @@ def follow_renamed_tags(auth: AuthState, catalog: TableCatalog, earlier_tables: 
         pairs = zip(earlier.tags, current.tags, strict=False)  # a table only gains tags, at the end
         if new_names := {old.name: new.name for old, new in pairs if old.name != new.name}:
             auth.rename_granted_tags(GrantScope(current.database, current.name), current.id, new_names)
+
+
+def bind_granted_tags(auth: AuthState, catalog: TableCatalog, database: str, bindings: Iterable[GrantedTags]) -> None:
+    """Make grants test the right tags of the tables that the same command has created."""
+    for binding in bindings:
+        if (table := catalog.get(database, binding.table)) is not None:
+            auth.bind_granted_tags((binding.is_role, binding.holder), table.id, binding.names)
 
 
 def forget_dropped_tables(auth: AuthState, catalog: TableCatalog) -> None:

@@ -121,6 +121,7 @@ class Checkup:
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
                 *_mqtt_findings(node, self._published),
                 *_rule_findings(node, self._published),
+                *_new_device_findings(node),
                 *correction_findings(node),
                 *self._maintenance.comparison.findings(),
                 *(finding for machine in node.machines.values() for finding in machine.damage.findings()),
@@ -238,3 +239,9 @@ def _missing_grants(state: MetaState, user: str) -> Iterator[str]:
         templated = any(glob.touches(split_path(path)) for path in state.templates.paths)
         if templated and not auth.may_auto_create(user, "EXTEND_TEMPLATE", pattern):
             yield "EXTEND_TEMPLATE ON root.**"
+
+
+def _new_device_findings(node: NodeContext) -> Iterator[Finding]:
+    state = node.meta.state
+    now_ms = node.world.clock.monotonic_ms()
+    return node.new_devices.findings(now_ms, state.tables.all_tables(), lambda user: bool(state.auth.tag_grants(user)))

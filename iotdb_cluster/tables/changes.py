@@ -147,6 +147,15 @@ class DeclareLines(CatalogChange, frozen=True):
     shares_claim: bool | msgspec.UnsetType = msgspec.UNSET
 
 
+class GrantedTags(msgspec.Struct, frozen=True, array_like=True):
+    """The names that the tags of one holder's grants have in a new table, by `TagGrant.digest`. Since level 10."""
+
+    table: str
+    is_role: bool
+    holder: str
+    names: dict[str, tuple[str, ...]]
+
+
 class DefineRollup(CatalogChange, frozen=True):
     """Create a materialized view, or `replace` the query of an existing one and keep its rows. Since level 6.
 
@@ -161,6 +170,7 @@ class DefineRollup(CatalogChange, frozen=True):
     if_not_exists: bool
     replace: bool
     may_add_fields: bool = False
+    granted_tags: tuple[GrantedTags, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class DefineView(CatalogChange, frozen=True):

@@ -104,16 +104,30 @@ class GrantedDevices:
         ordered = sorted(sorted((position, sorted(values)) for position, values in each) for each in self.alternatives)
         return [{position: frozenset(map(tag_node, values)) for position, values in each} for each in ordered]
 
+    @cached_property
+    def _index(self) -> list[tuple[int, dict[str, int], int]]:
+        """For each tested tag: its position, the alternatives that accept each node, and those that accept any.
+
+        A set of alternatives has a bit for each, so a device costs one lookup per tag, however many grants there are.
+        """
+        alternatives = list(map(dict, self.alternatives))
+        index = []
+        for position in sorted(set[int]().union(*alternatives)):
+            untested = sum(1 << number for number, tests in enumerate(alternatives) if position not in tests)
+            by_node: dict[str, int] = {}
+            for number, tests in enumerate(alternatives):
+                for node in map(tag_node, tests.get(position, ())):
+                    by_node[node] = by_node.get(node, untested) | 1 << number
+            index.append((position, by_node, untested))
+        return index
+
     def has(self, device: str) -> bool:
         """Return whether the device with this path is granted. Every write is decided here."""
         nodes = device.split(".")[STORAGE_NODES:]
-        for alternative in self.path_nodes:
-            for position, granted in alternative.items():
-                if position >= len(nodes) or nodes[position] not in granted:
-                    break
-            else:
-                return True
-        return False
+        matching = (1 << len(self.alternatives)) - 1
+        for position, by_node, untested in self._index:
+            matching &= by_node.get(nodes[position], untested) if position < len(nodes) else untested
+        return bool(matching)
 
     def has_all(self, devices: Sequence[str]) -> bool:
         """Return whether all these devices are granted. For those of earlier writes, this runs no Python loop."""

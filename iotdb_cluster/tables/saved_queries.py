@@ -17,7 +17,7 @@ from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices, re
 
 EXPANDED_SOURCES_MAX = 1_000  # of a view and all views below it; they are resolved for each query
 REPLACE_ADVICE = "define it again with CREATE OR REPLACE VIEW"
-_NOT_COVERED = "an owner's grants by tag do not cover one of its sources: grant SELECT on it"
+_NOT_COVERED = "an owner's grants by tag do not cover one of its sources: grant SELECT on it with WHERE"
 
 FindTable = Callable[[str, int], Table | None]
 """Returns the table with a database and an id, or None."""

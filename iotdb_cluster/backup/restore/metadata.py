@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
+from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
@@ -61,6 +62,11 @@ class MetadataRestore:
         begin = commands.BeginRestore(backup=fingerprint)
         self._attempt = (await self._meta.propose(begin, self._deadline()))["attempt"]
         await self._meta.settle(self._deadline())  # all nodes now refuse writes
+        for kind, name in portable.with_surplus_grants(self._items, self._meta.state.export()):
+            revoke = commands.ChangeTablePrivileges(
+                name, kind == "role", grant=False, privileges=tuple(TablePrivilege), scope=GrantScope(), option=False
+            )
+            await self._meta.propose(revoke, self._deadline())
         await self._install((*portable.ACCOUNTS, *portable.TABLES))
 
     def check_attempt(self) -> None:

@@ -13,6 +13,7 @@ from iotdb_cluster.backup.restore.series import PathTooLong
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.nodetool import AbortedRestores, RestoreResult
+from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_restored
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
 from iotdb_cluster.meta.partial_restores import PartialRestore, RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NO_OWNER
@@ -92,6 +93,7 @@ class SelectiveRestore:
         self._selection = selection
         self._backup = data.archive.meta
         self._attempt = 0
+        self._warnings: list[str] = []
 
     async def run(self) -> RestoreResult:
         name, trees = self._selection.database, {database.path: database for database in self._backup.databases()}
@@ -105,6 +107,7 @@ class SelectiveRestore:
             raise self._selection.not_found(self._backup)
         await self._node.meta.settle(self._node.deadline(COMMAND_MS))
         result = await self._data.summary()
+        result = structs.replace(result, warnings=[*(result.warnings or ()), *self._warnings] or UNSET)
         stopped, broken = self._stopped_views(restored), self._broken_views(restored)
         return structs.replace(result, restored=restored, stopped_views=stopped, broken_views=broken or UNSET)
 
@@ -160,7 +163,12 @@ class SelectiveRestore:
             staged = await _propose(self._node, command)
             if storage is not None:
                 await self._data.restore(storage, staged["path"], self._check_attempt)
-        await _propose(self._node, commands.PublishTables(self._attempt, database))
+        inherited = [
+            await tags_of_restored(self._node.meta.state, self._backup.auth, table, target) for table in tables
+        ]
+        self._warnings = [tags.warning for tags in inherited if tags.warning]
+        bindings = tuple(binding for tags in inherited for binding in tags.bindings)
+        await _propose(self._node, commands.PublishTables(self._attempt, database, bindings))
         return [f"{target}.{table.name}" for table in tables]
 
     def _with_valid_owner(self, table: Table) -> Table:

@@ -30,6 +30,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB, TABLET_COLUMNS_MAX
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.dialects.write_outcomes import NEW_DEVICES_ADVICE
 from iotdb_cluster.rpc.clients.results import pack_cells
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.sql.names import display_node, display_path, needs_backquotes
@@ -143,7 +144,8 @@ class _TabletGroup(Generic[_Tag]):
 
 
 def _denies_device(status: Any) -> bool:
-    return status is not None and status.code == _NO_PERMISSION and DEVICE_DENIED in status.message
+    message = status.message or ""
+    return (status.code == _NO_PERMISSION and DEVICE_DENIED in message) or NEW_DEVICES_ADVICE in message
 
 
 def _rows_by_device(tablet: Tablet, rows: Int64Array) -> dict[Hashable, Int64Array]:
@@ -164,7 +166,7 @@ class TabletSender:
     def __init__(self, session: ImportSession) -> None:
         self._session = session
         self._other_alignment: set[str] = set()  # devices that refused the alignment of their tablets
-        self._denied_devices: dict[Hashable, Any] = {}  # the status of devices outside the user's grants
+        self._denied_devices: dict[Hashable, Any] = {}  # the status of devices outside the user's grants or limit
         self._in_flight: deque[tuple[_TabletGroup[Any], list[int]]] = deque()
 
     def send(self, groups: Iterable[tuple[_Tag, Sequence[Tablet]]]) -> Iterator[tuple[_Tag, list[RejectedValues]]]:

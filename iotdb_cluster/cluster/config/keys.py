@@ -16,6 +16,10 @@ ENGINE_FILE = "iotdb-engine.properties"
 # Settings that LOAD CONFIGURATION changes in a running node: they are read at every use. Others need a restart.
 RELOADABLE_SETTINGS = frozenset(
     {
+        "account_exempt_role",
+        "account_future_ms_max",
+        "account_new_devices_max",
+        "account_query_ms_max",
         "audit_log",
         "auto_create_schema",
         "connection_timeout_ms",
@@ -455,6 +459,14 @@ _ENGINE: list[ConfigKey] = [
        "passes, in MiB/s"),
     _e("query_timeout_threshold", "60000", "query_timeout_ms", "positive", "timeout of a query in ms; a call may set "
        "another one"),
+    _e("account_max_future_time_ms", "0", "account_future_ms_max", "count", "how far ahead of the clock an account's "
+       "rows may be; 0 for no limit: docs/account-limits.md"),
+    _e("account_max_new_devices_per_day", "0", "account_new_devices_max", "count", "devices that an account may add "
+       "to a table or tree database through this node in a day; 0 for no limit"),
+    _e("account_max_query_time_ms", "0", "account_query_ms_max", "count", "how long an account's query may run in "
+       "total, whatever timeout it sets; 0 for no limit"),
+    _e("account_limits_exempt_role", "", "account_exempt_role", "text", "a role whose members are exempt from these "
+       "three limits, as the administrator is"),
     _e("max_deduplicated_path_num", "1000", "query_series_max", "positive", "maximum number of series or columns in "
        "a query (see docs/limits.md)"),
     _e("query_memory_mb", "256", "query_memory_bytes", "megabytes", "memory limit of one query in MiB; a query that "

@@ -39,6 +39,7 @@ from iotdb_cluster.runtime.maintenance import MaintenanceRunner
 from iotdb_cluster.runtime.tasks import Tasks, completes_within
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
+from iotdb_cluster.tables.new_devices import NewDevices
 
 
 class HasTtl(Protocol):
@@ -76,6 +77,7 @@ class NodeContext:
     query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
     link_buffers: RowBufferPool = field(default_factory=RowBufferPool)
     line_counters: LineCounters = field(default_factory=LineCounters)
+    new_devices: NewDevices = field(default_factory=NewDevices)
     write_latencies: ClientLatencies = field(default_factory=ClientLatencies)  # one sample per insert call
     query_latencies: ClientLatencies = field(default_factory=ClientLatencies)  # until a query's first rows
 

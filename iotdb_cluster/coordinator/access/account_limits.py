@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+import math
+
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.rpc.handler import Session
 
 
 def _is_exempt(node: NodeContext, user: str) -> bool:
@@ -25,7 +29,14 @@ def new_devices_max(node: NodeContext, user: str) -> int | None:
     return None if not limit or _is_exempt(node, user) else limit
 
 
-def query_ms_max(node: NodeContext, user: str) -> int | None:
-    """Return how long a query of an account may run, or None if only its own timeout applies."""
+def query_ms_max(node: NodeContext, session: Session) -> float:
+    """Return how long a session's query may run in total. Background work, whose sessions have no id, is exempt."""
     limit_ms = node.settings.account_query_ms_max
-    return None if not limit_ms or _is_exempt(node, user) else limit_ms
+    return math.inf if not limit_ms or not session.id or _is_exempt(node, session.user) else limit_ms
+
+
+def query_time_error(limit_ms: float) -> CallerError:
+    advice = "select a shorter period or fewer devices, or raise account_max_query_time_ms"
+    return CallerError(
+        Status.TIME_OUT, f"the query has reached its account's time limit of {limit_ms:.0f} ms: {advice}"
+    )

@@ -15,7 +15,12 @@ from iotdb_cluster.auth.privileges import privilege_of
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.coordinator.access.grant_warnings import role_warning
+from iotdb_cluster.coordinator.access.grant_warnings import (
+    GrantOptions,
+    revoked_role_warning,
+    role_warning,
+    with_warnings,
+)
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue
 from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.handler import Completion, Session
@@ -64,8 +69,10 @@ class AccountStatements:
         hashed = await self._hash_password(statement.password)
         await self.propose(commands.CreateUser(statement.user, hashed), deadline)
 
-    async def _drop_user(self, statement: st.DropUser, deadline: Deadline) -> None:
+    async def _drop_user(self, statement: st.DropUser, deadline: Deadline) -> Completion | None:
+        options = GrantOptions(self._node.meta.state, statement.user, is_role=False)
         await self.propose(commands.DropUser(statement.user), deadline)
+        return with_warnings(await options.warning(self._node.meta.state))
 
     async def alter_user(self, session: Session, statement: st.AlterUser, deadline: Deadline) -> None:
         """Set a password. Call this without a pause after the check of the session's privileges."""
@@ -85,8 +92,10 @@ class AccountStatements:
     async def _create_role(self, statement: st.CreateRole, deadline: Deadline) -> None:
         await self.propose(commands.CreateRole(statement.role), deadline)
 
-    async def _drop_role(self, statement: st.DropRole, deadline: Deadline) -> None:
+    async def _drop_role(self, statement: st.DropRole, deadline: Deadline) -> Completion | None:
+        options = GrantOptions(self._node.meta.state, statement.role, is_role=True)
         await self.propose(commands.DropRole(statement.role), deadline)
+        return with_warnings(await options.warning(self._node.meta.state))
 
     async def _change_privileges(self, statement: st.PrivilegeChange, deadline: Deadline) -> None:
         try:
@@ -125,10 +134,14 @@ class AccountStatements:
         warning = role_warning(self._node.meta.state, statement.role, statement.user)
         return Completion(warning) if warning else None
 
-    async def _revoke_role(self, statement: st.RevokeRoleFromUser, deadline: Deadline) -> None:
+    async def _revoke_role(self, statement: st.RevokeRoleFromUser, deadline: Deadline) -> Completion | None:
+        options = GrantOptions(self._node.meta.state, statement.user, is_role=False)
         await self._change_role(
             commands.RevokeRoleFromUser(statement.role, statement.user), statement.repeatable, deadline
         )
+        state = self._node.meta.state
+        remaining = await revoked_role_warning(state, statement.role, statement.user)
+        return with_warnings(remaining, await options.warning(state))
 
     async def _change_role(self, command: commands.Command, repeatable: bool, deadline: Deadline) -> None:
         try:

@@ -1,74 +1,153 @@
-"""Warns when a GRANT or REVOKE leaves a user with other devices than its author probably intended.
+"""Warns when a statement leaves a user with other devices than its author probably intended.
 
 A warning quotes no other grant's condition and names no member of a role, because a customer can be the grantor.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from itertools import product
-from typing import TypeAlias
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import split, tags_of
+from iotdb_cluster.auth.tag_grants import TagGrant
+from iotdb_cluster.coordinator.access.grant_reach import GrantReach, as_user, held_grants
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.runtime.turns import next_turn
+from iotdb_cluster.rpc.handler import Completion
+from iotdb_cluster.runtime.turns import TurnBudget, next_turn
 from iotdb_cluster.tables.grant_coverage import missing_tags
 from iotdb_cluster.tables.statements import Grant
 
-_Privileges: TypeAlias = set[tuple[TablePrivilege, GrantScope]]
+NAMES_SHOWN_MAX = 5
+COMPARISONS_PER_TURN = 200  # of two grants, before other tasks run
+VALUES_PER_COMPARISON = 100  # longer lists count as several comparisons
+_SEE_LIST = "See LIST PRIVILEGES."
 
 
-def _unlimited(state: MetaState, name: str, is_role: bool) -> _Privileges:
-    held = state.auth.table_grants(name, is_role)
-    return {(privilege, scope) for _, grants in held for scope, privilege, _ in grants.rows()}
+def with_warnings(*warnings: str) -> Completion | None:
+    """Return the result of a statement with those of the warnings that are not empty."""
+    return Completion(" ".join(filter(None, warnings))) if any(warnings) else None
 
 
-def _limited(state: MetaState, name: str, is_role: bool) -> _Privileges:
-    held = state.auth.tag_grants(name, is_role).values()
-    return {(grant.privilege, grant.scope) for grants in held for grant in grants.options}
-
-
-def _lifted_limit(state: MetaState, unlimited: _Privileges, limited: _Privileges) -> str:
-    """Describe an unlimited privilege that overlaps a limited one, or return an empty string."""
-    for (privilege, scope), (limited_privilege, limited_scope) in product(sorted(unlimited), sorted(limited)):
-        if privilege != limited_privilege:
-            continue
-        if scope.covers(limited_scope):
-            return f"{privilege} on all devices of {limited_scope}"
-        table = state.tables.get(*scope)
-        is_view = table is not None and not table.is_base_table  # it may read the limited table
-        if limited_scope.covers(scope) or (is_view and scope.database == limited_scope.database):
-            return f"{privilege} on all devices of {scope}"
+def _lifted_limit(reach: GrantReach, grants: Sequence[TagGrant], others: Sequence[TagGrant]) -> str:
+    """Describe one of the grants that has no condition and overlaps a limited one of the others, or return ""."""
+    limited = {(other.privilege, other.scope): other for other in others if other.condition}
+    for grant, other in product([grant for grant in grants if not grant.condition], limited.values()):
+        if (scope := reach.scope_reaching(grant, other)) is not None:
+            return f"{grant.privilege} on all devices of {scope}"
     return ""
 
 
 def _unlimited_warning(subject: str, lifted: str) -> str:
-    return lifted and f"Warning: {subject} {lifted}, because a grant without WHERE applies. See LIST PRIVILEGES."
+    advice = "To limit it, revoke that grant and use WHERE; for a view with a query, on its database."
+    return lifted and f"Warning: {subject} {lifted}, because a grant without WHERE applies. {advice} {_SEE_LIST}"
 
 
 def role_warning(state: MetaState, role: str, user: str) -> str:
     """Return a warning if a user's new role lifts a limit of their other grants, or the reverse."""
-    unlimited = _unlimited(state, role, is_role=True)
-    limited = _limited(state, role, is_role=True)
-    lifted = _lifted_limit(state, unlimited, _limited(state, user, is_role=False) - limited)
-    lifted = lifted or _lifted_limit(state, _unlimited(state, user, is_role=False) - unlimited, limited)
-    return _unlimited_warning(f"{user} has", lifted)
+    reach = GrantReach(state)
+    added = held_grants(state.auth, role, is_role=True)
+    others = sorted(set(held_grants(state.auth, user, is_role=False)) - set(added))
+    return _unlimited_warning(f"{user} has", _lifted_limit(reach, added, others) or _lifted_limit(reach, others, added))
 
 
-def _holder_warning(state: MetaState, statement: Grant, name: str, is_role: bool, subject: str) -> str:
-    """Compare a statement with the other grants of one user or role."""
-    changed = {(privilege, statement.scope) for privilege in statement.privileges}
-    if statement.condition and (lifted := _lifted_limit(state, _unlimited(state, name, is_role), changed)):
-        return _unlimited_warning(f"{subject} still has", lifted)
-    if statement.grant and not statement.condition:
-        return _unlimited_warning(f"{subject} now has", _lifted_limit(state, changed, _limited(state, name, is_role)))
-    if not statement.grant and not statement.option:
-        for grants, privilege in product(state.auth.tag_grants(name, is_role).values(), statement.privileges):
-            for grant in grants.on(privilege, statement.scope):
-                if split(grant.condition, statement.condition)[0] is not None:
-                    text = f"{subject} still has {privilege} on some of these devices through a grant on {grant.scope}"
-                    return f"Warning: {text}. See LIST PRIVILEGES."
+async def view_warning(state: MetaState, view: GrantScope) -> str:
+    """Return a warning if an existing grant shows all of a new view to a user who is limited on its sources."""
+    auth = state.auth
+    reach = GrantReach(state)
+    whole_view = [TagGrant(view, TablePrivilege.SELECT, ())]
+    turn = TurnBudget(COMPARISONS_PER_TURN)
+    for user in auth.users() if auth.has_tag_grants else ():
+        held = held_grants(auth, user, is_role=False) if auth.permits_table(user, TablePrivilege.SELECT, view) else []
+        if lifted := _lifted_limit(reach, whole_view, held):
+            return _unlimited_warning("a user with grants by tag has", lifted)
+        await turn.spend(1 + len(held))
     return ""
+
+
+async def _remaining_access(
+    reach: GrantReach, held: Sequence[TagGrant], revoked: Sequence[TagGrant], subject: str
+) -> str:
+    """Return a warning if one of the held grants reaches rows of a revoked one."""
+    turn = TurnBudget(COMPARISONS_PER_TURN)
+    for grant, other in product(held, revoked):
+        if (scope := reach.scope_reaching(grant, other)) is not None:
+            devices = "on some of these devices" if grant.condition else f"on all devices of {scope}"
+            is_certain = not (grant.condition and other.condition) or split(grant.condition, other.condition)[0]
+            verb = "still has" if is_certain else "may still have"
+            return (
+                f"Warning: {subject} {verb} {grant.privilege} {devices} through a grant on {grant.scope}. {_SEE_LIST}"
+            )
+        await turn.spend(_comparison_cost(grant, other))
+    return ""
+
+
+def _comparison_cost(left: TagGrant, right: TagGrant) -> int:
+    return 1 + sum(len(test.values) for test in (*left.condition, *right.condition)) // VALUES_PER_COMPARISON
+
+
+async def revoked_role_warning(state: MetaState, role: str, user: str) -> str:
+    """Return a warning if a user who has lost a role still reaches rows that it grants."""
+    held = [as_user(grant, user) for grant in held_grants(state.auth, user, is_role=False)]
+    revoked = [as_user(grant, user) for grant in held_grants(state.auth, role, is_role=True)]
+    return await _remaining_access(GrantReach(state), held, revoked, user)
+
+
+class GrantOptions:
+    """The grant options of a user or role before a statement that may remove some."""
+
+    def __init__(self, state: MetaState, name: str, is_role: bool) -> None:
+        self._name = name
+        self._is_role = is_role
+        self._before = held_grants(state.auth, name, is_role, only_options=True)
+
+    async def warning(self, state: MetaState, *, shows_names: bool = True) -> str:
+        """Return a warning if others have grants that a removed option could have given. No grantor is recorded."""
+        remaining = set(held_grants(state.auth, self._name, self._is_role, only_options=True))
+        lost = [self._passable(grant) for grant in self._before if grant not in remaining]
+        if not lost or not (receivers := await self._receivers(state, lost)):
+            return ""
+        names = ", ".join(receivers[:NAMES_SHOWN_MAX]) + " and others" * (len(receivers) > NAMES_SHOWN_MAX)
+        advice = f"Check LIST PRIVILEGES of {names}." if shows_names else _SEE_LIST
+        return f"Warning: any grants that {self._name} has passed on remain. {advice}"
+
+    def _passable(self, grant: TagGrant) -> TagGrant:
+        if self._is_role:  # `current_user` may have been any member
+            return grant._replace(condition=(), renamed=()) if any(test.has_user for test in grant.condition) else grant
+        return as_user(grant, self._name)
+
+    async def _receivers(self, state: MetaState, options: Sequence[TagGrant]) -> list[str]:
+        reach = GrantReach(state)
+        turn = TurnBudget(COMPARISONS_PER_TURN)
+        receivers = []
+        for is_role, name in state.auth.table_grantees():
+            if (is_role, name) == (self._is_role, self._name):
+                continue
+            for grant, option in product(held_grants(state.auth, name, is_role), options):
+                await turn.spend(_comparison_cost(grant, option))
+                if grant.privilege != option.privilege or not option.scope.covers(grant.scope):
+                    continue
+                if any(split(*pair)[0] is not None for pair in reach.condition_pairs(grant, option, grant.scope)):
+                    receivers.append(f"{'role' if is_role else 'user'} {name}")
+                    break
+            if len(receivers) > NAMES_SHOWN_MAX:
+                break
+        return receivers
+
+
+async def _holder_warning(state: MetaState, reach: GrantReach, statement: Grant, name: str, is_role: bool) -> str:
+    """Compare a statement with the other grants of its user or role, or of a member of that role."""
+    subject = name if is_role == statement.is_role else f"a member of {statement.name}"
+    changed = [TagGrant(statement.scope, privilege, statement.condition) for privilege in statement.privileges]
+    held = held_grants(state.auth, name, is_role, only_options=statement.option and not statement.grant)
+    if statement.grant and statement.condition:
+        return _unlimited_warning(f"{subject} still has", _lifted_limit(reach, held, changed))
+    if statement.grant:
+        return _unlimited_warning(f"{subject} now has", _lifted_limit(reach, changed, held))
+    if not is_role:
+        held = [as_user(grant, name) for grant in held]
+        changed = [as_user(grant, name) for grant in changed]
+    return await _remaining_access(reach, held, changed, subject)
 
 
 def _condition_warning(state: MetaState, statement: Grant) -> str:
@@ -88,14 +167,15 @@ def _condition_warning(state: MetaState, statement: Grant) -> str:
 
 async def grant_warning(state: MetaState, statement: Grant) -> str:
     """Return a warning about a GRANT or REVOKE that has been applied, or an empty string."""
-    if not statement.condition and not state.auth.has_tag_grants:
+    if not statement.privileges or (statement.grant and not state.auth.has_tag_grants):
         return ""
     name = statement.name
-    if warning := _holder_warning(state, statement, name, statement.is_role, subject=name):
+    reach = GrantReach(state)
+    if warning := await _holder_warning(state, reach, statement, name, statement.is_role):
         return warning
     if statement.is_role and name in state.auth.roles():  # it may have been dropped since
         for user in state.auth.users_of(name):
-            if warning := _holder_warning(state, statement, user, is_role=False, subject=f"a member of {name}"):
+            if warning := await _holder_warning(state, reach, statement, user, is_role=False):
                 return warning
             await next_turn()  # a role can have an account for each device
     return _condition_warning(state, statement) if statement.grant and statement.condition else ""

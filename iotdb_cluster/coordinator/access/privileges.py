@@ -8,6 +8,7 @@ from itertools import compress, repeat
 from operator import not_
 from typing import Any
 
+from iotdb_cluster.auth.grant_sizes import check_grant_bytes, text_bytes
 from iotdb_cluster.auth.grouped_privileges import no_grouped_permission, parse_privileges
 from iotdb_cluster.auth.privileges import OPEN_OPERATIONS, no_permission
 from iotdb_cluster.cluster.replicas import MetaAccess
@@ -63,6 +64,12 @@ _ALLOWED_DURING_RESTORE = (
     st.PrivilegeChange,
     st.ChangePrivileges,
 )
+
+
+def global_denial() -> CallerError:
+    """Return the error for a user with grants by tag who lacks a global privilege, which it must not advise."""
+    text = "it concerns all accounts, and your grants are limited by tag. Ask an administrator to run it"
+    return CallerError(Status.NO_PERMISSION, f"No permissions for this operation: {text}")
 
 
 class PrivilegeChecker:
@@ -132,6 +139,8 @@ class PrivilegeChecker:
             return
         for path in paths or ("root",):
             if not auth.permits(session.user, operation, path):
+                if not paths and auth.tag_grants(session.user):
+                    raise global_denial()
                 grouped = session.dialect.grouped_privileges
                 raise no_grouped_permission(operation, path) if grouped else no_permission(operation)
 
@@ -215,6 +224,10 @@ class PrivilegeChecker:
                 "privileges and the grant option is TRUE when granted",
                 detailed_code=817,
             )
+        if change.grant and self.is_restricted(session.user):
+            own, total = auth.pattern_grant_bytes(change.name, change.is_role)
+            growth = text_bytes(change.paths)
+            check_grant_bytes(change.name, own + growth, total + growth, by_administrator=False)
 
     @property
     def read_only(self) -> bool:

@@ -15,6 +15,7 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.coordinator.access.account_limits import query_ms_max, query_time_error
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, PagedResult
 from iotdb_cluster.coordinator.corrections.batches import BatchGuard
@@ -102,7 +103,12 @@ class DeviceStatements:
     async def _list_devices(self, call: StatementCall, table: Table, *, latest: bool) -> AsyncIterator[DeviceList]:
         """Yield all devices of a table page by page. An empty table yields one empty page."""
         listings, request = await self._load_listing_module(table), None
+        clock = self._node.world.clock
+        began_ms = clock.monotonic_ms()
         while True:
+            # Each page is a query of its own, but a change keeps other accounts' statements waiting for all of them.
+            if latest and clock.monotonic_ms() - began_ms > (limit_ms := query_ms_max(self._node, call.session)):
+                raise query_time_error(limit_ms)
             devices, next_request = await read_schema(
                 self._services, call.session, call.timeout_ms, listings.device_page(table, request), latest=latest
             )

@@ -27,7 +27,7 @@ from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
-from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
+from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.data.bodies import EntryBody, Outcome_co
@@ -162,7 +162,7 @@ class CorrectionStatements:
             readable = access.require_devices(TablePrivilege.SELECT, table)
         # With INSERT alone, a user can overwrite only rows whose tags and times it knows, and can clear no value.
         if not readable:
-            text = denial_message("SELECT or DELETE", GrantScope(table.database, table.name))
+            text = access.denial("SELECT or DELETE", GrantScope(table.database, table.name)).message
             raise CallerError(Status.NO_PERMISSION, f"{text}: an UPDATE of fields needs one of them besides INSERT")
         self._privileges.require_writable()
         granted = writable & readable

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -44,6 +45,7 @@ class ActiveQuery:
     session: Session
     timeout_ms: int = 0  # applies to each execute or fetch call
     worked_ms: float = 0.0
+    worked_ms_max: float = math.inf  # the account's limit for all calls together
     rows: int = 0
     fetches: int = 0  # number of fetch calls after the first rows
     killed: bool = False

@@ -18,6 +18,7 @@ from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status,
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.common.postgres.queries import BoundParameter
+from iotdb_cluster.coordinator.access.account_limits import query_ms_max, query_time_error
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, non_null_points, result_header
 from iotdb_cluster.coordinator.read.active_query import ActiveQuery, Requeue
 from iotdb_cluster.coordinator.read.announced_addresses import announced_nodes
@@ -179,7 +180,7 @@ class QueryExecutor:
         """Plan a query and read its first rows, on the fast path if possible. The client fetches the remaining rows."""
         clock = self._world.clock
         began_ms = clock.monotonic_ms()
-        timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
+        timeout_ms = self._timeout_ms(call)
         deadline = Deadline(self._world, timeout_ms)
         indexes = self.new_indexes() if only_reads_points(statement) else None
         try:
@@ -197,6 +198,10 @@ class QueryExecutor:
         finally:
             self.latencies.add(clock.monotonic_ms() - began_ms)
 
+    def _timeout_ms(self, call: StatementCall) -> int:
+        node = self._services.node
+        return int(min(call.timeout_ms or node.settings.query_timeout_ms, query_ms_max(node, call.session)))
+
     def _record_local(self, call: StatementCall, duration_ms: float, rows: int) -> None:
         self.slow_log.record(call.session, call.text, duration_ms, rows)
         self.statistics.record(call.session, call.text, duration_ms, call.rows_read.total, rows)
@@ -211,7 +216,7 @@ class QueryExecutor:
         self, call: StatementCall, start: QueryStarter, try_locally: LocalStarter | None = None
     ) -> ResultSet:
         """Run a query that `start` plans and authorizes, such as a table query, unless `try_locally` completes it."""
-        timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
+        timeout_ms = self._timeout_ms(call)
         deadline = Deadline(self._world, timeout_ms)
         indexes = call.indexes or self.new_indexes()
         try:
@@ -226,7 +231,7 @@ class QueryExecutor:
 
     async def compute(self, call: StatementCall, work: Callable[[QueryStepRunner], Awaitable[T]]) -> T:
         """Run a part of another statement as a query: it is listed, can be killed, and may be restarted."""
-        timeout_ms = call.timeout_ms or self._services.node.settings.query_timeout_ms
+        timeout_ms = self._timeout_ms(call)
         entry, deadline = self._register(call, timeout_ms), Deadline(self._world, timeout_ms)
         try:
             runner, result = await self._start_with_retries(
@@ -241,6 +246,7 @@ class QueryExecutor:
         shown = without_passwords(call.text)
         info = RunningQuery(self._world.clock.wall_ms(), call.query_id, shown)
         entry = self._running[call.query_id] = ActiveQuery(info, call.session, timeout_ms)
+        entry.worked_ms_max = query_ms_max(self._services.node, call.session)
         self.memory_watch.start()
         return entry
 
@@ -446,6 +452,9 @@ class QueryStepRunner:
 
     async def fetch(self, work: Callable[[], Awaitable[T]], timeout_ms: float) -> T:
         """Run the work of one fetch under a new deadline, so that the time between fetches does not count."""
+        if (left_ms := self.query.worked_ms_max - self.query.worked_ms) <= 0:
+            raise query_time_error(self.query.worked_ms_max)
+        timeout_ms = min(timeout_ms, left_ms)
         self._deadline = Deadline(self._world, timeout_ms, self._deadline.waits)
         self.reads.reset_deadline(timeout_ms)
         try:
@@ -471,6 +480,8 @@ class QueryStepRunner:
                 return await work()
         except TimeoutError:
             self.query.check()
+            if self.query.worked_ms + self.query.timeout_ms >= self.query.worked_ms_max:
+                raise query_time_error(self.query.worked_ms_max) from None
             raise CallerError(
                 Status.TIME_OUT,
                 "Current query is time out, please check your statement or modify timeout parameter.",

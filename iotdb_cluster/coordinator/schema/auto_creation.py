@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import cache, partial
-from itertools import chain
+from itertools import chain, filterfalse
 from typing import TypeAlias
 from weakref import WeakValueDictionary
 
@@ -24,6 +24,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.coordinator.schema.device_admission import DeviceAdmission
 from iotdb_cluster.coordinator.schema.resolved_series import (
     WRITE_FAILED,
     ColumnList,
@@ -221,6 +222,24 @@ class AutoCreation:
         waits: bool,
     ) -> SchemaLookup:
         lookup = await self._look_up(database, devices, deadline, waits)
+        admission = DeviceAdmission(self._node, database, filterfalse(lookup.aligned.__contains__, devices), options)
+        try:
+            if admission.refused:
+                devices = {device: columns for device, columns in devices.items() if device not in admission.refused}
+            lookup = await self._create_missing(database, devices, lookup, options, deadline, waits)
+        finally:
+            admission.finish(lookup.aligned)
+        return replace(lookup, refused=lookup.refused | admission.refused)
+
+    async def _create_missing(
+        self,
+        database: DatabaseRef,
+        devices: Mapping[str, RequestedColumns],
+        lookup: SchemaLookup,
+        options: WriteOptions,
+        deadline: Deadline,
+        waits: bool,
+    ) -> SchemaLookup:
         refused: Refusals = {}
         if self._node.meta.state.templates.paths and not is_table_path(database.path):
             lookup, refused = await self._apply_templates(database, devices, lookup, options, deadline, waits)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Int64Array, RowBatch
-from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import KIB, MIB, SMALL_QUERY_DIVISOR, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresSession, QueryDescription
 from iotdb_cluster.common.value_types import ClientType
@@ -25,7 +25,7 @@ from iotdb_cluster.coordinator.read.query_queue import RESERVE_GRANT_BYTES
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.table_queries.engine_pool import EngineLease, EnginePool
-from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
+from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.query.budget import NODE_KEY, MemoryShortage
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet
@@ -264,11 +264,10 @@ class TableQueries:
         node = self._node
         context = ParseContext(call.zone, node.world.clock.wall_ms(), node.settings.timestamp_precision)
         scope = GrantScope(devices.table.database, devices.table.name)
-        readable = TableAccess(node, call.session).granted_devices(TablePrivilege.SELECT, devices.table)
+        access = TableAccess(node, call.session)
+        readable = access.granted_devices(TablePrivilege.SELECT, devices.table)
         may_read = readable.includes(granted_in(devices.table))
-        unreadable = (
-            None if may_read else CallerError(Status.NO_PERMISSION, denial_message(TablePrivilege.SELECT, scope))
-        )
+        unreadable = None if may_read else access.denial(TablePrivilege.SELECT, scope)
 
         async def compute(runner: QueryStepRunner) -> tuple[Int64Array, list[tuple[ClientType | None, pa.Array]]]:
             await self._engines.load()

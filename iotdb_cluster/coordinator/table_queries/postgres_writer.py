@@ -8,9 +8,10 @@ from datetime import tzinfo
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, KIB, MIB
+from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, KIB, MIB
 from iotdb_cluster.common.postgres.inserts import TargetName
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.table_queries.postgres_targets import WriteTarget, expired_row
 from iotdb_cluster.coordinator.table_queries.reader import postgres_scope
@@ -19,7 +20,7 @@ from iotdb_cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.coordinator.tables.fine_times import with_exact_times, write_truncated
 from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.write.ttl import oldest_accepted
-from iotdb_cluster.dialects.write_outcomes import most_severe
+from iotdb_cluster.dialects.write_outcomes import future_time_error, most_severe
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.offload import run_by_cost
@@ -96,6 +97,8 @@ class PostgresWriter:
         access = TableAccess(self._node, session)
         granted = {table.id: access.require_devices(TablePrivilege.INSERT, table) for table in tables.values()}
         oldest = {table.id: self._oldest(table) for table in tables.values()}
+        latest_ms = latest_time_ms(self._node, session.user)
+        latest = INT64_MAX if latest_ms is None else from_ms(latest_ms, self._node.settings.timestamp_precision)
 
         def count_merged() -> int:
             counters = {table.id: MergedRowCounter(table) for table in tables.values()}
@@ -104,6 +107,8 @@ class PostgresWriter:
                 table = tables[batch.table.id]
                 if batch.times.min() < oldest[table.id]:
                     raise expired_row(table)
+                if int(batch.times.max()) > latest:
+                    raise future_time_error()
                 devices = counters[table.id].add(batch.rows_for(table))  # also refuses tags that are too long
                 if granted[table.id].rows_outside(devices, len(batch.times)) is not None:
                     raise granted[table.id].rejection(table, devices.names)

@@ -8,6 +8,7 @@ from iotdb_cluster.cluster.transport.messages import ClientConnection, Statement
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.coordinator.access.privileges import global_denial
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_listing import rollup_rows
 from iotdb_cluster.query import requests
@@ -63,6 +64,8 @@ class SystemTables:
 
     def _cluster(self) -> Steps[ClusterInfo]:
         if not self._sees_nodes():
+            if self._node.meta.state.auth.tag_grants(self._session.user):
+                raise global_denial()
             raise CallerError(Status.NO_PERMISSION, "No permissions for this operation, please add privilege SYSTEM")
         cluster: ClusterInfo = yield requests.DescribeCluster()
         return cluster

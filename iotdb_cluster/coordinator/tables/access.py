@@ -21,16 +21,16 @@ from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database
 from iotdb_cluster.tables.saved_queries import REPLACE_ADVICE, SESSION_USER, denied_view, expand_view
 from iotdb_cluster.tables.senders import Sender
 
-_NOT_COVERED = ": your grants by tag do not cover it, and one without WHERE would cover all its devices"
+_NOT_COVERED = (
+    "your grants by tag do not cover it. It needs a grant with WHERE on tags that it has, or for a view with a query "
+    "on its database and sources; one without WHERE would cover all its devices"
+)
+_ALL_DEVICES_NEEDED = "this concerns all devices, and your grants are limited by tag. Ask an administrator to run it"
 
 
 def denial_message(privilege: str, scope: GrantScope) -> str:
     """Return the error message for a missing table privilege."""
     return f"No permissions for this operation, please add privilege {privilege} ON {scope}"
-
-
-def _denied(privilege: TablePrivilege, scope: GrantScope, advice: str = "") -> CallerError:
-    return CallerError(Status.NO_PERMISSION, denial_message(privilege, scope) + advice)
 
 
 class TableAccess:
@@ -64,12 +64,23 @@ class TableAccess:
             if privilege is not TablePrivilege.SELECT:
                 raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
         elif not self.permits(privilege, scope):
-            if not names_scope(self._tag_grants(), privilege, scope):
-                raise _denied(privilege, scope)
-            if not by_tag:
-                raise _denied(privilege, scope, ": this needs a grant without WHERE")
+            if not (by_tag and names_scope(self._tag_grants(), privilege, scope)):
+                raise self.denial(privilege, scope, by_tag=by_tag)
             return True
         return False
+
+    def denial(self, privilege: str, scope: GrantScope, *, by_tag: bool = True) -> CallerError:
+        """Return the error for a missing privilege. It advises no grant that would reach other customers' rows.
+
+        `by_tag` says whether a grant with a condition could permit the operation.
+        """
+        text = denial_message(privilege, scope)
+        if self._tag_grants() and privilege != TablePrivilege.CREATE:
+            reason = _NOT_COVERED if by_tag else _ALL_DEVICES_NEEDED
+            text = f"No permissions for this operation ({privilege} ON {scope}): {reason}"
+        elif by_tag and self._node.meta.state.auth.has_tag_grants:  # a new customer has no grant yet
+            text += ", with WHERE unless the user is meant to have all its devices"
+        return CallerError(Status.NO_PERMISSION, text)
 
     def _tag_grants(self) -> list[TagGrants]:
         return [] if self._account.is_dropped else list(self._node.meta.state.auth.tag_grants(self._user).values())
@@ -103,8 +114,7 @@ class TableAccess:
     def require_devices(self, privilege: TablePrivilege, table: Table) -> GrantedDevices:
         """Return `granted_devices`, or raise CallerError if there are none."""
         if not (granted := self.granted_devices(privilege, table)):
-            scope = GrantScope(table.database, table.name)
-            raise _denied(privilege, scope, _NOT_COVERED if privilege in self.limited_privileges(scope) else "")
+            raise self.denial(privilege, GrantScope(table.database, table.name))
         return granted
 
     def _is_visible(self, scope: GrantScope) -> bool:
@@ -176,7 +186,7 @@ class TableAccess:
             self.require_devices(TablePrivilege.SELECT, table)
             return restricted(table, follows_session=True)
         if (view := self._covered_view(table)) is None:
-            raise _denied(TablePrivilege.SELECT, scope, _NOT_COVERED)
+            raise self.denial(TablePrivilege.SELECT, scope)
         return view
 
     def _expand(self, view: Table) -> Table:
@@ -205,7 +215,9 @@ class TableAccess:
             raise denied_view(view, f"its owner was dropped: {REPLACE_ADVICE}")
         needed = TablePrivilege.SELECT, GrantScope(source.database, source.name)
         if not auth.permits_table(owner, *needed) and not names_scope(list(auth.tag_grants(owner).values()), *needed):
-            raise denied_view(view, f"its owner {owner} lacks the SELECT privilege on a source: grant it again")
+            raise denied_view(
+                view, f"its owner {owner} lacks the SELECT privilege on a source: grant it again as before"
+            )
         return owner
 
     def stored_table(self, scope: GrantScope, privilege: TablePrivilege, *, by_tag: bool = False) -> Table:

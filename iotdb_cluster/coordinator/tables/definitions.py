@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
@@ -13,13 +14,13 @@ from iotdb_cluster.cluster.maintenance import freeze_before_drop, freeze_erased_
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.coordinator.access.grant_warnings import grant_warning
+from iotdb_cluster.coordinator.access.grant_warnings import GrantOptions, grant_warning, with_warnings
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_schema
 from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
-from iotdb_cluster.coordinator.tables.tag_grants import check_condition, may_grant
+from iotdb_cluster.coordinator.tables.tag_grants import check_condition, check_size, may_grant, reused_name_warning
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.links.schemas import misdirected_tables
 from iotdb_cluster.meta import commands
@@ -56,6 +57,7 @@ class DefinitionStatements:
 
     def __post_init__(self) -> None:
         self._node = self._services.node
+        self._granting = asyncio.Lock()  # concurrent grants must not pass the check of their size together
 
     async def define(self, call: StatementCall, statement: st.Define) -> Completion | None:
         """Check and propose a CREATE, ALTER or DROP, and wait until all nodes have applied it."""
@@ -95,6 +97,8 @@ class DefinitionStatements:
             warning = f"{warning} {await self._review_readers(before)}".strip()
         if before is not None and isinstance(change, changes.RenameTable):
             warning = " ".join([warning, *_link_warnings(node, before)]).strip()
+        if before is not None and isinstance(change, changes.RenameColumn | changes.AddColumns):
+            warning = f"{warning} {reused_name_warning(node.meta.state, before)}".strip()
         return notice.completion(warning)
 
     async def _columns(
@@ -138,8 +142,17 @@ class DefinitionStatements:
         if names:
             change = tree.ChangePrivileges(grant.grant, grant.is_role, grant.name, names, (EVERYWHERE,), grant.option)
             await self._update_tree(session, change)
+        options = GrantOptions(meta.state, grant.name, grant.is_role)
         if grant.privileges:
-            fields = grant.name, grant.is_role, grant.grant, grant.privileges, grant.scope, grant.option
+            await self._change_grants(session.user, grant, deadline)
+        passed_on = await options.warning(meta.state, shows_names=session.user == meta.state.auth.administrator)
+        return with_warnings(await grant_warning(meta.state, grant), passed_on)
+
+    async def _change_grants(self, grantor: str, grant: st.Grant, deadline: Deadline) -> None:
+        meta = self._node.meta
+        fields = grant.name, grant.is_role, grant.grant, grant.privileges, grant.scope, grant.option
+        async with self._granting:
+            check_size(meta.state, grantor, grant)
             try:
                 if grant.condition:
                     await meta.propose(commands.ChangeTagGrants(*fields, grant.condition), deadline)
@@ -148,9 +161,7 @@ class DefinitionStatements:
             except CallerError as error:
                 error.detailed_code = error.detailed_code or detailed_code(error.message)
                 raise
-            await meta.settle(deadline)
-        warning = await grant_warning(meta.state, grant)
-        return Completion(warning) if warning else None
+        await meta.settle(deadline)
 
 
 async def change_catalog(

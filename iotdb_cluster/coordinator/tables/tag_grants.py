@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from operator import attrgetter
 
+from iotdb_cluster.auth.grant_sizes import check_grant_bytes, text_bytes
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition, condition_text, for_user, split, tags_of
-from iotdb_cluster.auth.tag_grants import TagGrant
+from iotdb_cluster.auth.tag_grants import TagGrant, TagGrants
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.catalog import Table
@@ -52,6 +54,37 @@ def check_condition(state: MetaState, statement: st.Grant) -> None:
         raise semantic_error(f"a grant can only test tags, not '{missing[0]}': {table.full_name} has {tags}")
 
 
+def check_size(state: MetaState, grantor: str, statement: st.Grant) -> None:
+    """Raise CallerError if a statement would make grants larger, and larger than their limits."""
+    auth = state.auth
+    holder = statement.is_role, statement.name
+    if statement.condition:  # revoking the option for a part of a grant divides it, which also takes space
+        before = auth.own_tag_grants().get(holder) or TagGrants()
+        change = before.granted if statement.grant else before.revoked
+        after = change(statement.privileges, statement.scope, statement.condition, statement.option)
+        growth = after.size_bytes - before.size_bytes
+    else:
+        growth = text_bytes(statement.scope) if statement.grant else 0
+    if growth > 0:
+        sizes = auth.table_grant_bytes(holder) + growth, auth.table_grant_bytes() + growth
+        check_grant_bytes(statement.name, *sizes, by_administrator=grantor == auth.administrator)
+
+
+def reused_name_warning(state: MetaState, before: Table) -> str:
+    """Return a warning if a table has just got a tag whose name grants use for one that was renamed."""
+    table = state.tables.get(before.database, before.name) or before
+    added = {tag.name for tag in table.tags} - {tag.name for tag in before.tags}
+    for grants in state.auth.own_tag_grants().values() if added else ():
+        for grant in filter(attrgetter("renamed"), grants.options):
+            for old, new in zip(tags_of(grant.condition), tags_of(grant.condition_in(table.id)), strict=True):
+                if old != new and old in added:
+                    return (
+                        f"Warning: existing grants on {old} still test {new} in {table.full_name}, but new grants and "
+                        f"copies of the table would use the new {old}. Choose another name to keep them apart."
+                    )
+    return ""
+
+
 def tag_grant_rows(state: MetaState, name: str, is_role: bool) -> Iterator[Row]:
     """Yield the rows of LIST PRIVILEGES.
 
@@ -62,5 +95,7 @@ def tag_grant_rows(state: MetaState, name: str, is_role: bool) -> Iterator[Row]:
             text = f"{grant.privilege} WHERE {condition_text(grant.condition)}"
             for table in _renamed_tables(state, grant):
                 names = zip(tags_of(grant.condition), tags_of(grant.condition_in(table.id)), strict=True)
-                text += "".join(f" ({old} is now {new} in {table.full_name})" for old, new in names if old != new)
+                text += "".join(
+                    f" ({old} is now {new or 'missing'} in {table.full_name})" for old, new in names if old != new
+                )
             yield role, str(grant.scope), text, option

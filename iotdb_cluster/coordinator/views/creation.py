@@ -5,14 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.coordinator.access.grant_warnings import view_warning
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.coordinator.views.saved_queries import QUERY_CHARS_MAX, SavedQueryStatements, checked_zone
@@ -82,7 +84,9 @@ class RollupStatements:
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
         (database, name), deadline = statement.table, self._node.write_deadline()
         change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields=True)
-        await change_catalog(node, change, deadline)
+        copies = {plan.source.tags[tag].name: plan.columns[index].name for tag, index in plan.tag_columns.items()}
+        inherited = await tags_of_view(node.meta.state, statement.table, plan.source, copies)
+        await change_catalog(node, structs.replace(change, granted_tags=inherited.bindings or UNSET), deadline)
         await node.meta.settle(deadline)
         ttls_ms = plan.source.ttl_ms, *SourceTtls.of(node.meta.state, plan.source).by_path.values()
         warning = short_ttl_warning(rollup, ttls_ms, node.settings.timestamp_precision)
@@ -90,6 +94,8 @@ class RollupStatements:
             warning = warning or self._erasure_warning(view, plan.source)
         if old is not None:
             warning = f"{warning} {await self._saved_queries.review_readers(old)}".strip()
+        doubt = inherited.warning and f"Warning: {inherited.warning}."
+        warning = " ".join(filter(None, [warning, doubt, await view_warning(node.meta.state, statement.table)]))
         return Completion(warning or EXECUTED, warnings=plan.warnings) if warning or plan.warnings else None
 
     def _erasure_warning(self, view: Table, source: Table) -> str:

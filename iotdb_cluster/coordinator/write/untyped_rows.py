@@ -30,7 +30,7 @@ from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.coordinator.write.writer import BlockWriter, TypesNotCached
 from iotdb_cluster.data.splitting import batch_of, take_rows
-from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
+from iotdb_cluster.dialects.write_outcomes import WriteOutcome, is_account_limit, most_severe, outcome_of
 from iotdb_cluster.rpc.ingest.batches import SMALL_TABLET_ROWS_MAX
 from iotdb_cluster.rpc.ingest.layouts import RowGrouping, RowLayout, RowLayoutCache
 from iotdb_cluster.rpc.zones import zone_info
@@ -223,6 +223,8 @@ class UntypedRowsWriter:
         refused: dict[tuple[str, tuple[str, ...]], dict[int, UntypedRows]] = {}
         for index, insert in batch.items() if lookup.refused else ():
             refusal = lookup.refused.get(insert.device)
+            if refusal is not None and is_account_limit(refusal):  # it does not depend on the columns
+                continue
             if isinstance(refusal, CreationDenied) or outcome_of(refusal) is WriteOutcome.REJECTED:
                 refused.setdefault((insert.device, insert.measurements), {})[index] = insert
         if len(refused) > 1:

@@ -141,7 +141,7 @@ class Ports(ExitStack):
             with self._postgres.cursor().copy("COPY m(time, site, unit, d) FROM STDIN") as stream:
                 for reading in readings:
                     stream.write_row(_with_date(reading))
-        except psycopg.errors.InsufficientPrivilege as error:
+        except (psycopg.errors.InsufficientPrivilege, psycopg.errors.ProgramLimitExceeded) as error:
             return str(error)
         return ""
 

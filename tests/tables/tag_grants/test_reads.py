@@ -131,7 +131,7 @@ def test_materialized_views_are_limited_by_their_own_tags(root: SqlSession, acme
         root(HOURLY.format(f"by_{tag}", tag))
     acme("REFRESH MATERIALIZED VIEW by_site")
     assert (values(acme, "by_site"), acme.code("TABLE by_unit")) == ([3], DENIED)
-    assert "needs a grant without WHERE" in refusal(acme, HOURLY.format("mine", "site"))
+    assert "concerns all devices" in refusal(acme, HOURLY.format("mine", "site"))
 
 
 def test_views_over_the_tree_apply_the_condition(trial: Trial, root: SqlSession, acme: SqlSession) -> None:

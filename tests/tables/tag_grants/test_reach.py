@@ -1,0 +1,163 @@
+"""GRANT, REVOKE, new views and restores are judged by the rows that grants reach; grants have a limited size."""
+
+import random
+from itertools import product
+from unittest.mock import patch
+
+import pytest
+
+from iotdb_cluster.common.blocks import Devices
+from iotdb_cluster.meta import MetaState, portable
+from iotdb_cluster.tables.granted_devices import GrantedDevices
+from iotdb_cluster.tables.layout import device_of_tags
+from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
+from tests.tables.tag_grants.rooms import DENIED, NORTH, create_rooms, refusal, values
+from tests.tables.tag_grants.test_statements import SWAP
+
+REVOKE = f"REVOKE SELECT {NORTH} FROM USER acme"
+
+
+def create_hourly(root: SqlSession, name: str, *tags: str) -> str:
+    keys = ", ".join(map(str, range(1, len(tags) + 2)))
+    query = f"SELECT date_bin(1h, time) AS time, {', '.join(tags)}, max(v) AS v FROM plant.rooms GROUP BY {keys}"
+    warning = root.message(f"CREATE MATERIALIZED VIEW {name} AS {query}")
+    root(f"REFRESH MATERIALIZED VIEW {name}")
+    return warning
+
+
+def test_views_in_other_databases_get_safe_advice_and_warnings(root: SqlSession, acme: SqlSession) -> None:
+    root("CREATE DATABASE reports")
+    root("CREATE VIEW saved AS SELECT * FROM rooms")
+    root("CREATE VIEW reports.nested AS SELECT * FROM plant.saved")
+    create_hourly(root, "reports.hourly", "site", "unit")
+    root(f"GRANT SELECT {NORTH} TO USER acme")
+    for statement in ("TABLE reports.nested", "TABLE reports.hourly", "DROP TABLE rooms", "FLUSH", "DELETE FROM rooms"):
+        assert "add privilege" not in refusal(acme, statement)
+    for scope in ("reports.nested", "reports.hourly", "DATABASE reports"):
+        root("REVOKE SELECT ON DATABASE reports FROM USER acme")
+        assert "on all devices of reports." in root.message(f"GRANT SELECT ON {scope} TO USER acme")
+    assert "all devices of reports.later" in root.message("CREATE VIEW reports.later AS SELECT * FROM plant.rooms")
+    assert not root.message("CREATE VIEW reports.unrelated AS SELECT 1 AS v")
+
+    root("REVOKE SELECT ON DATABASE reports FROM USER acme")
+    assert not root.message("GRANT SELECT ON DATABASE reports WHERE site = 'north' TO USER acme")
+    assert values(acme, "reports.nested") == values(acme, "reports.hourly") == [1, 2]
+    assert "through a grant on reports.*" in root.message(REVOKE)
+    root("DROP DATABASE reports")
+
+
+def test_revoke_warns_exactly_if_revoked_rows_remain(root: SqlSession, acme: SqlSession) -> None:
+    scopes = "ANY", "DATABASE plant", "rooms"
+    conditions = "", "WHERE site = 'north'", "WHERE site = 'south'", "WHERE unit = current_user"
+    for kept in product(scopes, conditions):
+        root(f"GRANT SELECT {NORTH} TO USER acme")
+        root(f"GRANT SELECT ON {' '.join(kept)} TO ROLE staff")
+        assert bool(root.message(REVOKE)) == bool({1, 2} & set(values(acme))), kept
+        root("REVOKE ALL ON ANY FROM ROLE staff")
+    root("GRANT SELECT ON rooms TO ROLE staff")
+    assert "all devices of plant.rooms" in root.message("REVOKE SELECT ON ANY FROM USER acme")
+    root(f"GRANT SELECT {NORTH} TO USER acme")
+    assert "acme still has SELECT" in root.message("REVOKE ROLE staff FROM acme")
+    root("GRANT ROLE staff TO acme")
+
+
+def test_revoke_finds_a_grant_with_the_old_name_of_a_tag(root: SqlSession) -> None:
+    root(f"GRANT SELECT {NORTH} TO USER acme")
+    root(SWAP[0])
+    for scope, place in ("rooms", "north"), ("DATABASE plant", "north"), ("rooms", "south"):
+        root(f"GRANT SELECT ON {scope} WHERE place = '{place}' TO USER acme")
+        warning = root.message(f"REVOKE SELECT ON {scope} WHERE place = '{place}' FROM USER acme")
+        assert ("through a grant on plant.*" in warning) == (place == "north")
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        f"REVOKE SELECT {NORTH} FROM ROLE sellers",
+        "REVOKE GRANT OPTION FOR ALL ON ANY FROM ROLE sellers",
+        "REVOKE ROLE sellers FROM seller",
+        "DROP ROLE sellers",
+        "DROP USER seller",
+    ],
+)
+def test_grants_that_were_passed_on_are_reported(trial: Trial, root: SqlSession, statement: str) -> None:
+    root("CREATE ROLE sellers")
+    root("CREATE USERS seller WITH ROLE sellers")
+    root(f"GRANT SELECT {NORTH} TO ROLE sellers WITH GRANT OPTION")
+    root("GRANT SELECT ON rooms WHERE site = 'south' TO USER acme")
+    SqlSession(trial, user="seller")("GRANT SELECT ON rooms WHERE site = 'north' AND unit = 'a' TO USER bolt")
+    warning = root.message(statement)
+    for drop in sorted({"DROP ROLE sellers", "DROP USER seller"} - {statement}):
+        root(drop)
+    assert "passed on remain" in warning
+    assert ("user bolt" in warning, "acme" in warning) == (True, False)
+
+
+def test_a_new_materialized_view_inherits_renamed_tags(root: SqlSession, acme: SqlSession) -> None:
+    root(f"GRANT SELECT {NORTH} TO USER acme")
+    assert "may be another tag" in create_hourly(root, "aliased", "unit AS site")
+    root(SWAP[0])
+    assert "still test place" in root.message(SWAP[1])
+    create_hourly(root, "hourly", "place", "site")
+    create_hourly(root, "by_unit", "site")
+    assert (values(acme, "hourly"), acme.code("TABLE by_unit")) == ([1, 2], DENIED)
+
+
+@pytest.mark.slow
+def test_restores_reveal_no_other_rows() -> None:
+    with Trial(1, nodes=1, **SETTINGS) as source:
+        root = create_rooms(source)
+        accounts = "CREATE ROLE staff", "CREATE USERS acme WITH ROLE staff"
+        for statement in (*accounts, f"GRANT SELECT {NORTH} TO USER acme", *SWAP):
+            root(statement)
+        run_job(source, "backup")
+        files = dict(files_below(source.disk(1), "/backup"))
+        expected = source.state().export()
+        root("DROP TABLE rooms")
+        run_job(source, "restore", directory="/backup", database="plant", table="rooms")
+        source.restart_all()
+        assert values(SqlSession(source, user="acme")) == [1, 2]
+    with target_with(files) as target:
+        surplus = "GRANT SELECT ON ANY TO USER acme", "GRANT SELECT ON ANY WHERE place = 'south' TO ROLE staff"
+        for statement in (*accounts, *surplus):
+            SqlSession(target)(statement)
+        assert "privileges of role staff" in portable.differences(expected, target.state().export())
+        run_job(target, "restore")
+        assert values(SqlSession(target, user="acme")) == [1, 2]
+
+
+def test_grants_are_limited_in_bytes_and_larger_ones_load(trial: Trial, root: SqlSession, acme: SqlSession) -> None:
+    def grant(letter: str, holder: str) -> str:
+        return f"GRANT SELECT {NORTH} AND unit = '{letter * 1_000}' TO {holder}"
+
+    root(f"GRANT SELECT {NORTH} TO USER acme WITH GRANT OPTION")
+    root("GRANT INSERT ON ANY TO USER acme WITH GRANT OPTION")
+    SqlSession(trial, tables=False)("GRANT READ_DATA ON root.a.** TO USER acme WITH GRANT OPTION")
+    for letter in "abc":
+        acme(grant(letter, "USER bolt"))
+    with patch.multiple("iotdb_cluster.auth.grant_sizes", HOLDER_BYTES_MAX=2_000, TOTAL_BYTES_MAX=8_000):
+        assert "grants of bolt may take" in refusal(acme, grant("d", "USER bolt"))
+        assert "grants of bolt may take" in refusal(acme, "GRANT INSERT ON doors TO USER bolt")
+        in_tree = SqlSession(trial, user="acme", tables=False)
+        assert "grants of bolt may take" in refusal(in_tree, f"GRANT READ_DATA ON root.a.{'x' * 2_000} TO USER bolt")
+        assert "grants of all accounts" in refusal(acme, grant("d", "ROLE staff"))
+        root(grant("d", "ROLE staff"))
+        assert MetaState.load(trial.state().dump()).auth.dump() == trial.state().auth.dump()
+        acme(f"REVOKE SELECT {NORTH} FROM USER bolt")
+        acme(grant("d", "USER bolt"))
+
+
+def test_rows_outside_agrees_with_testing_each_grant() -> None:
+    draw = random.Random(1)
+    rows = list(product(["a", "b.c", "n", None], repeat=3))
+    devices = Devices([device_of_tags("root.t", [tag and tag.encode() for tag in row]) for row in rows])
+    for count in range(70):
+        grants = [
+            {tag: frozenset(draw.sample(["a", "b.c", "n", *"vwxyz"], 2)) for tag in draw.sample(range(3), size)}
+            for size in draw.choices((1, 2, 3), k=count)
+        ]
+        granted = GrantedDevices(frozenset(frozenset(grant.items()) for grant in grants))
+        expected = [not any(all(row[tag] in grant[tag] for tag in grant) for grant in grants) for row in rows]
+        assert granted.rows_outside(devices, len(rows)).tolist() == expected
