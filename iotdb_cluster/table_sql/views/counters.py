@@ -15,10 +15,11 @@ from iotdb_cluster.table_sql.bind.queries import BoundQuery
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
+from iotdb_cluster.table_sql.expressions.nodes import NullTest
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, FLOATS, INT64
 from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue, column_value, computed_value, constant, widen
-from iotdb_cluster.table_sql.functions.aggregates.readings import without_nan
+from iotdb_cluster.table_sql.functions.aggregates.readings import counter_reading
 from iotdb_cluster.table_sql.functions.registry import AGGREGATES
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import (
@@ -46,46 +47,64 @@ End: TypeAlias = Literal["first", "last"]
 TagChoices: TypeAlias = tuple[frozenset[str] | None, ...]  # the values of each tag, or None for any value
 
 
+class ViewCounter(NamedTuple):
+    """A field of which a view takes `counter_diff`. If it `is_tolerant`, only its values above 0 are readings."""
+
+    field: TableColumn
+    is_tolerant: bool
+
+    @property
+    def skips_values(self) -> bool:
+        return self.is_tolerant or self.field.type in FLOATS
+
+    def is_reading(self, value: str) -> str:
+        """Return the condition, in table SQL, under which the counter does not skip a value."""
+        return f"({value} > 0)" if self.is_tolerant else f"(NOT isnan({value}))"
+
+
 class Lookback(NamedTuple):
-    """The devices whose last value of a field before a range is NaN. Their previous readings lie at or after `low`."""
+    """The devices whose last value before a range a counter skips. Their previous readings lie at or after `low`."""
 
     field_id: int
+    is_tolerant: bool
     low: int
     choices: TagChoices
 
 
 @dataclass(frozen=True, slots=True)
 class ViewCounters:
-    """The `fields` of which a view takes `counter_diff`. The columns of `source` are named by their ids."""
+    """The `counters` of a view. The columns of `source` are named by their ids."""
 
     source: Table
-    fields: Sequence[str]
+    counters: Sequence[ViewCounter]
     has_having: bool
 
     def first_reading_times(self) -> str:
         """Return a query for the distinct times at which a counter of some device has its first reading."""
         tags = ", ".join(tag.name for tag in self.source.tags)
         grouping = f" GROUP BY {tags}" if tags else ""
-        firsts = (
-            f"SELECT first_by({self.source.time.name}, {name}) AS t FROM source{grouping}" for name in self.fields
-        )
+        fields = sorted({counter.field.name for counter in self.counters})
+        firsts = (f"SELECT first_by({self.source.time.name}, {name}) AS t FROM source{grouping}" for name in fields)
         return f"SELECT DISTINCT t FROM ({' UNION ALL '.join(firsts)}) WHERE t IS NOT NULL"
 
-    def float_fields(self) -> list[TableColumn]:
-        return [field for field in self.source.fields if field.name in self.fields and field.type in FLOATS]
+    def skipping(self) -> list[ViewCounter]:
+        """Return the counters whose first or last value need not be a reading."""
+        return [counter for counter in self.counters if counter.skips_values]
 
-    def nan_ends(self, field: str, end: End) -> str:
-        """Return a query for the time and tags of each device's first or last value, if that is NaN."""
-        return f"{self._end_times(field, end)} HAVING isnan({end}({field}))"
+    def skipped_ends(self, counter: ViewCounter, end: End) -> str:
+        """Return a query for the time and tags of each device's first or last value, if the counter skips that."""
+        field = counter.field.name
+        return f"{self._end_times(field, end)} HAVING NOT {counter.is_reading(f'{end}({field})')}"
 
-    def number_ends(self, field: str, end: End, choices: TagChoices) -> str:
-        """Return a query for the time and tags of the first or last value other than NaN, for some devices."""
+    def reading_ends(self, counter: ViewCounter, end: End, choices: TagChoices) -> str:
+        """Return a query for the time and tags of a counter's first or last reading, for some devices."""
+        field = counter.field.name
         tests = [
             f" AND {tag.name} IN ({', '.join(map(quote_string, sorted(values)))})"
             for tag, values in zip(self.source.tags, choices, strict=True)
             if values is not None
         ]
-        where = f" WHERE NOT isnan({field}){''.join(tests)}"
+        where = f" WHERE {counter.is_reading(field)}{''.join(tests)}"
         return f"{self._end_times(field, end, where)} HAVING count(*) > 0"
 
     def _end_times(self, field: str, end: End, where: str = "") -> str:
@@ -95,21 +114,26 @@ class ViewCounters:
         return f"SELECT {items} FROM source{where}{grouping}"
 
 
+def _counter_calls(node: exp.Expr) -> list[exp.Anonymous]:
+    return [call for call in node.find_all(exp.Anonymous) if call.name.lower() == FUNCTION]
+
+
 def view_counters(tree: exp.Expr, table: Table) -> ViewCounters:
     """Return the counters of a view's query. Raises CallerError if only the whole history has their last readings."""
     columns = {column.name: structs.replace(column, name=f"column_{column.id}") for column in table.columns}
-    fields = set()
-    for call in (call for call in tree.find_all(exp.Anonymous) if call.name.lower() == FUNCTION):
-        argument, *others = call.expressions
+    counters = []
+    for call in _counter_calls(tree):
+        argument, *options = call.expressions
+        has_only_options = all(isinstance(option, exp.Kwarg) and not _counter_calls(option) for option in options)
         column = columns.get(argument.name.lower()) if isinstance(argument, exp.Column) else None
-        if others or column is None or column.category is not Category.FIELD:
+        if not has_only_options or column is None or column.category is not Category.FIELD:
             raise semantic_error(
-                "in a materialized view, the only argument of counter_diff must be a field: compute with its result "
-                "instead, as in sum(counter_diff(wh)) / 1000"
+                "in a materialized view, the only argument of counter_diff must be a field, besides tolerance and "
+                "rollover: compute with its result instead, as in sum(counter_diff(wh)) / 1000"
             )
-        fields.add(column.name)
+        counters.append(ViewCounter(column, is_tolerant=bool(options)))
     source = structs.replace(table, columns=tuple(columns.values()))
-    return ViewCounters(source, sorted(fields), bool(tree.args.get("having")))
+    return ViewCounters(source, list(dict.fromkeys(counters)), bool(tree.args.get("having")))
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,15 +165,16 @@ def with_previous_readings(workspace: Workspace, query: BoundQuery, lookbacks: S
         )
     windows = [node for node in nodes if isinstance(node, Window)]
     steps = {name: column for window in windows for name, column in window.columns.items()}
-    read = joined(sql for window in windows for sql in window.expressions()).columns
-    counters = [name for name in read if scan.category_of(name) is Category.FIELD]
+    counters = workspace.counter_steps.values()
     used = plan.used_columns()
     columns = {name: column for name, column in scan.columns.items() if name in used}
     is_in_range = workspace.new_column(BOOLEAN)
-    previous_times = {counter: workspace.names.new() for counter in counters}
-    steps |= {name: _previous_time(workspace, scan, counter) for counter, name in previous_times.items()}
-    searches: list[tuple[str, Lookback | None]] = [(counter, None) for counter in counters]
-    searches += [(counter, each) for counter in counters for each in lookbacks if each.field_id == columns[counter].id]
+    values = (counter_reading(counter.value, is_tolerant=counter.is_tolerant).sql for counter in counters)
+    previous_times = {value: workspace.names.new() for value in values}
+    steps |= {name: _previous_time(workspace, scan, value) for value, name in previous_times.items()}
+    fields = dict.fromkeys(counter.value.name for counter in counters)
+    searches: list[tuple[str, Lookback | None]] = [(field, None) for field in fields]
+    searches += [(field, each) for field in fields for each in lookbacks if each.field_id == columns[field].id]
     readings = _readings(workspace, scan.table, columns, searches, is_in_range.name)
     # The steps come first, so that the query's other expressions are evaluated only for the rows in the range.
     rows = Filter(Window(readings, steps, FUNCTION), [Condition(is_in_range.sql)])
@@ -167,21 +192,17 @@ def with_previous_readings(workspace: Workspace, query: BoundQuery, lookbacks: S
     return query._replace(labels=[*query.labels, *(column.name for column in HIDDEN_COLUMNS)])
 
 
-def _reading(scan: ScanPlan, counter: str) -> Sql:
-    return without_nan(column_value(counter, scan.columns[counter].type)).sql
-
-
-def _previous_time(workspace: Workspace, scan: ScanPlan, counter: str) -> WindowColumn:
+def _previous_time(workspace: Workspace, scan: ScanPlan, reading: Sql) -> WindowColumn:
     """Return the time of the reading before the current row."""
     time = ColumnRef(scan.time)
     tags = [column_value(name, scan.columns[name].type) for name in workspace.device_of(time)]
-    call = Sql("lag(CASE WHEN {} IS NOT NULL THEN {} END IGNORE NULLS)", _reading(scan, counter), time)
+    call = Sql("lag(CASE WHEN {} IS NOT NULL THEN {} END IGNORE NULLS)", reading, time)
     return WindowColumn(GroupWindow(call, Sql(" ORDER BY {}", time)).sql([tag.sql for tag in tags]), tags)
 
 
-def _hidden_aggregates(workspace: Workspace, scan: ScanPlan, previous_times: Mapping[str, str]) -> list[SqlAggregate]:
+def _hidden_aggregates(workspace: Workspace, scan: ScanPlan, previous_times: Mapping[Sql, str]) -> list[SqlAggregate]:
     """Return the aggregates of `HIDDEN_COLUMNS`, given the column with the previous time of each counter."""
-    pairs = [(_reading(scan, counter), ColumnRef(time)) for counter, time in previous_times.items()]
+    pairs = [(reading, ColumnRef(time)) for reading, time in previous_times.items()]
     used_times = joined(Sql("CASE WHEN {} IS NOT NULL THEN {} END", *pair) for pair in pairs)
     earliest = computed_value(Sql("least({}, {})", ColumnRef(scan.time), used_times), INT64)
     is_first = computed_value(joined((Sql("{} IS NOT NULL AND {} IS NULL", *pair) for pair in pairs), " OR "), BOOLEAN)
@@ -214,7 +235,7 @@ def _last_readings(
 ) -> tuple[PlanNode, dict[str, SqlValue]]:
     """Return each device's last reading of a counter before the range, and its value for each of `columns`.
 
-    Without a `lookback`, that needs no scan of rows, but the reading may be NaN.
+    Without a `lookback`, that needs no scan of rows, but the counter may skip the value.
     """
     scan, stored = _new_scan(workspace, table, columns)
     scan.precedes_range = True
@@ -224,7 +245,8 @@ def _last_readings(
         for tag, choices in zip(table.tags, lookback.choices, strict=True):
             if choices is not None:
                 scan.choose(tag.name, choices)
-        rows = Filter(rows, [Condition(Sql("(NOT isnan({}))", stored[counter]))])
+        reading = counter_reading(stored[counter], is_tolerant=lookback.is_tolerant)
+        rows = Filter(rows, [Condition(NullTest(reading.sql, is_null=False))])
     time = column_value(scan.time, table.time.type)
     last_time = _aggregate(workspace, "last_by", time, stored[counter], time)
     last_value = _aggregate(workspace, "last", stored[counter], time)

@@ -1,6 +1,7 @@
 """Materialized views keep the steps of counters, including those across the edges of windows."""
 
 import random
+from collections import Counter
 from datetime import UTC
 from typing import Any
 
@@ -15,6 +16,7 @@ from iotdb_cluster.table_sql.planner import translate
 from iotdb_cluster.table_sql.views.counters import with_previous_readings
 from tests.coordinator.views.support import HOUR, WEEK, advance_clocks, insert, refreshed, refuses, start_of_next_hour
 from tests.coordinator.views.test_expiry import wait_for_expiry
+from tests.support.counter_model import tolerant_steps, untidy_meter
 from tests.support.memory_tables import MemoryTables
 from tests.support.simulated_backups import run_job
 from tests.support.simulated_cluster import Trial
@@ -137,6 +139,47 @@ def test_names_and_patterns_mean_the_same_as_in_the_query(sql: SqlSession, extra
     sql("ALTER TABLE meters ADD COLUMN cost DOUBLE")
     assert refreshed(sql) == expected
     assert [row[2] for row in expected] == ([2, 5] if "counter" in step else [22, 17])
+
+
+def test_tolerant_steps_reach_across_windows_of_zeros(sql: SqlSession) -> None:
+    def write(values: dict[int, int]) -> dict[int, float]:
+        sql(f"INSERT INTO counters VALUES {', '.join(str((hour * HOUR, kwh)) for hour, kwh in values.items())}")
+        return {time // HOUR: kwh for time, kwh in refreshed(sql) if kwh is not None}
+
+    sql("CREATE TABLE counters (kwh INT32)")
+    query = "SELECT date_bin(1h, time), sum(counter_diff(kwh, tolerance => 2)) AS kwh FROM counters GROUP BY 1"
+    sql(f"CREATE MATERIALIZED VIEW hourly AS {query}")
+    assert write({0: 500, 10: 0, 20: 0}) == {}
+    assert write({40: 510}) == {40: 10}
+    assert write({5: 499}) == {5: -1, 40: 11}
+    assert write({5: 0}) == {40: 10}
+
+
+@pytest.mark.slow
+def test_tolerant_view_equals_its_query_and_the_model_after_late_rows_and_deletes(sql: SqlSession) -> None:
+    rng = random.Random(4)
+    sql("CREATE TABLE counters (meter TAG, kwh DOUBLE, slack INT32)")
+    query = (
+        "SELECT date_bin(1h, time), meter, sum(counter_diff(kwh, tolerance => slack, rollover => 1000)) AS kwh, "
+        "sum(counter_diff(kwh)) AS plain FROM counters GROUP BY 1, 2"
+    )
+    sql(f"CREATE MATERIALIZED VIEW hourly AS {query}")
+    series = {meter: untidy_meter(rng, 48)[0] for meter in "abcdef"}
+    present: set[int] = set()
+    for start in (0, 32, 16, 40, 8, 24):
+        rows = [(at * HOUR // 2, meter, series[meter][at], 2) for meter in series for at in range(start, start + 8)]
+        sql(f"INSERT INTO counters VALUES {', '.join(map(repr, rows))}".replace("None", "'NaN'"))
+        present.update(range(start, start + 8))
+        present.remove(deleted := rng.choice(sorted(present)))
+        sql(f"DELETE FROM counters WHERE time = {deleted * HOUR // 2}")
+        expected: Counter[tuple[int, str]] = Counter()
+        for meter, values in series.items():
+            steps = tolerant_steps((values[at] for at in sorted(present)), 2, 1000)
+            for at, step in zip(sorted(present), steps, strict=True):
+                expected[at // 2 * HOUR, meter] += int(step or 0)
+        stored = refreshed(sql)
+        assert stored == sql(f"{query} ORDER BY 1, 2")
+        assert {(time, meter): kwh or 0 for time, meter, kwh, _ in stored} == expected
 
 
 def test_a_pattern_in_where_must_not_match_a_field(sql: SqlSession) -> None:
