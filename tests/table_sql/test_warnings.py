@@ -138,3 +138,29 @@ def test_a_dip_or_zero_that_counts_as_a_reset_is_reported(port, pushdown, call):
         db = MemoryTables().create("m", "kwh DOUBLE", enumerate((25000, 25001, third, 25004)))
         assert getattr(db, port)(f"SELECT {call} FROM m", pushdown=pushdown)[1] == [(25005,)]
         assert ["tolerance" in warning for warning in db.warnings] == [True] * is_doubtful
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT meter, {} FROM m GROUP BY ROLLUP (meter) ORDER BY 1",
+        "SELECT meter FROM m GROUP BY 1 HAVING {0} > 0 ORDER BY {0}, 1 LIMIT 1",
+        "SELECT (SELECT {} FROM m WHERE meter = o.meter AND time < o.time) FROM m o ORDER BY meter, time",
+        "SELECT k, e FROM (VALUES ('a'), ('x')) v(k), LATERAL (SELECT {} AS e, count(*) FROM m WHERE meter = k) s "
+        "ORDER BY 1",
+        "SELECT (SELECT count(*) + coalesce({}, 0) FROM m WHERE meter = k) FROM (VALUES ('a'), ('x')) v(k) ORDER BY k",
+        "SELECT date_bin_gapfill(4ms, time), {} FROM m WHERE time BETWEEN 0 AND 9 GROUP BY 1",
+        "SELECT count(*) FROM m WHERE meter IN (SELECT meter FROM m GROUP BY 1 HAVING {} > 5)",
+        "SELECT * FROM (SELECT meter, {} FROM m GROUP BY 1) WHERE meter LIKE 'a%'",
+    ],
+)
+@pytest.mark.parametrize("call", ["sum(counter_diff(kwh))", "increase(kwh)"])
+def test_the_search_for_dips_changes_neither_rows_nor_scans(call, text):
+    rows = [(time, meter, kwh) for meter in "ab" for time, kwh in enumerate((100, 99, 0, 104))]
+    outcomes = []
+    for checks_resets in (False, True):
+        db = MemoryTables().create("m", "meter STRING TAG, kwh DOUBLE", rows)
+        result = db.query(text.format(call), checks_resets=checks_resets)
+        outcomes.append((result, [(type(scan), len(scan.devices.selection.rows)) for scan in db.requests]))
+        assert any("fell slightly" in warning for warning in db.warnings) == checks_resets
+    assert outcomes[0] == outcomes[1]
