@@ -5,9 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeAlias
 
-from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 
 TagPath: TypeAlias = tuple[str | None, ...]  # the values of the first tags
+
+
+def shifted_cutoff(cutoff: int, duration: int) -> int:
+    """Add a duration to a cutoff, unless it says that nothing has expired."""
+    return cutoff if cutoff == INT64_MIN else max(INT64_MIN, min(cutoff + duration, INT64_MAX))
 
 
 class Cutoffs:
@@ -32,6 +37,11 @@ class Cutoffs:
     def __or__(self, other: Cutoffs) -> Cutoffs:
         """Return the later time for each device."""
         return Cutoffs({path: max(self._of(path), other._of(path)) for path in self.by_path | other.by_path})
+
+    def shifted(self, duration: int) -> Cutoffs:
+        if not duration:
+            return self
+        return Cutoffs({path: shifted_cutoff(time, duration) for path, time in self.by_path.items()})
 
     def lowered(self, expected: Cutoffs, targets: Cutoffs) -> Cutoffs:
         """Return the earlier of this time and the target for each device that has the expected time."""

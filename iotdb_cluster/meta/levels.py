@@ -46,6 +46,7 @@ class Features(NamedTuple):
     exclusive_restores: bool  # clients cannot write until a full restore is complete
     secrets: bool  # accounts have generated secrets, and a password change can name the hash that it replaces
     changes_by_device: bool  # the trackers of materialized views record which devices have changed
+    views_over_hold: bool  # a materialized view can select from HOLD, and records its MAX_AGE
     exact_counts: bool  # a replica counts points as of exactly the log index that it reports
     outvoted_remains: bool  # a salvage falls back on the files of outvoted replicas
     overwrite_checks: bool  # a backup records the shards whose overlapping files hold no overwritten value
@@ -71,6 +72,7 @@ FEATURE_LEVELS: Final = {
     "exclusive_restores": 10,
     "secrets": 10,
     "changes_by_device": 10,
+    "views_over_hold": 10,
     "exact_counts": 10,
     "outvoted_remains": 10,
     "overwrite_checks": 10,

@@ -99,6 +99,7 @@ class Rollup(msgspec.Struct, frozen=True):
     * `missed` are the windows that lack changes because they failed, or froze before a refresh reached them.
     * `suspect` are the windows in which release 0.6.0 may have stored wrong values. It is unset in a view from before
       level 9 until its query has been assessed.
+    * `max_age` is that of the query's HOLD, if it has one. Since level 10.
     """
 
     query: str
@@ -114,6 +115,12 @@ class Rollup(msgspec.Struct, frozen=True):
     expired_by_path: tuple[tuple[TagPath, int], ...] = ()
     missed: Intervals = ()
     suspect: Intervals | msgspec.UnsetType = msgspec.UNSET
+    max_age: int | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def lookback(self) -> int:
+        """How long before its start a window can depend on rows. It freezes when those may have expired."""
+        return self.max_age or 0
 
     @property
     def expired(self) -> Cutoffs:

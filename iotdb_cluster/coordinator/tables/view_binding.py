@@ -12,6 +12,7 @@ from msgspec import structs
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.maintenance import SourceTtls, source_databases
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.cutoffs import shifted_cutoff
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
@@ -52,6 +53,7 @@ class RollupBinding:
     ttl_ms: int | None  # the shorter of the TTL properties of the source and the view
     version: str
     has_pending_ttl: bool
+    source_ttl_ms: int | None  # with a lookback, it can freeze windows even if the view's TTL is shorter
 
 
 def current_view(state: MetaState, database: str, table_id: int) -> tuple[Table, Rollup]:
@@ -100,6 +102,7 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
         min((table.ttl_ms for table in (source, view) if table.ttl_ms is not None), default=None),
         hashlib.sha256(msgspec.json.encode(inputs)).hexdigest()[:16],
         has_pending_ttl,
+        source.ttl_ms,
     )
 
 
@@ -127,7 +130,12 @@ def hidden_before(node: NodeContext, source: Table) -> int:
 
 
 def frozen_before(node: NodeContext, view: Table) -> int:
-    """Return the time before which the source may have lost rows to expiry. No window that starts later is frozen."""
+    """Return the time before which a window may depend on expired rows. No window that starts later is frozen."""
+    return shifted_cutoff(source_cutoff(node, view), view.rollup.lookback if view.rollup else 0)
+
+
+def source_cutoff(node: NodeContext, view: Table) -> int:
+    """Return the time before which the source of a view may have lost rows to expiry."""
     source = node.meta.state.tables.source_of(view)
     expired_before = INT64_MIN if view.rollup is None else view.rollup.expired.latest
     return expired_before if source is None else max(expired_before, hidden_before(node, source))

@@ -9,13 +9,14 @@ from msgspec import UNSET, structs
 
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.cluster.maintenance import SourceTtls
+from iotdb_cluster.common.cutoffs import shifted_cutoff
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.access.grant_warnings import view_warning
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
-from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before
+from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before, source_cutoff
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.coordinator.views.saved_queries import QUERY_CHARS_MAX, SavedQueryStatements, checked_zone
 from iotdb_cluster.coordinator.views.services import RefreshServices
@@ -72,12 +73,16 @@ class RollupStatements:
         owner = None if session.user == node.meta.state.auth.administrator else session.user
         source = plan.source.database, plan.source.id, plan.source_columns
         rollup = Rollup(statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms, suspect=())
+        if plan.hold is not None:
+            if not node.meta.state.features.views_over_hold:
+                raise semantic_error("a view over HOLD needs release 0.8.0 on all nodes: finish the upgrade first")
+            rollup = structs.replace(rollup, max_age=plan.hold.max_age)
         old = node.meta.state.tables.get(*statement.table)
         if old is not None and statement.replace and not statement.if_not_exists:
             self._check_replacement(old, rollup)
         if old is not None and old.rollup is not None and old.rollup.source_id != plan.source.id:
             # The old source's TTL no longer protects the stored rows, and the new one's expiry was not recorded.
-            cutoff = max(frozen_before(node, old), hidden_before(node, plan.source))
+            cutoff = max(shifted_cutoff(frozen_before(node, old), -rollup.lookback), hidden_before(node, plan.source))
             trusted_ms = node.clock.without_steps(node.meta.state.grace, context.now_ms)
             latest = max(old.rollup.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
             rollup = structs.replace(rollup, expired_before=min(cutoff, latest))
@@ -100,8 +105,9 @@ class RollupStatements:
 
     def _erasure_warning(self, view: Table, source: Table) -> str:
         """Return a warning if a new view leaves out windows in which its source can show rows, or an empty string."""
-        if (cutoff := frozen_before(self._node, view)) <= hidden_before(self._node, source):
+        if source_cutoff(self._node, view) <= hidden_before(self._node, source):
             return ""
+        cutoff = frozen_before(self._node, view)
         return (
             f"The view leaves out the windows before {time_text(cutoff, self._node.settings.timestamp_precision)}, "
             "because an earlier TTL has erased source rows there. If they are back, run "

@@ -97,6 +97,8 @@ class MissedWindows:
         if pending and (interruption.was_stopped or is_stuck(node, view, self._windows)):
             cutoff = frozen_before(node, view)
         lost.append(await self._new_windows(pending, self._windows.first_start_from(cutoff)))
+        if self._binding.rollup.lookback and (interruption.is_new_leader or interruption.was_stopped):
+            lost.append(await self._unfinished_windows(changed))
         if ranges := unite(lost):
             await self.update(await node.world.workers.run(self._windows.covering, ranges, pool=Pool.LONG), ())
 
@@ -108,8 +110,19 @@ class MissedWindows:
         newest = await self._reads.newest_stored_time(end - 1)
         return intersect([bounded, _between(INT64_MIN if newest is None else newest, end)])
 
+    async def _unfinished_windows(self, changed: Intervals) -> Intervals:
+        """Return the frozen windows into which values may have lasted since a view over HOLD was last refreshed."""
+        frozen = subtract(changed[-1:], self.unfrozen())  # the times since then have stayed claimed
+        if not frozen:
+            return ()
+        start = frozen[0][0]
+        if await self._reads.newest_stored_time(INT64_MAX) != start:  # no value was lasting
+            return ()
+        return intersect([frozen, ((start, self._windows.bounds(start)[1] + self._binding.rollup.lookback),)])
+
     def _hidden(self, now_ms: int) -> Cutoffs:
-        """Return the times before which the source's current TTLs hide rows at `now_ms`."""
+        """Return the times before which the source's current TTLs freeze windows at `now_ms`."""
         node, binding = self._node, self._binding
         cutoffs = binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
-        return cutoffs | Cutoffs.uniform(node.valid_from(now_ms, binding.source.ttl_ms))
+        cutoffs |= Cutoffs.uniform(node.valid_from(now_ms, binding.source.ttl_ms))
+        return cutoffs.shifted(binding.rollup.lookback)

@@ -61,7 +61,7 @@ def is_stuck(node: NodeContext, view: Table, windows: RollupWindows | None) -> b
     source = node.meta.state.tables.source_of(view)
     if view.rollup is None or source is None or windows is None or not now - windows.length < cutoff <= now:
         return cutoff > now
-    start, now_ms = windows.bounds(now)[0], node.world.clock.wall_ms()
+    start, now_ms = windows.bounds(now)[0] - view.rollup.lookback, node.world.clock.wall_ms()
     hidden = SourceTtls.of(node.meta.state, source).cutoffs(now_ms, node.settings.timestamp_precision)
     hidden |= Cutoffs.uniform(node.valid_from(now_ms, source.ttl_ms))
     return hidden.earliest > start or not (hidden | Cutoffs.uniform(start)).covers(view.rollup.expired)
@@ -90,7 +90,7 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
     if view.rollup is None or not (gaps := gaps_of(node, view)):
         return _suspect_defect(node, view, recompute)
     advice = f"restore the source's rows and run {recompute}"
-    if gaps[0][0] >= view.rollup.expired.latest:
+    if gaps[0][0] >= view.rollup.expired.latest + view.rollup.lookback:
         advice = "the source's rows are only hidden so far, so correct the clock or raise the source's TTL"
     return Defect(
         INCOMPLETE,

@@ -164,6 +164,7 @@ class HistoryStatements:
             limit = (await self._recomputer(view)).windows.bounds(limit)[0]
         except RollupStopped:
             warning = f"'{view.full_name}' is stopped, so its frozen windows may lack recent changes."
+        limit -= view.rollup.lookback if view.rollup else 0
         if before > limit:
             raise semantic_error(
                 f"new rows would not reach '{view.full_name}': freeze it before a time of at most "

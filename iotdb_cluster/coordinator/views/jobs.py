@@ -176,7 +176,9 @@ class RollupJobs:
     def _pause_ms(self, refresher: ViewRefresher, duration_ms: float) -> float:
         """Return the pause after a refresh. With a short TTL, each window must be refreshed before it freezes."""
         pause_ms = max(PAUSE_MS_MIN, min(PAUSE_PER_DURATION * duration_ms, LAG_TARGET_MS - 2 * duration_ms))
-        window_ms = refresher.windows.length / PER_MS[self._node.settings.timestamp_precision]
+        window_ms = (refresher.windows.length + refresher.binding.rollup.lookback) / PER_MS[
+            self._node.settings.timestamp_precision
+        ]
         ttls_ms = {refresher.binding.ttl_ms, *refresher.binding.source_ttls.by_path.values()}
         margins_ms = [ttl_ms - window_ms for ttl_ms in ttls_ms if ttl_ms is not None and ttl_ms > window_ms]
         return min([pause_ms, *(max(ROUND_MS_MIN, margin_ms / 4) for margin_ms in margins_ms)])

@@ -13,12 +13,13 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import Int64Array, RowBatch
-from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, covers, unite
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, check_result_types
+from iotdb_cluster.coordinator.views.health import current_time
 from iotdb_cluster.coordinator.views.nan_gaps import NanGaps
 from iotdb_cluster.coordinator.views.reader import ScopedReader
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
@@ -29,10 +30,12 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.table_sql.execute.hold.readings import ReadingSearch
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
 from iotdb_cluster.table_sql.planner import PlanExtension
 from iotdb_cluster.table_sql.views.analysis import plan_rollup
 from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS, PreviousReadings, ViewCounters
+from iotdb_cluster.table_sql.views.held import ViewHold, without_silent_windows
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope, ViewLabels, keys_of
 from iotdb_cluster.tables.arrays import integer_array
 from iotdb_cluster.tables.catalog import Table, TableColumn
@@ -43,6 +46,7 @@ T = TypeVar("T")
 
 SAMPLED_KEYS_MAX = 20_000  # of each table, from which the bounds of parts are chosen
 FETCH_ROWS = 100_000
+SEARCHED_RANGES_MAX = 4  # of a change under HOLD; earlier ones are assumed to reach back by MAX_AGE
 COPIES = 3  # of the rows, at the peak of their comparison
 
 
@@ -95,7 +99,7 @@ class RollupReads:
         self, low: int, high: int, account: MemoryAccount, scope: GroupScope = ALL_GROUPS
     ) -> list[RowBatch]:
         """Run the view's query on the source's rows in [low, high], and charge its result to `account`."""
-        extension = None
+        extension: PlanExtension | None = without_silent_windows if self.plan.hold else None
         if (counters := self.plan.counters) is not None:
             with closing(MemoryAccount(self._node.query_budget, self._node.settings)) as searched:
                 extension = PreviousReadings(await self._nan_gaps(counters, searched, scope).lookbacks(low, high))
@@ -108,7 +112,9 @@ class RollupReads:
         return await self._select(call, self.view, (low, high), account, scope)
 
     async def dependent_times(self, changed: Intervals, scope: GroupScope = ALL_GROUPS) -> Intervals:
-        """Return times in the other windows that depend on changed rows: those of each counter's next reading."""
+        """Return times in the other windows that depend on changed rows, such as a counter's next reading."""
+        if self.plan.hold is not None:
+            return await self._lasting_times(self.plan.hold, changed, scope)
         node = self._node
         following: Intervals = ()
         if (counters := self.plan.counters) is None:
@@ -127,6 +133,25 @@ class RollupReads:
                 for times in arrays:
                     following = await node.world.workers.run(self._with_times, following, times, pool=Pool.LONG)
         return following
+
+    async def _lasting_times(self, hold: ViewHold, changed: Intervals, scope: GroupScope) -> Intervals:
+        """Return the times for which changed readings may last, or in which values may be interpolated to them."""
+        before = hold.max_age if hold.interpolated else 0
+        ranges = [(max(INT64_MIN, low - before), min(INT64_MAX, high + hold.max_age)) for low, high in changed]
+
+        def earliest_reading(low: int, end: int, now_ms: int) -> Steps[int]:
+            reader = self._reader(self._binding.source, now_ms, scope)
+            devices = yield from reader.devices(self._binding.source, DeviceFilter({}, (), low, end - 1))
+            search = ReadingSearch(reader, hold.per_second, "last")
+            _, previous = yield from search.find(devices, hold.interpolated, low, end - 1)
+            return min(int(times[values.mask()].min(initial=end)) for times, values in previous.values())
+
+        # The newest rows arrive all the time, and reach back only as far as each device's previous reading.
+        for index in range(len(ranges))[-SEARCHED_RANGES_MAX:]:
+            low, high = ranges[index]
+            if low < changed[index][0]:
+                ranges[index] = await self._run(partial(earliest_reading, low, changed[index][0])), high
+        return unite([(bounds,) for bounds in ranges])
 
     def _with_times(self, ranges: Intervals, times: Int64Array) -> Intervals:
         return coarsen(unite([ranges, self.plan.windows.cells_of(times)]), RANGES_MAX)
@@ -158,9 +183,15 @@ class RollupReads:
         return batches
 
     async def next_row_time(self, low: int, high: int) -> int | None:
-        """Return the time of the first row of the source or the view in [low, high], or None if they have none."""
-        tables = self._binding.source, self._binding.view
-        return min([time for table in tables for time in await self._edge(table, low, high)], default=None)
+        """Return the time of the first row of the source or the view in [low, high], or None if they have none.
+
+        Under HOLD, an earlier row that may last until `low` counts too, and the source has nothing in the future.
+        """
+        source, lookback = self._binding.source, self._binding.rollup.lookback
+        times = await self._edge(self._binding.view, low, high)
+        if low <= (last := min(high, current_time(self._node)) if lookback else high):
+            times += await self._edge(source, max(INT64_MIN, low - lookback), last)
+        return max(low, min(times)) if times else None
 
     async def newest_stored_time(self, high: int) -> int | None:
         """Return the time of the view's last row up to `high`, or None if it has none."""

@@ -47,7 +47,8 @@ class RangeRecomputer(SliceWriter):
         super().__init__(services, binding, Counter())
         self._ranges = RangeRefresher(self._node, self)
         self._missed = MissedWindows(self._node, binding, self.windows, self.reads)
-        self._stored = binding.rollup.expired
+        self._lookback = binding.rollup.lookback
+        self._stored = binding.rollup.expired.shifted(self._lookback)  # as the times before which windows are frozen
         self._is_overriding = True  # while it is set, the stored cutoffs are ignored and nothing is deleted
         self._outcome = RecomputedRange()
 
@@ -109,11 +110,23 @@ class RangeRecomputer(SliceWriter):
             return ()
         incomplete: list[Intervals] = []
         for cutoff in sorted(set(self._stored.by_path.values())):
+            if self._lookback:
+                incomplete.append(await self._without_earlier_values(cutoff, selected))
+                continue
             first, last = self.windows.bounds(cutoff)
             is_cut = self.first_unfrozen() <= first < cutoff <= last and intersect([selected, ((first, last),)])
             if is_cut and await self._lacks_first_rows(first, cutoff, last):
                 incomplete.append(((first, last),))
         return unite(incomplete)
+
+    async def _without_earlier_values(self, frozen_before: int, selected: Intervals) -> Intervals:
+        """Return the selected windows into which erased values of HOLD may have lasted, unless their rows are back."""
+        if (erased_before := frozen_before - self._lookback) <= self.windows.domain[0]:
+            return ()
+        windows = self.windows.covering(((erased_before, frozen_before - 1),))
+        affected = intersect([windows, selected, ((self.first_unfrozen(), INT64_MAX),)])
+        first, last = self.windows.bounds(erased_before - 1)
+        return affected if affected and await self._lacks_first_rows(first, erased_before, last) else ()
 
     async def _lacks_first_rows(self, first: int, cutoff: int, last: int) -> bool:
         """Return whether a window has rows, but the source has none before `cutoff` for the window or for a group."""
@@ -154,7 +167,7 @@ class RangeRecomputer(SliceWriter):
         if targets.covers(self._stored):
             return ()
         view = self.binding.view
-        cutoffs = tuple(self._stored.by_path.items()), tuple(targets.by_path.items())
+        cutoffs = [tuple(each.shifted(-self._lookback).by_path.items()) for each in (self._stored, targets)]
         change = UnfreezeWindows(view.database, view.id, self.binding.rollup.revision, *cutoffs)
         await change_catalog(self._node, change, self._node.write_deadline())
         return intersect([computed, ((targets.earliest, self.windows.bounds(self._stored.latest)[1]),)])

@@ -12,6 +12,7 @@ from iotdb_cluster.coordinator.tables.view_binding import RollupBinding
 from iotdb_cluster.coordinator.views.changes import StaleRange, ViewChanges, clipped, stale_ranges
 from iotdb_cluster.coordinator.views.gaps import Interruption, MissedWindows
 from iotdb_cluster.coordinator.views.health import current_time
+from iotdb_cluster.coordinator.views.lasting_changes import LastingChanges
 from iotdb_cluster.coordinator.views.ranges import RangeRefresher, RefreshResult
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.views.slices import SliceWriter
@@ -38,6 +39,7 @@ class ViewRefresher:
         self._plan = self._reads.plan
         self.windows = self._plan.windows
         self._ranges = RangeRefresher(node, self._writer)
+        self._lasting = LastingChanges(node, self._reads)
         self._trackers = TrackerClient(node, binding.storage_id)
         source, used = binding.source, dict(binding.rollup.source_columns)
         attributes = tuple(attribute_key(column) for column in source.attributes if column.name in used)
@@ -70,6 +72,7 @@ class ViewRefresher:
             bool(intersect([changed, self._changeable()]))
             or any(tracker.pending for tracker in trackers)  # also if frozen, to count them as missed only once
             or bool(self._missed.computable())
+            or self._plan.hold is not None  # time has passed
             or len(trackers) < groups
             or any(item.source != self._tracked or item.pending_devices or item.claimed_devices for item in trackers)
         )
@@ -92,7 +95,7 @@ class ViewRefresher:
 
     async def _consequences(self, changes: ViewChanges) -> ViewChanges:
         """Return what else some changes make stale, because it depends on rows outside its own window."""
-        if self._plan.is_window_local:
+        if self._plan.is_window_local or self._plan.hold:  # for HOLD, the claim has been extended
             return ViewChanges()
         stale = await self._stale_ranges(changes)
         whole = unite([((item.low, item.high),) for item in stale if item.groups.is_all])
@@ -124,6 +127,7 @@ class ViewRefresher:
 
     async def _refresh_claim(self, claim: ViewClaim, new: Intervals, result: RefreshResult) -> None:
         derived = await self._relabeled_rows(claim)
+        derived |= await self._lasting.extension(claim, derived)
         await self._follow(claim, derived)
         unfrozen = self._missed.unfrozen()
         changes = claim.changes | ViewChanges(self._missed.computable())
@@ -138,7 +142,7 @@ class ViewRefresher:
         except (CallerError, RefreshSuperseded) as error:
             if result.refreshed:  # without this, frequent faults could keep a long fill from advancing
                 await self._clear_suspects(result)
-                await self._trackers.release(claim, result.refreshed, derived)
+                await self._release(claim, result.refreshed, derived)
             if isinstance(error, CallerError):  # such as a full disk, which can last until these windows freeze
                 await self._missed.update(unite([result.failed, outstanding]), intersect([result.refreshed, unfrozen]))
             raise
@@ -150,7 +154,11 @@ class ViewRefresher:
         await self._clear_suspects(result)
         # Windows that a TTL only hides stay claimed, because a longer TTL makes them computable again.
         computable = intersect([((self._writer.expired.earliest, INT64_MAX),), (self.windows.domain,)])
-        await self._trackers.release(claim, unite([result.refreshed, complement(computable)]), derived)
+        await self._release(claim, unite([result.refreshed, complement(computable)]), derived)
+
+    async def _release(self, claim: ViewClaim, refreshed: Intervals, derived: ViewChanges) -> None:
+        await self._trackers.release(claim, subtract(refreshed, self._lasting.unfinished), derived)
+        self._lasting.record_release(claim)
 
     async def _clear_suspects(self, result: RefreshResult) -> None:
         await clear_suspects(self._node, self.binding.view, intersect([result.refreshed, self._missed.unfrozen()]))

@@ -60,10 +60,12 @@ class SliceWriter:
         self.expired = binding.rollup.expired
 
     def _cutoffs(self) -> Cutoffs:
-        """Return the times from which no rows of the source or the view had expired at the last confirmation."""
+        """Return the times from which no window, and no row that it needs, had expired at the last confirmation."""
         node, now_ms = self._node, max(self._node.world.clock.wall_ms(), self.reads.latest_ms)
         hidden = self.binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
-        return self.expired | Cutoffs.uniform(node.valid_from(now_ms, self.binding.ttl_ms)) | hidden
+        of_source = self.expired | hidden | Cutoffs.uniform(node.valid_from(now_ms, self.binding.source_ttl_ms))
+        own = Cutoffs.uniform(node.valid_from(now_ms, self.binding.ttl_ms))
+        return of_source.shifted(self.binding.rollup.lookback) | own
 
     def _step_cutoffs(self) -> Cutoffs:
         """Return the times before which a counter's missing reading counts as expired, and not as deleted."""

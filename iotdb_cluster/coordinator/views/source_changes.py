@@ -90,8 +90,13 @@ def short_ttl_warning(rollup: Rollup, ttls_ms: Iterable[int | None], precision: 
     """Return a warning if one of the source's TTLs is too short for a view's windows, or an empty string."""
     first, last, *_ = rollup.windows
     ttl_ms = min((ttl for ttl in ttls_ms if ttl is not None), default=None)
-    if ttl_ms is None or from_ms(ttl_ms, precision) > last - first + 1:
+    if ttl_ms is None or from_ms(ttl_ms, precision) > last - first + 1 + 2 * rollup.lookback:
         return ""
+    if rollup.lookback:
+        return (
+            f"The source's TTL of {ttl_ms} ms is not longer than a window of a materialized view plus twice its "
+            "MAX_AGE, so windows can freeze before they are complete. Raise the TTL, or lower MAX_AGE."
+        )
     return (
         f"The source's TTL of {ttl_ms} ms is not longer than the windows of a materialized view, so each window "
         "freezes before it is complete. Raise the TTL, or compute the view from one with shorter windows."

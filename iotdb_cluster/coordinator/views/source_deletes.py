@@ -7,7 +7,7 @@ from collections.abc import Callable
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.coordinator.tables.view_binding import frozen_before
+from iotdb_cluster.coordinator.tables.view_binding import source_cutoff
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.schema import Glob, PathPattern, split_path
 from iotdb_cluster.sql.ast.statements import Delete, DeletePartition, DeleteStorageGroups, DeleteTimeseries, Statement
@@ -48,7 +48,7 @@ def _warning(node: NodeContext, session: Session, is_affected: Callable[[Table],
     views = [
         view
         for view in state.tables.materialized_views()
-        if (source := state.tables.source_of(view)) and is_affected(source) and last >= frozen_before(node, view)
+        if (source := state.tables.source_of(view)) and is_affected(source) and last >= source_cutoff(node, view)
     ]
     if not views:
         return None

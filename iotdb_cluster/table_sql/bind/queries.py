@@ -15,7 +15,7 @@ from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.hold.calls import record_unweighted_copy
 from iotdb_cluster.table_sql.bind.hold.ranges import complete_held_scans
-from iotdb_cluster.table_sql.bind.hold.table import hold_table
+from iotdb_cluster.table_sql.bind.hold.table import hold_table, is_hold
 from iotdb_cluster.table_sql.bind.joins import cross_join, join
 from iotdb_cluster.table_sql.bind.listed_types import as_listed, unify_over_views
 from iotdb_cluster.table_sql.bind.recursion import recursive_union
@@ -285,7 +285,7 @@ class _Binder:
     def _resolve_table(self, node: exp.Table, context: _Context) -> Relation:
         if isinstance(node.this, WindowTable):
             allow_only(node, "this", "alias", "joins")
-            translation = hold_table if node.this.name.lower() == "hold" else window_table
+            translation = hold_table if is_hold(node.this) else window_table
             return translation(node.this, self._compiler(context), lambda table: self._table(table, context))
         if isinstance(node.this, exp.Func):
             raise unsupported(f"the table function {node.this.name}")

@@ -11,12 +11,14 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.zone_rules import rules_digest
 from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.table_sql.bind.hold.table import is_hold
 from iotdb_cluster.table_sql.bind.scopes import GroupedSelect, Workspace
 from iotdb_cluster.table_sql.execute.options import TableQueryOptions
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.planner import translate
 from iotdb_cluster.table_sql.views.counters import ViewCounters, view_counters, with_previous_readings
+from iotdb_cluster.table_sql.views.held import ViewHold, view_hold
 from iotdb_cluster.table_sql.views.windows import RollupWindows
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
@@ -54,6 +56,7 @@ class RollupPlan:
     warnings: tuple[str, ...]
     key_columns: Mapping[int, int]
     is_window_local: bool
+    hold: ViewHold | None
 
 
 def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
@@ -69,6 +72,7 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     (scan,) = translation.scans
     if scan.table.is_system:
         raise semantic_error(f"'{scan.table.full_name}' is built in and cannot be the source of a materialized view")
+    hold = view_hold(workspace)
     times_sql = [ColumnRef(name) for name, column in scan.columns.items() if column.category is Category.TIME]
     windows = [
         (select, key.sql)
@@ -76,6 +80,8 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         for key in select.keys
         if key.type is ClientType.TIMESTAMP and key.sql in select.bins and select.bins[key.sql].source in times_sql
     ]
+    if hold is not None:
+        windows = [(select, hold.window) for select in workspace.grouped_selects]
     if len(windows) != 1:
         time = scan.table.time.name
         raise semantic_error(
@@ -83,7 +89,8 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
             f"date_trunc('day', {time})"
         )
     select, window = windows[0]
-    source_columns = tuple((column.name, column.id) for column in scan.columns.values())
+    read = dict.fromkeys((*scan.columns.values(), *(hold.columns if hold else ())))
+    source_columns = tuple((column.name, column.id) for column in read if column.name)
     columns = tuple(_columns(select, window, [kind for _, kind in translation.columns]))
     selected = {scan.columns.get(field.value.name): index for index, field in enumerate(select.fields)}
     tag_columns = {position: selected[tag] for position, tag in enumerate(scan.table.tags) if tag in selected}
@@ -93,9 +100,10 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         # A query that cannot be extended, for example at a size limit, must be refused now.
         translate(options.workspace(workspace.statement), lookup, extension=with_previous_readings)
     warnings = translation.warnings
-    if not all(step.is_tolerant for step in workspace.counter_steps.values()):
+    if not all(step.is_tolerant for step in workspace.counter_steps.values()) or (hold and hold.has_plain_counter):
         warnings = *warnings, _UNCHECKED_RESETS
-    zone_rules = rules_digest(translation.regions) if translation.regions else ""
+    regions = translation.regions | hold.regions if hold else translation.regions
+    zone_rules = rules_digest(regions) if regions else ""
     keys = {
         scan.columns.get(field.value.name): index
         for index, field in enumerate(select.fields)
@@ -112,7 +120,8 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         zone_rules,
         warnings,
         key_columns,
-        _OPERATIONS_ON_OWN_ROWS.issuperset(translation.operations),
+        hold is None and _OPERATIONS_ON_OWN_ROWS.issuperset(translation.operations),
+        hold,
     )
 
 
@@ -124,7 +133,7 @@ def _check_clauses(workspace: Workspace, operations: Sequence[str]) -> None:
     if not isinstance(tree, exp.Select) or len(list(tree.find_all(exp.Query))) > 1:
         raise _refusal("a subquery, WITH or a set operation", "write one SELECT on one table or view")
     source = tree.args.get("from_")
-    if source is None or not isinstance(source.this.this, exp.Identifier):
+    if source is None or not (isinstance(source.this.this, exp.Identifier) or is_hold(source.this.this)):
         raise semantic_error("a materialized view must select FROM one table or view")
     if workspace.uses_now:
         raise _refusal("now()", "give the view a TTL to limit its age")

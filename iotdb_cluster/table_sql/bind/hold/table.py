@@ -33,6 +33,10 @@ SIZE_YEARS_MAX = 10
 _PARAMETERS = ("data", "size", "max_age", "linear", "timezone", "offset", "origin", "prefix")
 
 
+def is_hold(node: object) -> bool:
+    return isinstance(node, WindowTable) and node.name.lower() == "hold"
+
+
 def hold_table(node: WindowTable, compiler: SqlCompiler, table: Callable[[exp.Expr], Relation]) -> Relation:
     """Translate a call of HOLD. `table` translates its DATA argument."""
     arguments = named_arguments(node, _PARAMETERS)
