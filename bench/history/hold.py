@@ -38,13 +38,13 @@ HELD = "HOLD(DATA => signals, SIZE => 1d, TIMEZONE => 'UTC')"
 SUMMARY = "SELECT count(mean), sum(mean), min(mean), max(mean) FROM ({}) GROUP BY day ORDER BY day"
 
 
-def days_of_rows(signals: int, days: int) -> Iterator[pa.Table]:
+def days_of_rows(signals: int, days: int, changes: float) -> Iterator[pa.Table]:
     """Yield the rows of each day, in time order."""
     rng = np.random.default_rng(1)
     rates = rng.lognormal(0, 1.5, signals)
     names = [f"s{number}" for number in range(signals)]
     for day in range(days):
-        numbers = np.arange(signals).repeat(rng.poisson(CHANGES_PER_DAY * rates / rates.mean()))
+        numbers = np.arange(signals).repeat(rng.poisson(changes * rates / rates.mean()))
         keys = np.sort(rng.integers(0, DAY_MS, len(numbers)) * signals + numbers)
         offsets, numbers = np.divmod(keys[np.diff(keys, prepend=-1) > 0], signals)
         values = rng.gamma(2, 40, len(numbers)).round(1)
@@ -53,7 +53,7 @@ def days_of_rows(signals: int, days: int) -> Iterator[pa.Table]:
         )
 
 
-def reference_means(signals: int, days: int, directory: str) -> tuple[np.ndarray, float]:
+def reference_means(signals: int, days: int, changes: float, directory: str) -> tuple[np.ndarray, float]:
     """Return DuckDB's summary of the daily means, and its CPU time in ms."""
     end = START_MS + days * DAY_MS
     spans = f"SELECT *, lead(time, 1, {end}) OVER (PARTITION BY signal ORDER BY time) AS stop FROM signals"
@@ -65,7 +65,7 @@ def reference_means(signals: int, days: int, directory: str) -> tuple[np.ndarray
     )
     with duckdb.connect(config={"threads": 1, "temp_directory": f"{directory}/duckdb"}) as database:
         database.execute("CREATE TABLE signals (time BIGINT, signal VARCHAR, value DOUBLE)")
-        for rows in days_of_rows(signals, days):
+        for rows in days_of_rows(signals, days, changes):
             database.from_arrow(rows).insert_into("signals")
         began = time.process_time()
         summary = database.execute(SUMMARY.format(means)).fetchall()
@@ -99,8 +99,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--signals", type=int, default=SIGNALS)
     parser.add_argument("--days", type=int, default=DAYS)
+    parser.add_argument("--changes", type=float, default=CHANGES_PER_DAY, help="of a signal per day")
     options = parser.parse_args()
-    size = options.signals, options.days
+    size = options.signals, options.days, options.changes
     began = time.monotonic()
 
     with tempfile.TemporaryDirectory() as directory:
@@ -113,7 +114,7 @@ def main() -> int:
                 client.write({"signals": rows})
             client.finish_load(())
             settle(server.pids, 2)
-            last_day = last_day_ms(client, pid, *size)
+            last_day = last_day_ms(client, pid, options.signals, options.days)
             means, means_ms = daily_means(client, pid, options.days)
             peak_mb = round(memory_mb(pid, peak=True))
         expected, reference_ms = reference_means(*size, directory)
@@ -127,7 +128,7 @@ def main() -> int:
     problems = [] if is_equal else ["the daily means differ from DuckDB's"]
     if peak_mb > NODE_MB:
         problems.append(f"the node used {peak_mb} MB")
-    if size == (SIGNALS, DAYS):
+    if size == (SIGNALS, DAYS, CHANGES_PER_DAY):
         problems += [f"{name}: the ratio is {ratio}" for name, ratio in ratios.items() if ratio > RATIOS_MAX[name]]
     figures = {"ok": not problems, "problems": problems, "ratios": ratios, "peak_mb": peak_mb}
     return print_result("bench-hold", began, figures)

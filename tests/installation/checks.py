@@ -9,8 +9,18 @@ from collections.abc import Mapping, Sequence
 from random import Random
 
 from tests.installation.installation import FIRST_NAMES, Definitions, Installation
+from tests.installation.lasting import hourly_areas
 from tests.installation.model import EXAMPLES_MAX, Row, Violation
-from tests.installation.queries import ALL_ROWS, HOURLY, MATERIALIZED_VIEWS, VIEW_COLUMNS, Result, draw_query
+from tests.installation.queries import (
+    ALL_ROWS,
+    HOUR,
+    HOURLY,
+    MATERIALIZED_VIEWS,
+    MINUTE,
+    VIEW_COLUMNS,
+    Result,
+    draw_query,
+)
 from tests.installation.sessions import Sessions, retry, until
 from tests.installation.side_tables import SideTable
 from tests.installation.wire import RequestFailed
@@ -93,6 +103,13 @@ async def check_edge(installation: Installation, rng: Random) -> None:
         await installation.edge.execute(f"REFRESH MATERIALIZED VIEW cold.{name}_hourly")
         windows = HOURLY.result([*side.live.values(), *side.expired])
         await operator.expect(f"SELECT {VIEW_COLUMNS['hourly']} FROM cold.{name}_hourly", windows)
+
+        if side.held_from is None:
+            await SideTable(installation, name, rng).define_held_view()
+        before = installation.now_ms() - HOUR - MINUTE  # these windows have ended by the clock of any node
+        await installation.edge.execute(f"REFRESH MATERIALIZED VIEW cold.{name}_held")
+        areas = hourly_areas([*side.live.values(), *side.expired[side.held_from :]], before)
+        await operator.expect(f"SELECT time, site, unit, area FROM cold.{name}_held WHERE time < {before}", areas)
 
 
 async def check_archive(installation: Installation, rng: Random) -> None:

@@ -37,6 +37,7 @@ class SideRows:
     oldest_age: int  # that has not expired
     live: dict[Key, Row] = field(default_factory=dict)
     expired: list[Row] = field(default_factory=list)
+    held_from: int | None = None  # the number of rows that had expired when its view over HOLD was created
 
 
 @dataclass

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from random import Random
 
+from tests.installation import lasting
 from tests.installation.copies import CopyModel
 from tests.installation.installation import FIRST_NAMES, SITES, Installation, SideRows
 from tests.installation.model import Row
@@ -70,8 +71,17 @@ class SideTable:
         await edge.execute(f"CREATE MATERIALIZED VIEW IF NOT EXISTS cold.{self.name}_hourly AS {query}")
         await self.refresh_view()
 
+    async def define_held_view(self) -> None:
+        """Create the view over HOLD. This is done after a round, because the first may run on the previous release."""
+        query = lasting.QUERY.format(source=f"cold.{self.name}")
+        await self._installation.edge.execute(
+            f"CREATE MATERIALIZED VIEW IF NOT EXISTS cold.{self.name}_held AS {query}"
+        )
+        self.rows.held_from = len(self.rows.expired)
+
     async def drop(self) -> None:
         edge = self._installation.edge
+        await edge.execute(f"DROP MATERIALIZED VIEW IF EXISTS cold.{self.name}_held")
         await edge.execute(f"DROP MATERIALIZED VIEW IF EXISTS cold.{self.name}_hourly")
         if self.is_in_tree:
             await edge.execute("DROP VIEW IF EXISTS cold.grid")

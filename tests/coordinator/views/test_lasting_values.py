@@ -88,7 +88,9 @@ def test_time_passes_without_rows_and_across_a_restart(trial: Trial, sql: SqlSes
 @pytest.mark.slow
 def test_windows_freeze_before_the_readings_that_last_into_them_expire(trial: Trial, sql: SqlSession) -> None:
     now = start_of_next_hour(trial)
-    insert(sql, [(now - 10 * HOUR, "a", 6), (now - 15 * HOUR // 2, "a", 2)])
+    insert(sql, [(now - 10 * HOUR, "a", 6)])
+    sql("FLUSH")  # a file of its own is erased at once
+    insert(sql, [(now - 15 * HOUR // 2, "a", 2)])
     sql(create())
     sql(f"ALTER TABLE meters SET PROPERTIES TTL={10 * HOUR}")
     assert status(sql)["frozen_before"] // HOUR == now // HOUR - 7

@@ -54,6 +54,20 @@ RESULTS = {
     "SELECT avg(kw) FROM HOLD(fans, '1 day', ORIGIN => '2020-01-01 07:00') WHERE window_end = '1970-01-03 07:00'": [
         2.5
     ],
+    f"SELECT sum(h.kw * h.seconds) / 3600 FROM {DAYS} h JOIN fans f USING (fan) WHERE {SECOND_DAY}": [4 * 60],
+    "SELECT h.kw FROM fans f JOIN HOLD(fans) h ON h.time < f.time AND h.span_end >= f.time ORDER BY f.time": [0, 6, 0],
+    f"SELECT h.seconds / 3600 FROM fans f ASOF JOIN {DAYS} h ON f.fan = h.fan AND f.time > h.time ORDER BY f.time": [
+        17,
+        7,
+        10,
+        7,
+    ],
+    f"SELECT avg(kw) FROM {DAYS} GROUP BY window_start ORDER BY window_start DESC LIMIT 2": [6, 4.25],
+    f"SELECT kw - lag(kw) OVER (PARTITION BY fan ORDER BY time) FROM {DAYS} WHERE {SECOND_DAY} ORDER BY time": [
+        None,
+        6,
+        -6,
+    ],
     "SELECT hold FROM (SELECT 1 AS hold) hold": [1],
 }
 
@@ -112,6 +126,10 @@ def test_warning(db, run, text):
     run(db, text)
     assert len(db.warnings) == bool(WARNINGS[text])
     assert all(WARNINGS[text] in warning for warning in db.warnings)
+
+
+def test_a_mean_skips_unknown_time(db):
+    assert db.query(f"SELECT avg(kw) FROM HOLD(fans, 1d, 2h) WHERE {SECOND_DAY}")[1] == [(3,)]
 
 
 def test_values_of_all_types_last(db):
