@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from random import Random
 
+from tests.installation.cluster import Cluster
 from tests.installation.installation import FIRST_NAMES, Definitions, Installation
 from tests.installation.lasting import hourly_areas
 from tests.installation.model import EXAMPLES_MAX, Row, Violation
@@ -86,6 +87,16 @@ def names_in(database: str, defined: Definitions) -> dict[str, str]:
 async def refresh_views(edge: Sessions, database: str) -> None:
     for name in MATERIALIZED_VIEWS:
         await edge.execute(f"REFRESH MATERIALIZED VIEW {database}.{name}")
+
+
+async def check_catch_up(cluster: Cluster) -> None:
+    """Check that all simulated replicas catch up before the next query, which could reveal damage that blocks them."""
+    if machines := cluster.machines:
+        highest = dict(sorted(machines.applied_indexes(cluster.members)))
+        await until(
+            "the catch-up of all replicas",
+            lambda: all(index >= highest.get(group, 0) for group, index in machines.applied_indexes(cluster.members)),
+        )
 
 
 async def check_edge(installation: Installation, rng: Random) -> None:

@@ -18,6 +18,7 @@ from iotdb_cluster.simulation.world import Simulation
 
 GRACE_S = 90  # of a shortened TTL or a step of the clocks; longer than any mistake lasts
 DISK_RESERVE_BYTES = 16 * MIB
+SLOW_WORK_MS = (5.0, 25.0)  # for each job of a worker
 
 
 class DiskCopy(NamedTuple):
@@ -56,6 +57,17 @@ class Machines:
         yield
         for clock in clocks:
             clock.jump(-step_ms)
+
+    @contextmanager
+    def slowed(self, node: int) -> Iterator[None]:
+        self._simulation.set_pace(node_name(node), SLOW_WORK_MS)
+        yield
+        self._simulation.set_pace(node_name(node), None)
+
+    def applied_indexes(self, nodes: Sequence[int]) -> list[tuple[int, int]]:
+        """Return the group and the applied log index of each data replica of some serving nodes."""
+        replicas = [item for node in nodes for item in self.nodes[node].context.machines.items()]
+        return [(group, replica.data.applied) for group, replica in replicas]
 
     @contextmanager
     def expecting_rejection(self, node: int) -> Iterator[None]:

@@ -127,6 +127,7 @@ class Scenario:
         installation = self._installation
         installation.note("-- checks")
         await installation.edge.until_serving()
+        await checks.check_catch_up(installation.edge.cluster)
         await checks.check_edge(installation, rng)
         await center_checks.check_center(installation, rng)
         await checks.check_doctor(installation, installation.edge)

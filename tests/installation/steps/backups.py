@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import nullcontext
 from copy import deepcopy
 from random import Random
 
@@ -39,7 +40,11 @@ async def restore_latest(sessions: Sessions, rng: Random, repeated: str, **selec
     listing = await sessions.nodetool("backups", cluster.members[0], repository=cluster.repository)
     snapshot = listing["snapshots"][-1]["id"]
     insert_rows = rng.random() < INSERTED_SHARE
-    result = await sessions.job("restore", repeated=repeated, snapshot=snapshot, insert_rows=insert_rows, **selection)
+    # A real restore outlasts the pauses of devices and the start of other steps. One of so few rows needs a slow disk.
+    with cluster.machines.slowed(cluster.members[0]) if cluster.machines else nullcontext():
+        result = await sessions.job(
+            "restore", repeated=repeated, snapshot=snapshot, insert_rows=insert_rows, **selection
+        )
     reasons = {part["reason"] for part in result.get("inserted", ())} - {InsertReason.SMALL, InsertReason.UNDECLARED}
     if reasons and not insert_rows:
         raise Violation("a restore inserts rows although it could install files", reasons)

@@ -6,7 +6,7 @@ import asyncio
 from random import Random
 
 from tests.installation.installation import Installation
-from tests.installation.queries import HOURLY, VIEW_COLUMNS
+from tests.installation.queries import DOORS, HOURLY, TEMPS, VIEW_COLUMNS
 from tests.installation.steps.registry import Subject, step
 from tests.support.simulated_wan import Fate
 
@@ -46,8 +46,11 @@ async def load_at_center(installation: Installation, rng: Random) -> None:
     model = installation.at_center
     center = installation.center
     for origin, loaded in (("depot", model.own_rows), ("harbor", model.other_sites_rows)):
-        units = rng.choices(["retired", *installation.sites], k=40)
-        rows = [installation.new_row(rng, unit, installation.late_time(rng)) for unit in units]
+        # The rows are those of the edge's devices at other times, and those of another device at the same times.
+        retired = f"{origin}{len(loaded)}"
+        samples = {row.time: row for row in (installation.example(rng) for _ in range(40))}
+        rows = [installation.new_row(rng, unit, installation.late_time(rng)) for unit in installation.sites]
+        rows += [row._replace(unit=retired, temp=rng.choice(TEMPS), door=rng.choice(DOORS)) for row in samples.values()]
         loaded.extend(rows)
         values = ", ".join(str((origin, *row)) for row in rows)
         await center.execute(f"INSERT INTO {{table}} (origin, time, site, unit, temp, door) VALUES {values}")
