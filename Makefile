@@ -252,7 +252,7 @@ bench-postgres: env ## ROWS=10000000 into pandas through ADBC, compared with a r
 bench-copy: env ## ROWS=10000000 through COPY in three formats, compared with line protocol, on a node of 1 GiB
 	$(PY) -m bench.requests.postgres_copy $(if $(ROWS),--rows $(ROWS))
 
-bench-grants: env ## the cost of grants by tag, and a restart under ACCOUNTS=10000 devices with their own users; PARTS="cost restart passwords previous"; SAMPLE=1000
+bench-grants: env ## the cost of grants by tag, and a restart under ACCOUNTS=10000 devices with their own users; PARTS="cost restart secrets passwords previous"; SAMPLE=1000
 	$(PY) -m bench.requests.grants $(if $(ACCOUNTS),--accounts $(ACCOUNTS)) $(if $(PARTS),--parts $(PARTS)) \
 		$(if $(SAMPLE),--sample $(SAMPLE))
 
