@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass, field
 from itertools import chain
-from operator import attrgetter
+from operator import attrgetter, itemgetter
 from typing import Any
 
 from iotdb_cluster.auth.grouped_privileges import (
@@ -528,6 +529,11 @@ class AuthState:
     def users(self) -> list[str]:
         return sorted(self._users)
 
+    def users_with_grouped_grants(self) -> list[str]:
+        """Return the sorted users who have a grouped privilege, directly or through a role."""
+        roles = {role for role, grants in self._role_patterns.items() if grants}
+        return sorted(name for name, user in self._users.items() if user.patterns or not roles.isdisjoint(user.roles))
+
     def roles(self) -> list[str]:
         return sorted(self._roles)
 
@@ -567,15 +573,25 @@ class AuthState:
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
+    def without_users(self) -> AuthState:
+        """Return a view for `dump` in which the administrator is the only user. Table grants are all kept."""
+        view = copy(self)
+        view._users = {self.administrator: self._users[self.administrator]}
+        return view
+
+    def keep_users_of(self, earlier: AuthState) -> None:
+        """Take over the users that only an earlier state has. That state must no longer be changed."""
+        self._users = earlier._users | self._users
+
     def dump(self) -> dict[str, Any]:
         """Return the state as a JSON value. Equal states give equal values."""
         tables = [[*key, grants.dump()] for key, grants in sorted(self._table_grants.items())]
         by_tag = [[*key, grants.dump()] for key, grants in sorted(self._tag_grants.items())]
-        secrets = {name: list(map(list, user.secrets)) for name, user in self._users.items() if user.secrets}
+        secrets = {name: user.secrets for name, user in self._users.items() if user.secrets}
         return {
             "users": [
-                [name, user.password, _dump_grants(user.grants), sorted(user.roles)]
-                for name, user in sorted(self._users.items())
+                [name, user.password, _dump_grants(user.grants) if user.grants else [], sorted(user.roles)]
+                for name, user in sorted(self._users.items(), key=itemgetter(0))
             ],
             "roles": [[name, _dump_grants(grants)] for name, grants in sorted(self._roles.items())],
             "administrator": self.administrator,
@@ -587,7 +603,7 @@ class AuthState:
 
     def _dump_patterns(self) -> dict[str, Any]:
         """Return the snapshot field for grouped grants. It is omitted if empty, so that release 0.1 can read it."""
-        users = [[name, user.patterns.dump()] for name, user in sorted(self._users.items()) if user.patterns]
+        users = sorted([name, user.patterns.dump()] for name, user in self._users.items() if user.patterns)
         roles = [[name, grants.dump()] for name, grants in sorted(self._role_patterns.items()) if grants]
         return {"later": [users, roles]} if users or roles else {}
 

@@ -8,7 +8,7 @@ neither survives this round trip nor is listed in `CLUSTER_SPECIFIC`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any, TypeAlias
 
 from iotdb_cluster.auth import AuthState
@@ -113,7 +113,7 @@ def _export_accounts(auth: AuthState) -> dict[str, dict[str, Any]]:
         for name, password, grants, roles in dumped["users"]
     }
     for name, secrets in dumped.get("secrets", {}).items():
-        users[name]["secrets"] = secrets
+        users[name]["secrets"] = list(map(list, secrets))
     roles = {name: {"grants_0_12": grants, "grants": role_grants.get(name, [])} for name, grants in dumped["roles"]}
     account = users.pop(auth.administrator)
     return {
@@ -142,14 +142,15 @@ def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetada
     Raises CallerError if an item is malformed or refers to something that does not exist.
     """
     try:
-        merged = export(parts)
+        # A fleet is restored in many entries, none of which may convert all the users before it.
+        merged = export(replace(parts, auth=parts.auth.without_users()))
         for section, named in items.items():
             merged[section].update(named)
         if unknown := merged["database"].keys() - parts.database_ttls.keys():
             raise KeyError(min(unknown))
         templates = [[name, *template] for name, template in merged["template"].items()]
         return PortableMetadata(
-            _load_accounts(merged, parts.auth.administrator),
+            _load_accounts(merged, parts.auth),
             TemplateRegistry.load([templates, merged["template path"]]),
             {path: database["ttl_ms"] for path, database in merged["database"].items()},
             TtlRules.load(merged["TTL rule"].items()),
@@ -163,12 +164,13 @@ def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetada
         raise CallerError(Status.METADATA_ERROR, f"cannot restore the backup's metadata: {error!r}") from None
 
 
-def _load_accounts(items: Items, administrator: str) -> AuthState:
+def _load_accounts(items: Items, earlier: AuthState) -> AuthState:
+    administrator = earlier.administrator
     users, roles = {**items["user"], administrator: items["administrator"]["account"]}, items["role"]
     for user in users.values():
         if unknown := set(user["roles"]) - roles.keys():
             raise KeyError(min(unknown))
-    return AuthState.load(
+    auth = AuthState.load(
         {
             "administrator": administrator,
             "users": [[name, user["password"], user["grants_0_12"], user["roles"]] for name, user in users.items()],
@@ -182,6 +184,8 @@ def _load_accounts(items: Items, administrator: str) -> AuthState:
             ],
         }
     )
+    auth.keep_users_of(earlier)
+    return auth
 
 
 def _load_queries(items: Mapping[str, Any], parts: PortableMetadata, index: int) -> ContinuousQueries:

@@ -218,7 +218,7 @@ def _rule_findings(node: NodeContext, published: PublishedMessages) -> Iterator[
 def _creation_gaps(state: MetaState) -> list[nodetool.CreationGap]:
     """Return the users who may write but not create series, with their missing grants and continuous queries."""
     gaps = []
-    for user in state.auth.users():
+    for user in state.auth.users_with_grouped_grants():
         missing = list(dict.fromkeys(_missing_grants(state, user)))
         if missing:
             queries = [query.name for query in state.continuous.all() if query.user == user]

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from enum import Enum
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from iotdb_cluster.auth import GroupedPrivilege, Privilege
+from iotdb_cluster.auth import AuthState, GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagTest
 from iotdb_cluster.common.link_records import (
@@ -347,3 +348,13 @@ def test_malformed_restore_items_are_rejected_without_effect(items: dict[str, An
     before = leaves(target)
     assert "cannot restore" in refusal(target, commands.RestoreItems(attempt, items))
     assert leaves(target) == before
+
+
+def test_a_batch_of_users_leaves_the_earlier_ones_unconverted(monkeypatch: pytest.MonkeyPatch) -> None:
+    source, target = populated(), new_cluster()
+    attempt = restore(source, target)
+    apply(source, commands.CreateUsers([("d1", "01")], "watcher"))
+    monkeypatch.setattr(AuthState, "load", load := Mock(wraps=AuthState.load))
+    apply(target, commands.RestoreItems(attempt, {"user": {"d1": source.export()["user"]["d1"]}}))
+    assert {user[0] for user in load.call_args.args[0]["users"]} == {"d1", "root"}
+    assert leaves(target) == leaves(source)

@@ -4,14 +4,14 @@ Attempts are counted per user and address, so failures at one address do not aff
 permits for concurrent checks. A failed attempt holds its permit and delays its response, for longer with each failure.
 Further attempts wait for a permit even with the right password, since an immediate response would confirm a guess.
 Repeating a wrong password is not a new guess and holds no permit, so outdated clients do not lock out their neighbors.
-A secret cannot be guessed, so a correct one waits for nothing.
+A secret cannot be guessed, so a correct one needs no permit.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections import OrderedDict
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Mapping
 from typing import TypeAlias
 
@@ -39,6 +39,7 @@ from iotdb_cluster.runtime.world import Pool
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.access.logins")
 
 RELEASED_PER_TURN = 128  # logins in one iteration of the event loop
+BEGUN_PER_TURN = 32  # logins of one interface; a barrier can release thousands at once
 
 
 WRONG_PASSWORDS_KEPT = 4  # per user and address
@@ -113,6 +114,7 @@ class Logins:
         self._attempts: dict[_UserAndHost, _Attempts] = {}  # ordered by latest failure, oldest first
         self._accounts: dict[str, UserAccount] = {}  # existing users that have logged in, by name
         self._auth = node.meta.state.auth  # the state from which `_accounts` were last updated
+        self._arrivals = defaultdict[ClientInterface, LoginQueue](lambda: LoginQueue(BEGUN_PER_TURN))
         self.hashing = HashingQueue(PASSWORD_THREADS)
         self.accepted = self.refused = 0
 
@@ -165,6 +167,9 @@ class Logins:
         meta = self._node.meta
         try:
             await meta.barrier(self._node.deadline(self._node.settings.read_timeout_ms))
+            if user != meta.state.auth.administrator:
+                await self._arrivals[interface].enter(lambda: True)
+                asyncio.get_running_loop().call_soon(self._arrivals[interface].release)
             secret = matching_secret(password, meta.state.auth.secrets_of(user))
             while secret is None:  # repeated if the account changes while the password is being hashed
                 hashed = meta.state.auth.password_of(user)
