@@ -17,7 +17,7 @@ from tests.installation.line import Line
 from tests.installation.model import Change, Insert, Key, Row, States, TableModel
 from tests.installation.presets import WEEK
 from tests.installation.queries import ALL_ROWS, DOORS, HOUR, MATERIALIZED_VIEWS, MINUTE, TEMPS, Condition, Result
-from tests.installation.sessions import Sessions, password_of
+from tests.installation.sessions import Sessions, password_of, retry
 
 SITES = ("north", "south", "east")
 FIRST_NAMES = {"table": "cold.rooms", **{name: name for name in Row._fields[1:]}}
@@ -51,6 +51,8 @@ class Definitions:
     granted_tags: list[str] = field(default_factory=lambda: ["site"])  # the names in the customer's conditions
     expired: list[Row] = field(default_factory=list)  # the materialized views and the center keep these
     models: dict[str, str | None] = field(default_factory=dict)  # an attribute, by unit
+    secrets: dict[str, str] = field(default_factory=dict)  # by unit; the others have chosen passwords
+    secret_name: str = ""
     side_tables: dict[str, SideRows] = field(default_factory=dict)
     documents: Result = field(default_factory=list)
 
@@ -97,6 +99,7 @@ class Installation:
         self.history: list[str] = []
         self.counts: Counter[str] = Counter()
         self.edge = Sessions(edge, Random(f"edge:{seed}"), lambda: self.defined.names, self.note)
+        self.edge.password_of = lambda user: self.defined.secrets.get(user) or password_of(user)
         self.center = Sessions(
             center,
             Random(f"center:{seed}"),
@@ -150,7 +153,29 @@ class Installation:
         await self.change(Insert({row.key: row for row in rows}), insert_statement(rows))
 
     async def create_user(self, user: str) -> None:
+        self.defined.secrets.pop(user, None)
         await self.edge.execute(f"CREATE USER {user} '{password_of(user)}'", repeated="already exists")
+
+    async def issue_secrets(self) -> None:
+        """Give all devices new secrets, which they use from their next connection on."""
+
+        async def attempt() -> None:
+            await self.drop_unused_secrets()  # the result of an earlier attempt may be lost
+            name = f"s{self.now_ms():x}"
+            rows = await self.edge.query_once(f"CREATE SECRET {name} FOR USER {', '.join(self.sites)}")
+            self.defined.secrets = {row["User"]: row["Secret"] for row in rows}
+            self.defined.secret_name = name
+            self.note(f"the devices have the secrets {name}")
+
+        await retry("CREATE SECRET", attempt)
+
+    async def drop_unused_secrets(self) -> None:
+        units = ", ".join(self.sites)
+        names = {
+            row["Name"] for row in await self.edge.records(f"SHOW SECRETS FOR USER {units}") if row["Kind"] == "secret"
+        }
+        for name in sorted(names - {self.defined.secret_name}):
+            await self.edge.execute(f"DROP SECRET IF EXISTS {name} FOR USER {units}")
 
     async def keep_from(self, hour: int) -> None:
         """Set a TTL that hides the rows before an hour."""
@@ -198,9 +223,13 @@ class Installation:
 
         await edge.execute("CREATE ROLE devices", repeated="already")
         await self.admit_devices()
-        for unit in self.sites:
-            await self.create_user(unit)
-            await edge.execute(f"GRANT ROLE devices TO {unit}", repeated="already")
+        if edge.cluster.machines is None:  # real processes begin with the previous release, which has no secrets
+            for unit in self.sites:
+                await self.create_user(unit)
+                await edge.execute(f"GRANT ROLE devices TO {unit}", repeated="already")
+        else:
+            await edge.execute(f"CREATE USERS {', '.join(self.sites)} WITH ROLE devices")
+            await self.issue_secrets()
         await self.create_user("acme")
         await edge.execute("GRANT ALL ON DATABASE cold WHERE site = 'north' TO USER acme")
 

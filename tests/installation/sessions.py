@@ -30,7 +30,7 @@ RETRY_GROWTH = 0.3  # a pause also lasts this share of the time since the first 
 POLL_S = 0.3
 SUCCESS_CODES = (200, 400)  # the second suggests another node
 INTERNAL_ERROR = 305
-TRANSIENT_CODES = (301, 508, 606, 720)  # from docs/status-codes.md
+TRANSIENT_CODES = (301, 508, 606, 720, 802)  # from docs/status-codes.md
 # Steps and the model use milliseconds. No other number of theirs is as large as a timestamp.
 TIMESTAMP = re.compile(r"\b\d{13}\b")
 TIMESTAMP_MIN = 10**12
@@ -122,6 +122,7 @@ class Sessions:
         self.cluster = cluster
         self.statements: set[tuple[str, bool]] = set()  # each with whether a table session has sent it
         self.commands: set[str] = set()
+        self.password_of: Callable[[str], str] = password_of
         self._random = rng
         self._names = names
         self._note = note
@@ -129,7 +130,7 @@ class Sessions:
 
     def login(self, port: Port, user: str, node: int = 0) -> Login:
         address = self.cluster.address(node or self._random.choice(self.cluster.members), port)
-        return Login(self.cluster.world, address, user, password_of(user), self.cluster.per_ms)
+        return Login(self.cluster.world, address, user, self.password_of(user), self.cluster.per_ms)
 
     def _render(self, template: str, *, tables: bool = True) -> str:
         """Return the statement to send, and record it."""
@@ -169,15 +170,15 @@ class Sessions:
         await retry(" ".join(template.split()[:2]), attempt)
         return bool(errors)
 
+    async def query_once(self, template: str, user: str = "root", node: int = 0) -> list[dict[str, Any]]:
+        """Make one attempt of `records`. Raises RequestFailed."""
+        with thrift_session(self.login("client", user, node)) as client:
+            rows = await client.select(self._render(template))
+        return [{name: _model_value(cell, self.cluster.per_ms) for name, cell in row.items()} for row in rows]
+
     async def records(self, template: str, user: str = "root", node: int = 0) -> list[dict[str, Any]]:
         """Return the rows of a query, with their cells by column name."""
-
-        async def attempt() -> list[dict[str, Any]]:
-            with thrift_session(self.login("client", user, node)) as client:
-                return await client.select(self._render(template))
-
-        rows = await retry("a query", attempt)
-        return [{name: _model_value(cell, self.cluster.per_ms) for name, cell in row.items()} for row in rows]
+        return await retry("a query", lambda: self.query_once(template, user, node))
 
     async def select(self, template: str, user: str = "root") -> Result:
         return [tuple(record.values()) for record in await self.records(template, user)]

@@ -10,6 +10,7 @@ from tests.installation.steps import (
     members,
     mistakes,
     rows,
+    secrets,
     side_tables,
     upkeep,
 )
@@ -26,6 +27,7 @@ __all__ = [
     "members",
     "mistakes",
     "rows",
+    "secrets",
     "side_tables",
     "upkeep",
 ]
