@@ -376,6 +376,26 @@ groups:
             Their senders do not repeat them. `iotdb doctor` names the topics, and the console's MQTT page has samples
             and creates rules.
 
+      - alert: IotdbMqttMessagesWaiting
+        expr: max by (job) (iotdb_mqtt_kept_messages) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} MQTT messages wait for a replay"
+          description: >-
+            A table, column, series or grant is missing, or a value does not fit its type. SHOW MQTT REJECTIONS has the
+            reasons. Repair them, and run REPLAY MQTT MESSAGES.
+
+      - alert: IotdbMqttQuotaFilling
+        expr: max by (job, quota) (iotdb_mqtt_kept_quota_ratio) > 0.5
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Kept MQTT messages use {{ $value | humanizePercentage }} of the {{ $labels.quota }} quota"
+          description: >-
+            Beyond the quota, readings can be lost. Replay or discard the messages, or raise mqtt_kept_account_mb or
+            mqtt_kept_total_mb. `iotdb doctor` names the account.
+
       - alert: IotdbWritesRejected
         expr: increase(iotdb_rejected_writes_total{interface!~"MQTT|Line protocol"}[15m]) > 0
         for: 1m

@@ -8,6 +8,8 @@ from functools import cached_property
 import msgspec
 from msgspec import UNSET, UnsetType
 
+from iotdb_cluster.common.kept_messages import KeptRow
+
 FIELD_LEVEL = "field"  # the level `{field}` names a column; other named levels are tags
 DEVICE_COLUMNS_DEFAULT = 200
 TABLE_COLUMNS_BY_RULES_MAX = 2_000  # rules add no columns to a wider table
@@ -95,6 +97,8 @@ class RuleMessage(msgspec.Struct, gc=False):
     The writer reports what is no error in the other fields: `is_ignored` if the rule ignores the topic or finds no
     value, `replacement` if the message replaces a value of a recent one, and `diversion` if a value goes to a column
     with the suffix of a type.
+
+    In a replay, only the `kept` rows are written, which are given by record. The writer removes what it stores.
     """
 
     rule: MqttRule
@@ -103,6 +107,7 @@ class RuleMessage(msgspec.Struct, gc=False):
     is_ignored: bool = False
     replacement: str = ""
     diversion: str = ""
+    kept: dict[int, KeptRow] | None = None
 
 
 class TopicTree:

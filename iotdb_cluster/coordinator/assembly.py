@@ -32,9 +32,8 @@ from iotdb_cluster.coordinator.links.jobs import LinkJobs
 from iotdb_cluster.coordinator.links.receiver import SiteReceiver
 from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.statements import LinkStatements
+from iotdb_cluster.coordinator.mqtt.assembly import MqttComponents
 from iotdb_cluster.coordinator.mqtt.clients import MqttClients
-from iotdb_cluster.coordinator.mqtt.rule_statements import MqttStatements
-from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
 from iotdb_cluster.coordinator.read.node_listings import NodeListings
 from iotdb_cluster.coordinator.read.queries import QueryExecutor
@@ -137,8 +136,8 @@ class Coordinator:
             statements,
             TableStatements(node, tables, privileges, audit, self._next_query_id),
             tables.influx,
-            LineWriter(node, privileges, tables.writer, writes),
-            RuleWriter(node, privileges, tables.writer, writes),
+            self._lines,
+            self.mqtt,
             privileges,
             self.logins,
             self.sites,
@@ -147,7 +146,7 @@ class Coordinator:
         self.port = ClientPort(node, calls, audit)
         NodeListings(node, self.port.service.idle_times, self.backends.activities)
         ReceiptExpiry(node)
-        self.loops = [scheduler.run, *mqtt_clients.loops]
+        self.loops = [scheduler.run, self.mqtt.keeper.quotas.run, *mqtt_clients.loops]
 
     def _table_executors(
         self,
@@ -181,17 +180,23 @@ class Coordinator:
         self.link_services = linking = LinkServices(refreshing, writer, attributes, definitions)
         self.link_jobs = LinkJobs(linking)
         self.sites = SiteReceiver(linking)
+        devices = DeviceStatements(services, self.changes, queries, self.privileges)
+        self._lines = LineWriter(node, self.privileges, writer, writes)
+        self.mqtt = MqttComponents(
+            refreshing, self.privileges, writer, self._lines, devices, lambda: self.port.service.published
+        )
         return TableExecutors(
             tree=statements,
             queries=queries,
             inserts=TableInserts(node, writer, queries),
             writer=writer,
-            devices=DeviceStatements(services, self.changes, queries, self.privileges),
+            devices=devices,
             definitions=definitions,
             views=RollupStatements(refreshing, saved_queries),
             saved_queries=saved_queries,
             history=HistoryStatements(refreshing),
-            mqtt=MqttStatements(node, self.privileges, lambda: self.port.service.published),
+            mqtt=self.mqtt.rule_statements,
+            kept_messages=self.mqtt.kept_statements,
             influx=InfluxStatements(node, self.privileges, self.audit),
             links=LinkStatements(node, self.queries, self.privileges, self.audit),
             secrets=SecretStatements(node, self._accounts, self.logins, self.privileges, self.audit),

@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.coordinator.access.logins import Logins
@@ -21,8 +22,8 @@ from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
 from iotdb_cluster.coordinator.lines.writer import LineWriter
 from iotdb_cluster.coordinator.links.receiver import SiteReceiver
 from iotdb_cluster.coordinator.links.statements import AWAIT_TIMEOUT_MS
+from iotdb_cluster.coordinator.mqtt.assembly import MqttComponents
 from iotdb_cluster.coordinator.mqtt.clients import MqttClients
-from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.announced_addresses import announced_address
 from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
@@ -58,7 +59,7 @@ from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Pa
 from iotdb_cluster.sql.ast.queries import Query, SelectItem
 from iotdb_cluster.sql.ast.statements import Delete, DeleteStorageGroups, DeleteTimeseries, SetStorageGroup
 from iotdb_cluster.sql.request_names import parse_path, parse_series_path
-from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session, is_verification
+from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session, is_long_running
 
 
 @dataclass(eq=False, repr=False)
@@ -75,7 +76,7 @@ class CoordinatorHandler:
     _tables: TableStatements
     _influx: InfluxStatements
     _lines: LineWriter
-    _rules: RuleWriter
+    _mqtt: MqttComponents
     _privileges: PrivilegeChecker
     _logins: Logins
     _sites: SiteReceiver
@@ -88,12 +89,15 @@ class CoordinatorHandler:
         return ServerProperties(
             settings.timestamp_precision,
             read_only=self._privileges.read_only,
-            is_restoring=self._node.meta.state.excludes_writers,
             default_dialect=DIALECTS_BY_NAME[settings.default_dialect],
         )
 
+    @property
+    def is_restoring(self) -> bool:
+        return self._node.meta.state.excludes_writers
+
     def query_timeout_ms(self, statement: str = "") -> int:
-        return AWAIT_TIMEOUT_MS if is_verification(statement) else self._node.settings.query_timeout_ms
+        return AWAIT_TIMEOUT_MS if is_long_running(statement) else self._node.settings.query_timeout_ms
 
     def cancel(self, query_id: int) -> None:
         self._queries.kill(query_id)
@@ -210,16 +214,24 @@ class CoordinatorHandler:
 
     async def insert_published(self, session: Session, rows: Sequence[TextRow]) -> None:
         session.require_open()
-        errors = await self._writes.write_published(session, rows, self._node.write_deadline())
+        errors = await self._mqtt.writers.tree.write(session, rows)
         if any(errors):
             raise CallerError(Status.MULTIPLE_ERROR, "some rows were not completely written", errors)
+
+    async def insert_published_lines(self, session: Session, database: str, payload: bytes) -> None:
+        session.require_open()
+        self._node.meta.state.check_admits_writers()  # before the database is looked up
+        await self._mqtt.writers.lines.write(session, database, payload)
+
+    async def keep_messages(self, session: Session, messages: Sequence[UnstoredMessage]) -> list[KeepOutcome]:
+        return await self._mqtt.keeper.keep(session, messages)
 
     def mqtt_rule(self, topic: str) -> MqttRule | None:
         return self._node.meta.state.mqtt_rules.topics.match(topic)
 
     async def insert_by_rules(self, session: Session, messages: Sequence[RuleMessage]) -> None:
         session.require_open()
-        errors = await self._rules.write(session, messages)
+        errors = await self._mqtt.writers.rules.write(session, messages)
         if any(errors):
             raise CallerError(Status.MULTIPLE_ERROR, "some messages were not completely written", errors)
 

@@ -21,6 +21,7 @@ from iotdb_cluster.coordinator.access.statement_clock import confirm_clock_for
 from iotdb_cluster.coordinator.corrections.device_statements import DeviceStatements
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
 from iotdb_cluster.coordinator.links.statements import LinkStatements
+from iotdb_cluster.coordinator.mqtt.replay import KeptStatements
 from iotdb_cluster.coordinator.mqtt.rule_statements import MqttStatements
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
@@ -70,6 +71,7 @@ class TableExecutors:
     saved_queries: SavedQueryStatements
     history: HistoryStatements
     mqtt: MqttStatements
+    kept_messages: KeptStatements
     influx: InfluxStatements
     links: LinkStatements
     secrets: SecretStatements
@@ -131,6 +133,9 @@ class TableStatements:
                 await count.close()
             table = node.meta.state.tables.get(*statement.table)
             return None if table is None else table_delete_warning(node, call.session, table)
+        if kind == "update" and isinstance(statement, st.KeptMessagesStatement):  # its counts need not be closed
+            await self.execute(call, "any")
+            return None
         if kind != "any" and statement.is_query is not (kind == "query"):
             negation = "" if statement.is_query else "not "
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f"Statement is {negation}a query statement.")
@@ -256,6 +261,8 @@ class TableStatements:
                 return await self._run_audited(call, statement, executors.mqtt.change)
             case st.ShowMqttRules() | st.ShowMqttRejections() | st.PreviewMqttRule():
                 return await executors.mqtt.show(session, statement)
+            case st.ReplayMqttMessages() | st.DiscardMqttMessages():
+                return await self._run_audited(call, statement, executors.kept_messages.execute)
             case LinkStatement():
                 return await executors.links.execute(call, statement, context)
             case SecretStatement():

@@ -25,7 +25,7 @@ from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.meta.backups import CompletedBackup
 from iotdb_cluster.meta.commands import Bootstrap, BootstrapPlaced, Command, LeaveNode, LeaveNodes, StageTable
 from iotdb_cluster.meta.records import NodeAddress
-from iotdb_cluster.meta.saved_queries import without_unset_query
+from iotdb_cluster.meta.saved_queries import without_unset_fields
 from iotdb_cluster.partition.domains import Domain
 
 T = TypeVar("T")
@@ -44,7 +44,7 @@ def encode(command: Command, request: RequestId) -> bytes:
         elif field.type in (Domain | None, GrantScope) and head.pop(field.encode_name, None):
             head |= getattr(command, field.name)._asdict()
     if isinstance(command, StageTable):
-        head["table"] = without_unset_query(msgspec.to_builtins(command.table))
+        head["table"] = without_unset_fields(msgspec.to_builtins(command.table))
     return packing.pack(head)
 
 

@@ -47,6 +47,8 @@ class Features(NamedTuple):
     secrets: bool  # accounts have generated secrets, and a password change can name the hash that it replaces
     changes_by_device: bool  # the trackers of materialized views record which devices have changed
     views_over_hold: bool  # a materialized view can select from HOLD, and records its MAX_AGE
+    earlier_labels: bool  # a table records the earlier names of its tags and attributes
+    kept_messages: bool  # MQTT messages that an operator can repair are kept in a table, and can be replayed
     exact_counts: bool  # a replica counts points as of exactly the log index that it reports
     outvoted_remains: bool  # a salvage falls back on the files of outvoted replicas
     overwrite_checks: bool  # a backup records the shards whose overlapping files hold no overwritten value
@@ -73,6 +75,8 @@ FEATURE_LEVELS: Final = {
     "secrets": 10,
     "changes_by_device": 10,
     "views_over_hold": 10,
+    "earlier_labels": 10,
+    "kept_messages": 10,
     "exact_counts": 10,
     "outvoted_remains": 10,
     "overwrite_checks": 10,

@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.rollups import NO_SOURCE
-from iotdb_cluster.meta.saved_queries import with_sources_moved, without_unset_query
+from iotdb_cluster.meta.saved_queries import with_sources_moved, without_unset_fields
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import Template, TemplateRegistry
 from iotdb_cluster.meta.ttls import TtlRules
@@ -89,7 +89,7 @@ class PartialRestores:
     def dump(self) -> Any:
         dumped = msgspec.to_builtins(self.pending, str_keys=True)
         for restore in dumped:
-            restore["tables"] = {new_id: without_unset_query(fields) for new_id, fields in restore["tables"].items()}
+            restore["tables"] = {new_id: without_unset_fields(fields) for new_id, fields in restore["tables"].items()}
         return dumped
 
     def by_attempt(self, attempt: int) -> PartialRestore:

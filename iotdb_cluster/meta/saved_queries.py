@@ -71,6 +71,9 @@ def with_sources_moved(view: Table, database: str, new_ids: Mapping[int, int], m
     return structs.replace(view, query=structs.replace(view.query, sources=tuple(sources)))
 
 
-def without_unset_query(table_fields: Sequence[Any]) -> list[Any]:
-    """Return the encoded fields of a `Table` without a null `query`, as level 7 encodes them."""
-    return list(table_fields[:-1] if table_fields[-1] is None else table_fields)
+def without_unset_fields(table_fields: Sequence[Any]) -> list[Any]:
+    """Return the encoded fields of a `Table` without the unset ones that level 7 lacks."""
+    *fields, query, earlier_labels = table_fields
+    if earlier_labels:
+        return list(table_fields)
+    return fields if query is None else [*fields, query]

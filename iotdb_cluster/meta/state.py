@@ -28,6 +28,7 @@ from iotdb_cluster.meta.cluster import ClusterState, command_error
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.grace import ExpiryGrace, apply_grace_command, holding_shortened_ttls
+from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.levels import LEVEL, Features, features_at
 from iotdb_cluster.meta.links import Links
 from iotdb_cluster.meta.mqtt_records import MqttRecords
@@ -336,10 +337,15 @@ class MetaState:
             self.sites,
         )
 
+    def _has_user_databases(self) -> bool:
+        """Return whether there is a tree database or the storage of a table, apart from the kept MQTT messages."""
+        return len(self._databases) > (self._databases.by_path(KEPT_TABLE.storage_path) is not None)
+
     def check_restorable(self, backup: str) -> None:
         """Raise CallerError unless the cluster has no databases, or an incomplete restore of this same backup."""
         # A view has no hidden database, but its id may be that of a table in the backup.
-        is_empty = not (len(self._databases) or any(self.tables.all_tables()) or self.partial_restores.pending)
+        has_tables = any(table.id != KEPT_TABLE.id for table in self.tables.all_tables())
+        is_empty = not (self._has_user_databases() or has_tables or self.partial_restores.pending)
         if is_empty or (self._restore is not None and self._restore.backup == backup):
             return
         text = "this cluster already has databases, tables or views: restore into a new cluster, or use --database"
@@ -348,7 +354,7 @@ class MetaState:
                 "the restore of another backup is incomplete: repeat that one (from a repository, omit --snapshot), "
                 "or drop all databases first"
             )
-        elif self.partial_restores.pending and not (self.databases() or any(self.tables.all_tables())):
+        elif self.partial_restores.pending and not (self.databases() or has_tables):
             name = self.partial_restores.pending[0].subject.name
             text = f"the restore of {name} is incomplete: first discard it, by running it again with --abort"
         raise CallerError(Status.QUERY_PROCESS_ERROR, text)
@@ -509,10 +515,10 @@ class MetaState:
         return None
 
     def _finish_drop(self, database_id: int) -> None:
-        before = len(self._databases)
+        had_databases = self._has_user_databases()
         self._databases.finish_drop(database_id)
         self.grace.remove_database(database_id)
-        if before and not len(self._databases):  # dropping all databases abandons a restore
+        if had_databases and not self._has_user_databases():  # dropping all databases abandons a restore
             self._restore = None
 
     def _set_ttl(self, index: int, command: commands.SetTtl) -> Any:
@@ -558,12 +564,15 @@ class MetaState:
                 if command.starts is not None:
                     table_storage.check_starts(self.nodes, command.starts)
                 parts = self.tables, self._databases, self.auth
+                before = self.tables.get(str(command.change.get("database")), str(command.change.get("table")))
                 value = table_storage.change_tables(
                     *parts, index, command, self.restoring, self._stored_ttl, self.features.line_sources
                 )
                 if command.change.get("type") in _CHANGES_THAT_FREE_NAMES:
                     self.sites.forget_dropped_tables(self.tables)
                 is_rename = command.change.get("type") == "RenameColumn" and "refused" not in value
+                if is_rename and before is not None and self.features.earlier_labels:
+                    self.tables.record_earlier_label(before, command.change["column"])
                 if is_rename and self.features.column_bindings:
                     self.sites.count_rename(self.tables, command.change["database"], command.change["table"])
                 return value

@@ -19,14 +19,17 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import rollups, saved_queries
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
+from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import (
     DEFAULT_POLICY,
     INFORMATION_SCHEMA,
+    KEPT_DATABASE,
     TIME_COLUMN,
     Category,
     Database,
+    EarlierLabel,
     LineSource,
     Table,
     TableColumn,
@@ -45,6 +48,7 @@ DATABASE_NAME_CHARS_MAX = 64
 _DATABASE_NAME = re.compile(rf"[\w\-]{{1,{DATABASE_NAME_CHARS_MAX}}}")
 _LINE_DATABASE_NAME = re.compile(rf"(?!(?:\.\.?|\*)\Z)[^/\\\x00-\x1f\x7f-\x9f]{{1,{TABLE_NAME_CHARS_MAX}}}")
 DATABASE_SPELLINGS_MAX = 32
+EARLIER_LABELS_MAX = 256  # per table; the oldest is forgotten
 MATERIALIZED_VIEWS_MAX = 200
 
 
@@ -53,11 +57,12 @@ class TableCatalog:
 
     def __init__(self) -> None:
         self._databases: dict[str, Database] = {}
-        self._tables: dict[str, dict[str, Table]] = {}  # by database and name
+        # By database and name. That of the kept messages has no definition, so it cannot be listed, linked or dropped.
+        self._tables: dict[str, dict[str, Table]] = {KEPT_DATABASE: {}}
         self._last_id = 0
 
     def __bool__(self) -> bool:
-        return bool(self._databases or self._last_id)
+        return bool(self._databases or self._last_id or self._tables[KEPT_DATABASE])
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -72,7 +77,7 @@ class TableCatalog:
         return [table for _, table in sorted(self._tables.get(database, {}).items())]
 
     def all_tables(self) -> Iterator[Table]:
-        for database in sorted(self._databases):
+        for database in sorted(self._tables):
             yield from self.tables(database)
 
     def get(self, database: str, name: str) -> Table | None:
@@ -133,6 +138,9 @@ class TableCatalog:
         """Apply a change. Return the definitions that it removed or replaced, and the one that it stored."""
         if change.database == INFORMATION_SCHEMA:
             raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
+        if isinstance(change, changes.CreateKeptTable):
+            self._store(KEPT_TABLE)
+            return [], None
         if isinstance(change, changes.CreateTable):
             return self._create_table(change, keeps_backslashes)
         if isinstance(change, changes.DefineRollup):
@@ -293,6 +301,14 @@ class TableCatalog:
         self._last_id = max(self._last_id, view.id)
         return [] if old is None else [old], self._store(view)
 
+    def record_earlier_label(self, before: Table, name: str) -> None:
+        """Record the name that a column has just lost, if it is a tag or attribute of a table."""
+        column = before.by_name.get(name)
+        if before.is_base_table and column is not None and column.category in (Category.TAG, Category.ATTRIBUTE):
+            added = EarlierLabel(name, column.spelling, column.id)
+            labels = *(label for label in before.earlier_labels if label != added), added
+            self._store(structs.replace(self.current(before), earlier_labels=labels[-EARLIER_LABELS_MAX:]))
+
     def disown(self, user: str) -> None:
         """Detach a dropped user's views from that name, so that a new account cannot inherit them."""
         for view in rollups.with_owner_replaced(self.materialized_views(), user, NO_OWNER):
@@ -384,7 +400,7 @@ class TableCatalog:
         self._check_saved_query_count(sum(table.query is not None for table in tables))
 
     def _check_table_count(self, added: int) -> None:
-        if added and sum(map(len, self._tables.values())) + added > TABLES_MAX:
+        if added and sum(len(self._tables[name]) for name in self._databases) + added > TABLES_MAX:
             raise semantic_error(f"the limit of {TABLES_MAX} tables and views is reached: drop some")
 
     def _check_saved_query_count(self, added: int) -> None:
@@ -427,8 +443,9 @@ class TableCatalog:
         for database in dumped["databases"]:
             _trim(database, [[]])
         for table in dumped["tables"]:
-            if (rollup := table[-2]) is not None and not rollup["missed"]:  # level 6 does not have this field
+            if (rollup := table[-3]) is not None and not rollup["missed"]:  # level 6 does not have this field
                 del rollup["missed"]
+            _trim(table, [[]])  # the earlier labels
             _trim(table, [None])  # the saved query
             _trim(table, [None])  # the materialized view
             _trim(table, [None, False, ""])
@@ -446,7 +463,7 @@ class TableCatalog:
                 catalog._databases[database.name], catalog._tables[database.name] = database, {}
             for table in msgspec.convert(list(tables), list[Table]):
                 catalog._tables[table.database][table.name] = table
-                last_id = max(last_id, table.id)
+                last_id = last_id if table.id == KEPT_TABLE.id else max(last_id, table.id)
         except msgspec.ValidationError as error:
             raise ValueError(str(error)) from None
         catalog._last_id = last_id

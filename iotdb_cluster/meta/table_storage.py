@@ -11,11 +11,13 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.errors import CallerError, Status, incomplete_restore_error
 from iotdb_cluster.meta import commands, tag_grants
 from iotdb_cluster.meta.databases import DatabaseRegistry
+from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.records import NodeRecord
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.changes import (
     AnyChange,
     CreateDatabase,
+    CreateKeptTable,
     CreateLineDatabase,
     DefineRollup,
     DropDatabase,
@@ -47,6 +49,11 @@ def change_tables(
     # A new table or column could get an id that the backup uses, and a renamed table would be installed twice.
     if restoring and not isinstance(change, CreateDatabase | CreateLineDatabase | DropDatabase | DropTable):
         raise incomplete_restore_error()
+    if isinstance(change, CreateKeptTable):  # unlike other tables, it always has the same path
+        if (storage := databases.by_path(KEPT_TABLE.storage_path)) is None:
+            databases.create_hidden(KEPT_TABLE.storage_path, index)
+        elif storage.dropping:
+            raise CallerError(Status.STORAGE_GROUP_NOT_READY, "lost MQTT messages are being removed: try again")
     try:
         removed, stored = catalog.apply(change, keeps_backslashes=keeps_backslashes)
     except CallerError as error:

@@ -89,6 +89,7 @@ class Operations:
             membership.placement,
             sickness,
             coordinator.port.service.published,
+            coordinator.mqtt.keeper.findings,
             coordinator.port.service.rejected_writes,
             maintenance,
             clients,

@@ -57,6 +57,7 @@ class Checkup:
     _placement: Callable[[nodetool.GetPlacement], Awaitable[nodetool.Placement]]
     _sickness: SicknessReport
     _published: PublishedMessages
+    _kept_findings: Callable[[], Awaitable[list[Finding]]]
     _rejected: RejectedWrites
     _maintenance: Maintenance
     _clients: ClientListing
@@ -97,8 +98,8 @@ class Checkup:
 
     async def _serve_report(self, _: None, __: Deadline) -> nodetool.CheckupReport:
         node, settings = self._node, self._node.settings
-        sync_ms, is_searched = await asyncio.gather(
-            self._sync_ms(), completes_within(self._future_devices.refresh(), MEASUREMENT_MS_MAX)
+        sync_ms, kept, is_searched = await asyncio.gather(
+            self._sync_ms(), self._kept_findings(), completes_within(self._future_devices.refresh(), MEASUREMENT_MS_MAX)
         )
         others = [member.id for member in node.meta.state.nodes if member.id != node.id]
         problems = {other: problem for other in others if (problem := self._peers.problem(other)) is not None}
@@ -119,6 +120,7 @@ class Checkup:
                 *self._future_devices.findings(),
                 *([] if is_searched else [_SEARCH_UNFINISHED]),
                 *node.line_counters.findings(node.world.clock.monotonic_ms()),
+                *kept,
                 *_mqtt_findings(node, self._published),
                 *_rule_findings(node, self._published),
                 *_new_device_findings(node),

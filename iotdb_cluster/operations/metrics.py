@@ -262,7 +262,18 @@ class MetricsCollector:
         text = "MQTT messages by outcome; only stored and rejected ones are acknowledged"
         yield Metric("mqtt_messages_total", text, messages, ("outcome",))
         rejections: list[Sample] = [((reason,), count) for reason, count in service.published.rejections.items()]
-        yield Metric("mqtt_rejections_total", "MQTT messages that can never be stored in full", rejections, ("reason",))
+        yield Metric("mqtt_rejections_total", "MQTT messages with kept or dropped values", rejections, ("reason",))
+        quotas = self._coordinator.mqtt.keeper.quotas
+        yield _scalar(
+            "mqtt_kept_messages", "MQTT messages of the whole cluster that wait for a replay", quotas.messages
+        )
+        shares: list[Sample] = [
+            (("account",), quotas.share_of(quotas.largest_sender)),
+            (("total",), quotas.total_share),
+        ]
+        yield Metric(
+            "mqtt_kept_quota_ratio", "Used part of the fullest quota for kept MQTT messages", shares, ("quota",)
+        )
         text = "Retained MQTT messages that a bridge sent again, and that added no rows"
         yield _scalar("mqtt_replays_total", text, service.published.replays)
         text = "Write requests with rows that can never be stored"

@@ -16,6 +16,7 @@ from iotdb_cluster.common.addresses import HostPort
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.value_types import DataType
@@ -168,7 +169,6 @@ class ServerProperties:
     aggregations: tuple[str, ...] = ("max_time", "min_time")
     read_only: bool = False
     default_dialect: Dialect = DEFAULT_DIALECT
-    is_restoring: bool = False  # writers must wait for a full restore
 
     def dialect_for(self, version: str | None) -> Dialect:
         """Return the dialect for the `version` that a client sent at login, or the default if it sent none."""
@@ -294,8 +294,13 @@ class ClientHandler(Protocol):
 
     def properties(self) -> ServerProperties: ...
 
+    @property
+    def is_restoring(self) -> bool:
+        """Whether writers must wait for a full restore. Any thread may read this."""
+        ...
+
     def query_timeout_ms(self, statement: str = "") -> int:
-        """Return the timeout of queries whose client sets none. That of VERIFY LINK is much longer."""
+        """Return the timeout of queries whose client sets none. That of VERIFY LINK or a replay is much longer."""
         ...
 
     def cancel(self, query_id: int) -> None:
@@ -391,6 +396,14 @@ class ClientHandler(Protocol):
 
     async def insert_published(self, session: Session, rows: Sequence[TextRow]) -> None:
         """Write rows of MQTT messages. Each succeeds or fails by itself; a CallerError has `parts`, one per row."""
+        ...
+
+    async def insert_published_lines(self, session: Session, database: str, payload: bytes) -> None:
+        """Write an MQTT message in line protocol. Each value succeeds or fails by itself."""
+        ...
+
+    async def keep_messages(self, session: Session, messages: Sequence[UnstoredMessage]) -> list[KeepOutcome]:
+        """Keep the MQTT messages whose writes have failed with `UnstoredValues`, and return the outcome of each."""
         ...
 
     def mqtt_rule(self, topic: str) -> MqttRule | None:

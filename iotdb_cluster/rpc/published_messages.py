@@ -20,6 +20,11 @@ TEXT_CHARS_MAX = 400
 KEPT_MS = DAY_MS
 
 
+def shown_error(error: CallerError) -> str:
+    """Return the beginning of an error's message, without the invalid Unicode that it may quote."""
+    return error.message[:TEXT_CHARS_MAX].encode(errors="replace").decode()
+
+
 class RejectedTopic(NamedTuple):
     """The messages of one topic that were dropped in full or in part. The last four fields describe the latest."""
 
@@ -59,7 +64,7 @@ class PublishedMessages:
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self.outcomes = dict.fromkeys(WriteOutcome, 0)
-        self.rejections = dict.fromkeys(("payload", "permission", "path", "value", "ttl", "schema"), 0)
+        self.rejections = dict.fromkeys(("payload", "permission", "path", "value", "ttl", "schema", "quota"), 0)
         self.dropped = 0
         self.replays = 0  # retained messages that a bridge sent again, and that were not stored again
         self._wall_ms = wall_ms
@@ -94,17 +99,21 @@ class PublishedMessages:
         self.dropped += 1
         now_ms = self._wall_ms()
         topic = topic[:TEXT_CHARS_MAX]
-        reason = error.message[:TEXT_CHARS_MAX].encode(errors="replace").decode()  # it can quote invalid Unicode
+        reason = shown_error(error)
         earlier = self._topics.pop(topic, None)
         count = 1 if earlier is None else earlier.messages + 1
         self._topics[topic] = RejectedTopic(topic, count, now_ms, sender, reason, payload[:SAMPLE_BYTES_MAX])
         if len(self._topics) > TOPICS_MAX:
             del self._topics[next(iter(self._topics))]
+        self.count_error(topic, rule, error)
+
+    def count_error(self, topic: str, rule: MqttRule | None, error: CallerError) -> None:
+        """Count a message that is not stored in full under its rule, if it has one."""
         if rule is not None:
             counts = self.counts_of(rule)
             counts.rejected += 1
-            counts.last_error_ms = now_ms
-            counts.last_error = f"{topic}: {reason}"
+            counts.last_error_ms = self._wall_ms()
+            counts.last_error = f"{topic[:TEXT_CHARS_MAX]}: {shown_error(error)}"
 
     def rejected_topics(self) -> list[RejectedTopic]:
         """Return the topics that were rejected in the last day, the most recent first."""

@@ -179,7 +179,7 @@ def _creation_gap_finding(gap: nodetool.CreationGap) -> Finding:
     """Report a user who may write data but not create its schema. This may be intended, so it is only advice."""
     user, queries = gap.user, gap.continuous_queries
     description = (
-        f"user {user} may write data but not create all schema for it: MQTT messages that need it stay unacknowledged"
+        f"user {user} may write data but not create all schema for it: MQTT messages that need it wait for a replay"
     )
     if queries:
         description += f", and these continuous queries wait if they need it: {', '.join(queries)}"

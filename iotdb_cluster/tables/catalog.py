@@ -14,6 +14,7 @@ from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.value_types import ClientType
 
 INFORMATION_SCHEMA = "information_schema"
+KEPT_DATABASE = "system/mqtt"  # has the table of kept MQTT messages; no other database can have a slash in its name
 TIME_COLUMN = "time"
 UNNAMED_PREFIX = "\0"  # of the columns that a materialized view's query must not see, not even with COLUMNS
 DEFAULT_POLICY = "autogen"  # the retention policy that InfluxDB gives a new database
@@ -60,6 +61,14 @@ class TableColumn(msgspec.Struct, frozen=True, array_like=True):
         if not self.widens_to(kind):
             return self
         return msgspec.structs.replace(self, type=kind, earlier_types=(*self.earlier_types, self.type))
+
+
+class EarlierLabel(msgspec.Struct, frozen=True, array_like=True):
+    """The name and spelling that a tag or attribute had before it was renamed."""
+
+    name: str
+    spelling: str | None
+    column_id: int
 
 
 class LineSource(msgspec.Struct, frozen=True, array_like=True):
@@ -168,6 +177,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
       stored two backslashes as one.
     * `imported_from` is the database of the InfluxDB export that was imported into the table.
     * `rollup` is set for a materialized view, which is stored like a table.
+    * `earlier_labels` are recorded from cluster level 10 on, oldest first.
     """
 
     database: str
@@ -185,6 +195,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     imported_from: str = ""
     rollup: Rollup | None = None
     query: SavedQuery | None = None
+    earlier_labels: tuple[EarlierLabel, ...] = ()
 
     @property
     def full_name(self) -> str:
@@ -234,7 +245,27 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def spellings(self) -> frozenset[str | None]:
-        return frozenset(column.spelling for column in self.columns)
+        return frozenset(column.spelling for column in self.columns).union(self.renamed_labels)
+
+    @cached_property
+    def labels_by_earlier_name(self) -> dict[str, TableColumn]:
+        """The tags and attributes by the names and spellings that they have had, even if another has one now."""
+        labels = {column.id: column for column in (*self.tags, *self.attributes)}
+        return {
+            name: labels[earlier.column_id]
+            for earlier in self.earlier_labels
+            for name in (earlier.name, earlier.spelling)
+            if name is not None and earlier.column_id in labels
+        }
+
+    @cached_property
+    def renamed_labels(self) -> dict[str, TableColumn]:
+        """The tags and attributes by the earlier names and spellings that still stand for them in rules and lines."""
+        labels = *self.tags, *self.attributes
+        taken = {name for column in labels for name in (column.name, column.spelling)}
+        unspelled = {column.name for column in labels if column.spelling is None}
+        earlier = self.labels_by_earlier_name.items()
+        return {name: column for name, column in earlier if name not in taken and name.lower() not in unspelled}
 
     @cached_property
     def time(self) -> TableColumn:

@@ -123,6 +123,10 @@ class MarkTruncatedTimes(TableChange, frozen=True, kw_only=True):
     """Record that an MQTT rule has truncated a timestamp for the table. Since level 7."""
 
 
+class CreateKeptTable(CatalogChange, frozen=True):
+    """Create the table of kept MQTT messages unless it exists. Since level 10."""
+
+
 class CreateLineDatabase(CatalogChange, frozen=True):
     """Create a database unless it exists, and record its default retention policy unless it has one. Since level 6."""
 
@@ -252,6 +256,7 @@ AnyChange: TypeAlias = (
     | SetComment
     | RecordLineSource
     | MarkTruncatedTimes
+    | CreateKeptTable
     | CreateLineDatabase
     | DeclareLines
     | DefineRollup

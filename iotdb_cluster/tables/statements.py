@@ -268,6 +268,19 @@ class PreviewMqttRule(_WithRows, frozen=True):
     payload: str
 
 
+class ReplayMqttMessages(_WithRows, frozen=True):
+    user: str | None
+    topic_filter: str
+
+
+class DiscardMqttMessages(_WithRows, frozen=True):
+    user: str | None
+    topic_filter: str
+
+
+KeptMessagesStatement = ReplayMqttMessages | DiscardMqttMessages
+
+
 class ShowMqttRules(_WithRows, frozen=True):
     pass
 

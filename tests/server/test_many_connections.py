@@ -54,6 +54,8 @@ class Node:
     def properties(self) -> ServerProperties:
         return ServerProperties()
 
+    is_restoring = False
+
     def mqtt_rule(self, _topic: str) -> None:
         return None
 
@@ -70,6 +72,9 @@ class Node:
     async def insert_lines(self, _session: Session, _bucket: str, body: bytes, _unit_ns: int) -> None:
         self.bodies.append(body)
         await self.released.wait()
+
+    async def insert_published_lines(self, session: Session, database: str, payload: bytes) -> None:
+        await self.insert_lines(session, database, payload, 0)
 
     async def send(self, port: int, data: bytes) -> asyncio.StreamReader:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)

@@ -43,6 +43,7 @@ from iotdb_cluster.coordinator.corrections.findings import backup_warnings
 from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.data.checkpoints import load_schema
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
+from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.storage import ShardId, ShardReader
@@ -140,6 +141,7 @@ class DataRestore:
         self._summary = RestoreSummary(archive.meta)
         self._missing: list[MissingData] = []
         self._gaps: dict[ShardId, list[tuple[int, int]]] = {}  # the time ranges of lost files
+        self._merged_id: int | None = None  # the storage of kept MQTT messages, if the cluster has some of its own
 
     @property
     def _insert_reason(self) -> InsertReason | None:
@@ -238,8 +240,14 @@ class DataRestore:
         fields = None if table is None else set(field_series(*table.fields))
         valid_from = self._valid_from(source)
         counts = self._summary.counts[source.path] = RestoredCounts()
+        if path == KEPT_TABLE.storage_path:
+            is_empty = await self._services.checksums.of(target.id, None) == schema_checksum(SchemaTree(path), path)
+            self._merged_id = None if is_empty else target.id
         await self._create_series(loader, schema, path)
-        reasons = await self._install_files(ShardInspector(source, schema, fields, valid_from), loader)
+        if target.id == self._merged_id:
+            reasons = dict.fromkeys(self._partitions[source.id], InsertReason.KEPT_MESSAGES)
+        else:
+            reasons = await self._install_files(ShardInspector(source, schema, fields, valid_from), loader)
         steps = await blocking(node.world, plan_steps, self._partitions[source.id], reasons)
         new_reader = partial(RowReader, schema, path, self._summary.left_out, fields, valid_from)
         await self._insert_rows(source, target, steps, new_reader, loader)
@@ -369,6 +377,8 @@ class DataRestore:
             yield opened.readers
 
     async def _compare(self, name: str, target: DatabaseRecord, span: tuple[int, int] | None, expected: int) -> None:
+        if target.id == self._merged_id:  # it has more than the backup
+            return
         for _ in range(COMPARISONS_MAX):
             if await self._services.checksums.of(target.id, span) == expected:
                 return

@@ -15,3 +15,4 @@ class InsertReason(StrEnum):
     UNDECLARED = "their files have series that were created or deleted during the backup"
     IN_USE = "a client or an earlier attempt has already used their shards"
     CHANGED = "their shards changed after the files were installed"
+    KEPT_MESSAGES = "they are added to the MQTT messages that this cluster has kept"

@@ -30,6 +30,8 @@ RELOADABLE_SETTINGS = frozenset(
         "exact_infer_types",
         "expired_device_removal",
         "ttl_grace_ms",
+        "mqtt_kept_account_bytes_max",
+        "mqtt_kept_bytes_max",
         "frame_bytes_max",
         "internal_security_optional",
         "infer_boolean",
@@ -516,6 +518,10 @@ _ENGINE: list[ConfigKey] = [
     _e("mqtt_max_connections", "10000", "mqtt_connections_max", "positive", "maximum number of MQTT clients of a node"),
     _e("mqtt_max_message_size", "1048576", "mqtt_message_bytes_max", "positive", "size limit of an MQTT message in "
        "bytes; a longer one is skipped and counted as rejected"),
+    _e("mqtt_kept_account_mb", "256", "mqtt_kept_account_bytes_max", "megabytes", "quota in MiB for one account's MQTT "
+       "messages that wait for a replay, in the whole cluster: docs/mqtt-replay.md"),
+    _e("mqtt_kept_total_mb", "1024", "mqtt_kept_bytes_max", "megabytes", "quota in MiB for all MQTT messages that wait "
+       "for a replay"),
     _e("default_storage_group_level", "1", "storage_group_level", "positive", "number of path nodes below root in the "
        "name of a database that an insert creates", common=True),
     _e("boolean_string_infer_type", "BOOLEAN", "infer_boolean", "type", "type inferred for true and false",

@@ -149,6 +149,8 @@ class Settings:
     mqtt_port: int = 1883
     mqtt_connections_max: int = limits.MQTT_CONNECTIONS_MAX
     mqtt_message_bytes_max: int = 1 * limits.MIB
+    mqtt_kept_account_bytes_max: int = 256 * limits.MIB
+    mqtt_kept_bytes_max: int = 1024 * limits.MIB
     slow_query_threshold_ms: int = 5_000
     audit_log: bool = True
     admin_name: str = "root"

@@ -2,13 +2,16 @@
 
 The comparison and the insert are atomic. The leader locks the rows' devices, applies its whole log, compares, and
 appends an ordinary insert in the same term before it unlocks. See docs/design/tables.md.
+
+A fill stores values only in empty cells. Any write can occupy those, so it also holds back the group's other proposals.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 
 import numpy as np
 
@@ -17,7 +20,7 @@ from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leade
 from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline
-from iotdb_cluster.cluster.transport.messages import INSERT_COMPARED
+from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED
 from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status, SystemFault
 from iotdb_cluster.common.precision import from_ms
@@ -29,7 +32,7 @@ from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, fits_inline,
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import REMAINDER
-from iotdb_cluster.tables.line_protocol.stored_rows import compare, is_new
+from iotdb_cluster.tables.line_protocol.stored_rows import compare, is_new, only_empty_cells
 
 GAP_MS = 600_000  # a longer period without rows is worth a separate read
 INLINE_ROWS_MAX = 5_000  # more are checked on a worker thread even if all of them are new
@@ -65,26 +68,28 @@ class _DeviceLocks:
 
 
 class ComparedInserts:
-    """Serves `INSERT_COMPARED`: inserts rows unless their truncated timestamps collide with stored rows."""
+    """Serves `INSERT_COMPARED` and `FILL_CELLS`, whose effect depends on the stored rows."""
 
     def __init__(self, node: NodeContext, writes: WriteServing) -> None:
         self._node = node
         self._writes = writes
         self._locks = _DeviceLocks()
         node.calls.serve(INSERT_COMPARED, self._insert)
+        node.calls.serve(FILL_CELLS, partial(self._insert, fills=True))
 
-    async def _insert(self, body: memoryview, deadline: Deadline) -> list[int]:
+    async def _insert(self, body: memoryview, deadline: Deadline, *, fills: bool = False) -> list[int]:
         driver, payload = self._node.driver, bytes(body[GROUP_PREFIX.size :])
         cost = len(payload) / INLINE_MESSAGE_BYTES_MAX
-        header, block, devices = await run_by_cost(self._node.world.workers, cost, _decode, payload)
+        header, block, devices = await run_by_cost(self._node.world.workers, cost, _decode, payload, fills)
         group = leader_replica(driver, GROUP_PREFIX.unpack_from(body)[0])
         await self._writes.slow_down(group, [payload], deadline)
-        async with self._locks.hold((header.database_id, header.shard_key), devices):
+        others = self._writes.hold_proposals(group) if fills else nullcontext()
+        async with self._locks.hold((header.database_id, header.shard_key), devices), others:
             term = group.raw.term
             await self._catch_up(group, deadline)
             if (refusal := await self._writes.check_entry(group, payload, deadline)) is not None:
                 raise refusal
-            collisions, accepted = await self._compare(group, header, block, payload)
+            collisions, accepted = await self._compare(group, header, block, payload, fills)
             if not group.leads or group.raw.term != term:
                 raise group.not_leader()
             futures = driver.propose(group, [accepted]) if accepted else []
@@ -103,7 +108,7 @@ class ComparedInserts:
             raise NotReady(error.message) if group.leads else group.not_leader() from None
 
     async def _compare(
-        self, group: RaftGroup, header: EntryHeader, block: Block, payload: bytes
+        self, group: RaftGroup, header: EntryHeader, block: Block, payload: bytes, fills: bool
     ) -> tuple[list[int], bytes]:
         """Return the indexes of the colliding rows, and an entry that inserts the others, or b"" if there are none."""
         node, gap = self._node, from_ms(GAP_MS, self._node.settings.timestamp_precision)
@@ -115,23 +120,28 @@ class ComparedInserts:
             kept = take_rows(marked, np.delete(np.arange(len(block)), collisions))
             return collisions.tolist(), encode_insert(header, [kept]) if len(kept) else b""
 
+        def fill() -> tuple[list[int], bytes]:
+            superseded, is_needed, rest = only_empty_cells(reader, as_tablet(block), gap)
+            kept = take_rows(rest, np.flatnonzero(is_needed))
+            return superseded.tolist(), encode_insert(header, [kept]) if len(kept) else b""
+
         low, high = span_of(block)
-        pool = Pool.SHORT if high - low <= gap else Pool.LONG  # current rows must not wait behind long queries
+        pool = Pool.SHORT if fills or high - low <= gap else Pool.LONG  # writers must not wait behind long queries
         shard = header.database_id, header.shard_key, header.slot, header.slot_epoch, header.schema_epoch
         try:
             with node.machines[group.id].data.reader(*shard) as reader:
                 if fits_inline(len(block) / INLINE_ROWS_MAX) and is_new(reader, block.devices, times_of(block)):
                     return [], payload
-                return await node.world.workers.run(run, pool=pool)
+                return await node.world.workers.run(fill if fills else run, pool=pool)
         except SystemFault as error:
             raise read_error(node, group.id, error) from None
         except (Moved, StaleSchema) as error:  # validation skips these checks for a request that was applied before
             raise OutcomeUnknown(f"the rows were written, but their shard has changed since: {error.message}") from None
 
 
-def _decode(payload: bytes) -> tuple[EntryHeader, Block, frozenset[str]]:
+def _decode(payload: bytes, fills: bool) -> tuple[EntryHeader, Block, frozenset[str]]:
     kind, header = decode_header(payload)
     match decode_insert(payload) if kind is EntryKind.INSERT else None:
-        case [block] if len(block) and REMAINDER in block.shape.measurements:
+        case [block] if len(block) and (fills or REMAINDER in block.shape.measurements):
             return header, block, frozenset(block.devices.names)
     raise CallerError(Status.INTERNAL_SERVER_ERROR, "a compared insert must be one block with remainders")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.multiraft import ApplyOutcome, RaftGroup
@@ -57,6 +58,9 @@ class WriteServing:
         self._node = node
         self._admission = admission
         self._loop = asyncio.get_running_loop()
+        self._holding = asyncio.Lock()
+        self._held_group: RaftGroup | None = None
+        self._released = asyncio.Event()
         self._rounds = GroupCommit(
             node.world.clock.monotonic_ms, _release, ROUND_BYTES_MAX, lambda: GATHER_ROUNDS, merges=False
         )
@@ -65,6 +69,18 @@ class WriteServing:
         node.calls.serve(messages.PROPOSE_TOGETHER, self.propose_together)
         node.calls.serve(messages.LOOK_UP_SETS, self.look_up_sets)
         node.calls.serve(messages.AWAIT_DELETE, self.wait_retired)
+
+    @asynccontextmanager
+    async def hold_proposals(self, group: RaftGroup) -> AsyncIterator[None]:
+        """Make the group's proposals wait during the block. Those that wait are appended before the next such block."""
+        async with self._holding:
+            self._held_group = group
+            self._released = asyncio.Event()
+            try:
+                yield
+            finally:
+                self._held_group = None
+                self._released.set()
 
     async def propose(self, body: memoryview, deadline: Deadline) -> Any:
         """Propose one log entry, and return its result once it is applied."""
@@ -91,6 +107,8 @@ class WriteServing:
         await self.slow_down(group, payloads, deadline)
         refusals = [await self.check_entry(group, payload, deadline) for payload in payloads]
         admitted = [payload for payload, refusal in zip(payloads, refusals, strict=True) if refusal is None]
+        while self._held_group is group:
+            await self._released.wait()
         futures = self._node.driver.propose(group, admitted) if admitted else []
         outcomes = iter(await self.wait_applied(group, futures, deadline))
         return [(None, refusal) if refusal is not None else next(outcomes) for refusal in refusals]
@@ -146,7 +164,7 @@ class WriteServing:
 
         If any must wait or is refused, append nothing and return None; `_propose_entries` then determines why.
         """
-        if not group.leads:
+        if not group.leads or self._held_group is group:
             return None
         machine = self._node.machines[group.id]
         if machine.write_delays_ms:

@@ -647,6 +647,9 @@ CERTIFICATE_WARNINGS = PeerMethod("certificate warnings", NoneType, list[str])
 MQTT_RULE_COUNTS = PeerMethod("mqtt rule counts", NoneType, list[RuleCounts])
 MQTT_REJECTIONS = PeerMethod("mqtt rejections", NoneType, list[RejectedTopic])
 MQTT_DRAINING = PeerMethod("mqtt draining", NoneType, bool)
+# Since level 10: how often a node has kept messages since its start, and the notice that some were removed.
+MQTT_KEPT_WRITES = PeerMethod("mqtt kept writes", NoneType, int)
+MQTT_RECOUNT = PeerMethod("mqtt recount", NoneType, NoneType)
 META_APPLIED = PeerMethod("meta applied", MetaIndex, NoneType)  # returns once the node has applied that meta entry
 
 
@@ -846,6 +849,8 @@ SHARD_DEVICES = PeerMethod("shard devices", ShardRequest, list[int], read=True)
 DIGEST_PAGE = PeerMethod("digest page", ReadDigestPage, DigestPage, read=True)
 # Request: as for `PROPOSE`, with an INSERT of one tablet. Response: the rows that collide; all others are stored.
 INSERT_COMPARED = PeerMethod("insert compared", memoryview, list[int])
+# The same request, which is stored only in empty cells. Response: the rows in which a cell has another value. Level 10.
+FILL_CELLS = PeerMethod("fill cells", memoryview, list[int])
 
 
 # --- which shards and devices have points -----------------------------------------------------------------------------

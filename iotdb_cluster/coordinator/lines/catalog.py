@@ -106,6 +106,7 @@ class LineCatalog:
             oldest=oldest_accepted(node, node.world.clock.wall_ms(), table, ttl_ms),
             imported_from="" if table is None else table.imported_from,
             shares_claim=shares_claim,
+            renamed_labels={} if table is None else table.renamed_labels,
             sender=self._access.sender(scope),
         )
         return target, table

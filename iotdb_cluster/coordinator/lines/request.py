@@ -211,6 +211,7 @@ class LineRequest:
             key: column.name
             for key, column in fitted.columns.items()
             if column.name != key.name.lower() or key.name.endswith(UNSIGNED_SUFFIX)
+            if column not in target.renamed_labels.values()
         }
         if renamed:
             has_key = np.zeros_like(stored)

@@ -13,7 +13,7 @@ from iotdb_cluster.runtime.turns import paced
 
 _RETAINED = RecordKind.RETAINED
 _TABLE_ID_BYTES = 8
-_WITHOUT_RULE = 0  # in place of a table id
+_WITHOUT_TABLE = 0  # in place of a table id, for a message that has no rule or is kept until its table exists
 
 
 class RetainedMessages:
@@ -28,13 +28,11 @@ class RetainedMessages:
         self._swept_at = 0  # `MetaState.decided` at the last complete sweep
 
     def _value(self, message: RetainedMessage) -> bytes:
-        """Return the record of a message. It is empty if the message clears its topic or has no table."""
+        """Return the record of a message. It is empty if the message clears its topic."""
         state = self._node.meta.state
-        table_id = _WITHOUT_RULE
-        if (rule := state.mqtt_rules.topics.match(message.topic)) is not None:
-            if (table := state.tables.get(rule.database, rule.table)) is None:
-                return b""
-            table_id = table.id
+        rule = state.mqtt_rules.topics.match(message.topic)
+        table = None if rule is None else state.tables.get(rule.database, rule.table)
+        table_id = _WITHOUT_TABLE if table is None else table.id
         if not message.payload:
             return b""
         digest = blake2b(message.payload, digest_size=VALUE_BYTES - _TABLE_ID_BYTES).digest()
@@ -67,7 +65,7 @@ class RetainedMessages:
             return
         if (decided := meta.state.decided) == self._swept_at:
             return
-        tables = {_WITHOUT_RULE, *(table.id for table in meta.state.tables.all_tables())}
+        tables = {_WITHOUT_TABLE, *(table.id for table in meta.state.tables.all_tables())}
         async for user, key, value in paced(self._store.items(_RETAINED)):
             if meta.state.decided != decided:  # `tables` may lack a new table
                 return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 from msgspec import structs
 
@@ -13,6 +14,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import columns_result, rows_result
 from iotdb_cluster.meta import commands
@@ -32,7 +34,7 @@ _RULE_TITLES = (
     "name topic database table_name options stored:INT64 rejected:INT64 last_error_time:TIMESTAMP last_error "
     "ignored:INT64 replaced:INT64 diverted:INT64"
 )
-_REJECTION_TITLES = "topic rule messages:INT64 last_time:TIMESTAMP sender error sample"
+_REJECTION_TITLES = "topic rule messages:INT64 last_time:TIMESTAMP sender error sample waiting:INT64"
 _PORT_IS_OFF = "This node's MQTT port is off: set enable_mqtt_service=true on the nodes that devices connect to."
 
 
@@ -40,11 +42,16 @@ class MqttStatements:
     """Manages MQTT rules. A rule redirects the messages of all users, so every statement needs MAINTAIN."""
 
     def __init__(
-        self, node: NodeContext, privileges: PrivilegeChecker, published: Callable[[], PublishedMessages]
+        self,
+        node: NodeContext,
+        privileges: PrivilegeChecker,
+        published: Callable[[], PublishedMessages],
+        kept: KeptTable,
     ) -> None:
         self._node = node
         self._privileges = privileges
         self._published = published
+        self._kept = kept
         node.calls.serve(messages.MQTT_RULE_COUNTS, self._serve_counts)
         node.calls.serve(messages.MQTT_REJECTIONS, self._serve_rejections)
 
@@ -96,7 +103,7 @@ class MqttStatements:
         self._privileges.require_locally(session, _OPERATION)
         if isinstance(statement, st.PreviewMqttRule):
             return await self._preview(session, statement)
-        return await (self._rules() if isinstance(statement, st.ShowMqttRules) else self._rejections())
+        return await (self._rules() if isinstance(statement, st.ShowMqttRules) else self._rejections(session))
 
     async def _preview(self, session: Session, statement: st.PreviewMqttRule) -> ResultSet:
         node = self._node
@@ -105,10 +112,10 @@ class MqttStatements:
         if len(message.payload) > node.settings.mqtt_message_bytes_max:
             raise semantic_error("the payload exceeds mqtt_max_message_size")
         table = node.meta.state.tables.get(rule.database, rule.table)
-        context = ReadContext(node.world.clock.wall_ns(), zone_info)
+        context = ReadContext(node.world.clock.wall_ns(), zone_info, 1_000_000 // self._per_ms)
 
         def build() -> ResultSet:
-            columns = preview_columns(message, table, context, 1_000_000 // self._per_ms)
+            columns = preview_columns(message, table, context)
             typed = [(name, kind, Column.of(kind.stored_type, cells)) for name, kind, cells in columns]
             return columns_result(typed, len(columns[0][2]))
 
@@ -137,19 +144,33 @@ class MqttStatements:
             rows.append((*definition, stored, rejected, *last_error, ignored, replaced, diverted))
         return rows_result(_RULE_TITLES, rows)
 
-    async def _rejections(self) -> ResultSet:
+    async def _rejections(self, session: Session) -> ResultSet:
+        """List the topics with waiting messages, and then those whose messages were only dropped or refused."""
+        state = self._node.meta.state
+        dropped = await self._dropped_topics()
+        rows = []
+        for waiting in await self._kept.topics(TOPICS_MAX):
+            rule = state.mqtt_rules.topics.match(waiting.topic)
+            may_read = session.user == state.auth.administrator
+            details = waiting.last_time, waiting.sender, waiting.error, waiting.sample if may_read else ""
+            count = waiting.messages + (dropped.pop(waiting.topic)[2] if waiting.topic in dropped else 0)
+            rows.append((waiting.topic, rule.name if rule else None, count, *details, waiting.messages))
+        return rows_result(_REJECTION_TITLES, [*rows, *dropped.values()])
+
+    async def _dropped_topics(self) -> dict[str, tuple[Any, ...]]:
+        """Return the rows of SHOW MQTT REJECTIONS that the nodes have in memory, by topic."""
         by_topic: dict[str, list[RejectedTopic]] = {}
         for rejected in sorted(await self._collect(messages.MQTT_REJECTIONS), key=lambda item: -item.last_ms):
             by_topic.setdefault(rejected.topic, []).append(rejected)
-        rows = []
+        rows = {}
         for topic, by_node in list(by_topic.items())[:TOPICS_MAX]:
             latest = by_node[0]
             rule = self._node.meta.state.mqtt_rules.topics.match(topic)
             if not latest.precedes(rule):
                 count = sum(rejected.messages for rejected in by_node)
                 details = latest.sender, latest.error, latest.sample.decode(errors="replace")
-                rows.append((topic, rule.name if rule else None, count, latest.last_ms * self._per_ms, *details))
-        return rows_result(_REJECTION_TITLES, rows)
+                rows[topic] = topic, rule.name if rule else None, count, latest.last_ms * self._per_ms, *details, 0
+        return rows
 
     async def _serve_counts(self, _: None, __: Deadline) -> list[RuleCounts]:
         return self._published().rule_counts()

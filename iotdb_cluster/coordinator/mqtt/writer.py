@@ -21,7 +21,6 @@ from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.fine_times import mark_truncated
 from iotdb_cluster.coordinator.tables.writer import TableWriter, is_write_outdated
 from iotdb_cluster.coordinator.write.service import WriteService
-from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.meta.mqtt_rules import RULES_MAX
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
@@ -29,8 +28,9 @@ from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import TableStatus
-from iotdb_cluster.tables.granted_devices import ALL_DEVICES
+from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.mqtt.overlaps import RecentRows
+from iotdb_cluster.tables.mqtt.repairs import is_repairable
 from iotdb_cluster.tables.mqtt.rows import (
     MessageRow,
     MessageRows,
@@ -40,7 +40,8 @@ from iotdb_cluster.tables.mqtt.rows import (
     pack_rows,
 )
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes
-from iotdb_cluster.tables.senders import ANY_SENDER
+from iotdb_cluster.tables.mqtt.unstored import remove_stored_values, with_unstored_values
+from iotdb_cluster.tables.senders import ANY_SENDER, Sender
 
 INLINE_BYTES_MAX = 16 * KIB  # longer payloads are converted on a worker thread
 ATTEMPTS_MAX = 12  # to fit messages to a table that others are changing
@@ -93,23 +94,41 @@ class RuleWriter:
         return [next(errors[scope]) for scope in scopes]
 
     async def _write_table(self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage]) -> Errors:
-        deadline = self._node.write_deadline()
         try:
-            await self._tables.widenings.catch_up()
-            for _ in range(ATTEMPTS_MAX):
-                converted = await self._convert(access, scope, messages)
-                if converted.lacks_columns:
-                    converted = await self._add_columns(access, scope, messages, deadline)
-                for number in converted.without_values:
-                    messages[number].is_ignored = True
-                if converted.table is None or not converted.rows:
-                    return converted.errors
-                await self._store(converted.table, converted, access.user, deadline)
-                if not is_write_outdated(self._node, converted.table):
-                    return converted.errors
+            converted = await self._write_rows(access, scope, messages)
         except CallerError as error:
-            return [error.with_traceback(None)] * len(messages)
-        return [_keeps_changing(scope)] * len(messages)
+            if not is_repairable(error):
+                return [error.with_traceback(None)] * len(messages)
+            # Without a table, every valid value gets this error, and the sender learns nothing about the real one.
+            converted = await self._read(messages, None, error.with_traceback(None), ALL_DEVICES, ANY_SENDER)
+        for number in converted.without_values:
+            messages[number].is_ignored = True
+
+        workers = self._node.world.workers
+        if messages[0].kept is not None:
+            await run_by_cost(workers, len(converted.rows) / INLINE_ITEMS_MAX, remove_stored_values, converted)
+        elif converted.unstored:
+            cost = (len(converted.rows) + len(converted.unstored)) / INLINE_ITEMS_MAX
+            outcomes = await run_by_cost(
+                workers, cost, with_unstored_values, messages, converted, self._unit_ns, self._arrivals
+            )
+            await self._wait_for_clock(outcomes.last_arrival)
+            return outcomes.errors
+        return converted.errors
+
+    async def _write_rows(self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage]) -> MessageRows:
+        deadline = self._node.write_deadline()
+        await self._tables.widenings.catch_up()
+        for _ in range(ATTEMPTS_MAX):
+            converted = await self._convert(access, scope, messages)
+            if converted.lacks_columns:
+                converted = await self._add_columns(access, scope, messages, deadline)
+            if converted.table is None or not converted.rows:
+                return converted
+            await self._store(converted.table, converted, access.user, deadline)
+            if not is_write_outdated(self._node, converted.table):
+                return converted
+        raise _keeps_changing(scope)
 
     def _convert(
         self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage], *, may_add: bool = False
@@ -124,7 +143,18 @@ class RuleWriter:
             table, granted = access.insert_target(scope)
         cannot_add = creation_error(node, access, scope, table is not None, "message") if may_add else None
         sender = access.sender(scope) if may_add else ANY_SENDER
-        context = ReadContext(node.world.clock.wall_ns(), _zone_named)
+        return self._read(messages, table, cannot_add, granted, sender)
+
+    def _read(
+        self,
+        messages: Sequence[RuleMessage],
+        table: Table | None,
+        cannot_add: CallerError | None,
+        granted: GrantedDevices,
+        sender: Sender,
+    ) -> Awaitable[MessageRows]:
+        node = self._node
+        context = ReadContext(node.world.clock.wall_ns(), _zone_named, self._unit_ns)
         cost = sum([len(message.payload) for message in messages]) / INLINE_BYTES_MAX
         return run_by_cost(node.world.workers, cost, MessageRows, messages, table, context, cannot_add, granted, sender)
 
@@ -172,11 +202,12 @@ class RuleWriter:
                 await mark_truncated(self._node, table, deadline)
 
     async def _store(self, table: Table, converted: MessageRows, user: str, deadline: Deadline) -> None:
-        """Write the rows and their attributes, and add the failures to `converted.errors`."""
+        """Write the rows and their attributes, and record the outcome in `converted`."""
         world = self._node.world
         unit_ns = self._unit_ns
         cost = len(converted.rows) / INLINE_ITEMS_MAX
-        await run_by_cost(world.workers, cost, self._recent.admit, converted)
+        recent = self._recent if converted.rows[0].source.kept is None else RecentRows()  # a replay replaces nothing
+        await run_by_cost(world.workers, cost, recent.admit, converted)
         timed = await run_by_cost(world.workers, cost, assign_times, converted, unit_ns, self._arrivals)
         if timed.is_truncated and not table.has_truncated_times:
             await self._mark_truncated(table, deadline)
@@ -186,25 +217,29 @@ class RuleWriter:
             if is_compared or not self._is_marked(table):
                 break
             # The table's first truncated timestamp arrived meanwhile. Writing again reports collisions with it.
-        failed: set[int] = set()
+        converted.timed = timed.rows
         for failure in failures:
             rows = packed.rows[failure.origin]
-            failed_rows = rows if failure.rows is None else [rows[index] for index in failure.rows.tolist()]
-            failed.update(map(id, failed_rows))
-            _record_failure(converted.errors, failed_rows, failure.error)
+            failed = rows if failure.rows is None else [rows[index] for index in failure.rows.tolist()]
+            await run_by_cost(world.workers, cost, _record_failure, converted, failed, failure.error)
         if table.attributes:
-            stored = [row for rows in packed.rows if rows[0].layout.attributes for row in rows if id(row) not in failed]
+            labeled = (row for rows in packed.rows if rows[0].layout.attributes for row in rows)
+            stored = [row for row in labeled if (row.message, row.record) not in converted.failed]
             values = await run_by_cost(world.workers, cost, attribute_values, stored)
             if (error := await self._tables.write_attributes(table, values, deadline)) is not None:
-                _record_failure(converted.errors, stored, error)
-        # A burst's times of arrival run ahead of the clock. Slowing its sender down keeps them close to it.
-        if timed.last_arrival and (lead_ns := timed.last_arrival * unit_ns - world.clock.wall_ns()) > 0:
+                await run_by_cost(world.workers, cost, _record_failure, converted, stored, error)
+        if timed.last_arrival:
+            await self._wait_for_clock(timed.last_arrival)
+
+    async def _wait_for_clock(self, last_arrival: int) -> None:
+        """Slow down the sender of a burst, whose times of arrival run ahead of the clock."""
+        if (lead_ns := last_arrival * self._unit_ns - self._node.world.clock.wall_ns()) > 0:
             await asyncio.sleep(min(lead_ns / 1e9, CLOCK_WAIT_S_MAX))
 
 
-def _record_failure(errors: Errors, rows: Sequence[MessageRow], error: CallerError) -> None:
-    for message in {row.message for row in rows}:
-        errors[message] = most_severe((errors[message], error))
+def _record_failure(converted: MessageRows, rows: Sequence[MessageRow], error: CallerError) -> None:
+    for row in rows:
+        converted.fail(row, error)
 
 
 def _keeps_changing(scope: GrantScope) -> CallerError:

@@ -56,6 +56,7 @@ class WriteOptions(NamedTuple):
     change: RowChange | None = None  # the rows are this step of a correction
     ignores_ttl: bool = False  # rows that a TTL hides are stored too
     formats_text: bool = False  # the client chose the types, so TEXT and STRING series take the text of any value
+    fills: bool = False  # values are stored only in cells that have none
     sender_of: Callable[[str], str | None] | None = None  # returns the account that writes a device of a table
 
     @property

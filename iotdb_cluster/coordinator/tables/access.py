@@ -12,7 +12,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, SavedQuery, Table
+from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, KEPT_DATABASE, Database, SavedQuery, Table
 from iotdb_cluster.tables.column_quota import without_sender
 from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
 from iotdb_cluster.tables.grant_coverage import covering_conditions, names_scope, resolve_grants
@@ -21,6 +21,7 @@ from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database
 from iotdb_cluster.tables.saved_queries import REPLACE_ADVICE, SESSION_USER, denied_view, expand_view
 from iotdb_cluster.tables.senders import Sender
 
+_ONLY_ADMINISTRATOR = "No permissions for this operation: only the administrator may query or delete these messages"
 _NOT_COVERED = (
     "your grants by tag do not cover it. It needs a grant with WHERE on tags that it has, or for a view with a query "
     "on its database and sources; one without WHERE would cover all its devices"
@@ -50,6 +51,8 @@ class TableAccess:
     def permits(self, privilege: TablePrivilege, scope: GrantScope) -> bool:
         if self._account.is_dropped:  # dropped while the request waited; its name may have been reused
             return False
+        if scope.database == KEPT_DATABASE:  # no grant covers it, not even one ON ANY
+            return self.acts_as(None) and privilege in (TablePrivilege.SELECT, TablePrivilege.DELETE)
         return self._node.meta.state.auth.permits_table(self._user, privilege, scope)
 
     def acts_as(self, user: str | None) -> bool:
@@ -64,6 +67,8 @@ class TableAccess:
             if privilege is not TablePrivilege.SELECT:
                 raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
         elif not self.permits(privilege, scope):
+            if scope.database == KEPT_DATABASE:
+                raise CallerError(Status.NO_PERMISSION, _ONLY_ADMINISTRATOR)
             if not (by_tag and names_scope(self._tag_grants(), privilege, scope)):
                 raise self.denial(privilege, scope, by_tag=by_tag)
             return True
@@ -97,7 +102,7 @@ class TableAccess:
         """
         if self.permits(privilege, GrantScope(table.database, table.name)):
             return ALL_DEVICES
-        if not (held := self._tag_grants()):
+        if table.database == KEPT_DATABASE or not (held := self._tag_grants()):
             return NO_DEVICES
         return resolve_grants(held, self._user, privilege, self._node.meta.state.tables.current(table))
 
@@ -119,6 +124,8 @@ class TableAccess:
 
     def _is_visible(self, scope: GrantScope) -> bool:
         state = self._node.meta.state
+        if scope.database == KEPT_DATABASE:
+            return self.acts_as(None)
         if scope.database == INFORMATION_SCHEMA or state.auth.sees_table(self._user, scope):
             return True
         if not (held := self._tag_grants()):

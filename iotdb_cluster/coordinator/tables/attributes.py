@@ -34,7 +34,7 @@ class _CachedAttributes:
     size: int = 0
 
 
-def _pieces(values: AttributeValues, size_max: int) -> Iterator[AttributeValues]:
+def attribute_pieces(values: AttributeValues, size_max: int) -> Iterator[AttributeValues]:
     """Split attribute values by device into pieces of about `size_max` bytes. Yields at least one piece."""
     piece: AttributeValues = {}
     size = 0
@@ -106,7 +106,7 @@ class AttributeWriter:
         Returns the schema's version, or "" if it changed meanwhile, and the devices whose values differ.
         """
         versions, changed = set(), []
-        for piece in _pieces(values, COMPARED_BYTES):
+        for piece in attribute_pieces(values, COMPARED_BYTES):
             version, devices = await self._changes.read_schema(storage, ChangedAttributes(piece), deadline)
             versions.add(version)
             changed += devices
@@ -121,7 +121,7 @@ class AttributeWriter:
                     name: value for name, value in by_device.items() if len(value or "") <= TABLE_ATTRIBUTE_BYTES_MAX
                 }
                 values, oversized = {**values, key: fitting}, True
-        for piece in filter(None, _pieces(values, ENTRY_BYTES)):
+        for piece in filter(None, attribute_pieces(values, ENTRY_BYTES)):
             oversized |= bool(
                 await self._catalog.propose_at_schema_slot(storage, SetAttributes(ROW_MARKER, piece), deadline)
             )

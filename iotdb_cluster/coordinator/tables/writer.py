@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from copy import copy
 from enum import IntEnum
 
 import numpy as np
@@ -71,6 +72,13 @@ class TableWriter:
         self._plans = Cache[tuple[int, Shape, tuple[Category, ...], bool], WritePlan](
             "table_writes", entries_max=PLANS_MAX, bytes_max=PLANS_BYTES_MAX
         )
+
+    def writing_through(self, writes: WriteService, attributes: AttributeWriter) -> TableWriter:
+        """Return a writer with the same checks that stores rows and attributes in another way."""
+        writer = copy(self)
+        writer._writes = writes
+        writer._attributes = attributes
+        return writer
 
     async def write(
         self, session: Session, rows: TableRows, creates: AutoCreate, deadline: Deadline

@@ -1,4 +1,4 @@
-"""Sends rows with truncated timestamps to their shards' leaders, which compare them with the stored rows."""
+"""Sends replayed rows and those with truncated timestamps to the leaders, which compare them with the stored rows."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import numpy as np
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
-from iotdb_cluster.cluster.transport.messages import INSERT_COMPARED
+from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.coordinator.schema.catalog import SlotLocation
@@ -32,9 +32,13 @@ class ComparedEntries:
     def __init__(self, node: NodeContext, open_shard: OpenShardCallback) -> None:
         self._node = node
         self._open_shard = open_shard
+        self.superseded_rows = 0
 
-    async def write(self, located: LocatedParts, deadline: Deadline) -> PartOutcomes:
-        """Write the parts, and return their rows regrouped by outcome. The blocks of a shard are written in order."""
+    async def write(self, located: LocatedParts, deadline: Deadline, *, fills: bool) -> PartOutcomes:
+        """Write the parts, and return their rows regrouped by outcome. The blocks of a shard are written in order.
+
+        If the write `fills`, it leaves out the values whose cells have one, which is no failure.
+        """
         by_shard: dict[tuple[int, int], list[tuple[WritePart, SlotLocation]]] = {}
         for part, location in located:
             by_shard.setdefault((part.database.id, part.partition), []).extend(
@@ -45,7 +49,7 @@ class ComparedEntries:
         async def write_pending() -> None:
             for parts in pending:
                 for part, location in parts:
-                    results.extend(await self._write_block(part, location, deadline))
+                    results.extend(await self._write_block(part, location, fills, deadline))
 
         if len(by_shard) == 1:
             await write_pending()
@@ -53,7 +57,9 @@ class ComparedEntries:
             await asyncio.gather(*(write_pending() for _ in range(min(len(by_shard), CONCURRENT_SHARDS_MAX))))
         return results
 
-    async def _write_block(self, part: WritePart, location: SlotLocation, deadline: Deadline) -> PartOutcomes:
+    async def _write_block(
+        self, part: WritePart, location: SlotLocation, fills: bool, deadline: Deadline
+    ) -> PartOutcomes:
         block = part.batch[0].block
 
         def payload(request: RequestId) -> bytes:
@@ -63,12 +69,14 @@ class ComparedEntries:
             return encode_insert(header, [block])
 
         open_shard = partial(self._open_shard, part, deadline)
-        entry = ProposedEntry(payload, open_shard, method=INSERT_COMPARED)
+        entry = ProposedEntry(payload, open_shard, method=FILL_CELLS if fills else INSERT_COMPARED)
         try:
             collisions = await self._node.proposals.propose_once(lambda: location.group, entry, deadline)
         except CallerError as error:
             return [(part, error)]
-        if not collisions:
+        if fills:
+            self.superseded_rows += len(collisions or ())
+        if fills or not collisions:
             return [(part, None)]
         return await self._node.world.workers.run(_split, part, collisions, pool=Pool.SHORT)
 

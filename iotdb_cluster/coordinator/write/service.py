@@ -8,6 +8,7 @@ schema is changed in `auto_creation`, and `writer` replicates the result.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import copy
 from dataclasses import replace
 from itertools import chain, groupby, repeat
 from operator import attrgetter
@@ -69,6 +70,17 @@ class WriteService:
         self.destinations = writer.destinations
         self._latest_plausible = INSERTED_TIME_MS_MAX * PER_MS[node.settings.timestamp_precision]
         self._rows = UntypedRowsWriter(node, creation, writer)
+        self._fills = False
+
+    def filling(self) -> WriteService:
+        """Return a service whose `write_table_rows` and `write_published` store values only in empty cells."""
+        service = copy(self)
+        service._fills = True
+        return service
+
+    def superseded_rows(self) -> int:
+        """Return in how many rows the node's filling writes have found another value in a cell."""
+        return self._writer.compared.superseded_rows
 
     # --- typed values -------------------------------------------------------------------------------------------------
 
@@ -100,8 +112,8 @@ class WriteService:
         """
         self._privileges.require_writable()
         options = _COMPARED_ROWS if compared else _TABLE_ROWS
-        if ignores_ttl:
-            options = options._replace(ignores_ttl=True)
+        if ignores_ttl or self._fills:
+            options = options._replace(ignores_ttl=ignores_ttl, fills=self._fills)
         return await self._writer.insert(batch_of(blocks), self._node.world.clock.wall_ms(), deadline, options, sender)
 
     async def write_query_result(self, request: Write, deadline: Deadline) -> None:
@@ -166,7 +178,7 @@ class WriteService:
 
     async def write_published(self, session: Session, rows: Sequence[TextRow], deadline: Deadline) -> Errors:
         """Write rows from a sender that cannot receive errors (MQTT), and return an error or None for each."""
-        options = WriteOptions(session.dialect, user=session.user, lenient=True)
+        options = WriteOptions(session.dialect, user=session.user, lenient=True, fills=self._fills)
 
         def parse_row(index: int) -> UntypedRows:
             return _parse_row(rows[index], options, NameQuoting.OPTIONAL)

@@ -147,7 +147,7 @@ class BlockWriter:
         self.cache = self._resolver.cache
         self.destinations = DestinationPredictor(node, self.cache, self._shards.layouts)
         self._entries = SharedEntries(node, self._shards.open)
-        self._compared = ComparedEntries(node, self._shards.open)
+        self.compared = ComparedEntries(node, self._shards.open)
         self._changes = ChangeEntries(node, self._shards.open)
         self._batcher = WriteBatcher(node, self._insert_calls, JOINED_LOAD_MAX, lambda _: "a write for several calls")
         self._losses: object = ()  # the accepted losses of data when the caches were last cleared
@@ -390,8 +390,8 @@ class BlockWriter:
             return [(part, error) for part in parts]
         if options.change is not None:
             return [*outcomes, *await self._changes.write(located, options.change, deadline)]
-        if options.compared:
-            return [*outcomes, *await self._compared.write(located, deadline)]
+        if options.compared or options.fills:
+            return [*outcomes, *await self.compared.write(located, deadline, fills=options.fills)]
         by_owner: dict[int, list[tuple[WritePart, SlotLocation]]] = {}
         for part, location in located:
             by_owner.setdefault(location.group, []).append((part, location))

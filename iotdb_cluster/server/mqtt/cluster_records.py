@@ -7,6 +7,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.kept_messages import UnstoredValues
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.mqtt_clients import Resumption, RetainedMessage
@@ -70,6 +71,8 @@ class ClusterRecords:
             return
 
         def is_stored_in_part(message: Publish, error: CallerError) -> bool:
+            if isinstance(error, UnstoredValues):  # a replay will store it
+                return True
             has_format = clients.handler.mqtt_rule(message.topic) is not None or is_line_protocol(message.payload)
             return has_format and outcome_of(error).is_final and error.code is not Status.NO_PERMISSION
 

@@ -1,4 +1,4 @@
-"""One MQTT connection. A message is acknowledged only when it is stored or can never be stored.
+"""One MQTT connection. A message is acknowledged only when it is stored, kept for a replay or rejected for good.
 
 For any other outcome the connection is closed, because that is what makes a client send the message again.
 """

@@ -12,8 +12,9 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status, incomplete_restore_error
+from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage, UnstoredValues
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_BATCH_ROWS
-from iotdb_cluster.common.mqtt_rules import RuleMessage
+from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.rpc.client_records import RefusalReason
@@ -33,7 +34,6 @@ _Series = frozenset[bytes]  # the measurement and the tags
 METHOD = "mqtt publish"  # the method name of these inserts in the metrics
 LOGGED_IN_FULL = 10  # failures of one kind and client; after that only the 16th, 32nd and so on are logged
 WRITE_VALUES_MAX = 1_000  # values per write, unless a single row has more
-UNIT_BY_MAGNITUDE = 0  # see `ClientHandler.insert_lines`
 LOG_COUNTERS_MAX = 10_000
 UNKNOWN_TOPIC = "(not read)"
 _REASONS = {
@@ -48,6 +48,10 @@ _REASONS = {
 _NOT_SERVING = CallerError(Status.PARTITION_NOT_READY, "the node is not serving clients")
 _NO_DATABASE = CallerError(Status.PATH_ILLEGAL, "the topic of line protocol must start with the name of a database")
 Errors = list[CallerError | None]
+
+
+class _Excess(CallerError):
+    """A repairable message is dropped, because there is no room to keep it."""
 
 
 def is_line_protocol(payload: bytes) -> bool:
@@ -118,6 +122,50 @@ async def _write_by_rules(clients: ClientService, session: Session, messages: Se
     return list(failure.parts) if failure is not None and failure.parts else [failure] * len(messages)
 
 
+def _joined(errors: Errors) -> CallerError | None:
+    """Return one error for the rows of a message, with all their repairable values."""
+    unstored = [error for error in errors if isinstance(error, UnstoredValues)]
+    other = most_severe(error for error in errors if not isinstance(error, UnstoredValues))
+    return UnstoredValues.of_rows(unstored, other) if unstored and outcome_of(other).is_final else other
+
+
+async def _keep(clients: ClientService, session: Session, messages: list[UnstoredMessage], is_bridge: bool) -> Errors:
+    """Keep messages, and return the errors that decide their acknowledgements. Runs on the node's loop."""
+    try:
+        outcomes = await clients.handler.keep_messages(session, messages)
+    except CallerError as error:  # whatever its kind, it must not count as a rejection of the messages
+        return [CallerError(Status.PARTITION_NOT_READY, f"it could not be kept: {error.message}")] * len(messages)
+    errors: Errors = []
+    for message, outcome in zip(messages, outcomes, strict=True):
+        cause = message.error
+        if outcome is KeepOutcome.KEPT:
+            errors.append(cause)
+        elif outcome is KeepOutcome.REFUSED or (cause.lacks_series and not is_bridge):  # a bridge has other devices
+            errors.append(CreationDenied(f"neither kept nor acknowledged: {cause.message}"))
+        else:
+            errors.append(
+                _Excess(cause.code, f"no room to keep it: {cause.message}", detailed_code=cause.detailed_code)
+            )
+    return errors
+
+
+def _count_failure(
+    clients: ClientService, session: Session, message: Publish, rule: MqttRule | None, error: CallerError
+) -> None:
+    published = clients.published
+    is_final = outcome_of(error).is_final
+    clients.rejected_writes.add("MQTT", session, error, is_final=is_final, is_itemized=True)
+    if is_final:
+        published.rejections["quota" if isinstance(error, _Excess) else _REASONS.get(error.code, "schema")] += 1
+
+    # A kept message is listed from its table, so that it disappears with its replay.
+    listed = error.fault if isinstance(error, UnstoredValues) else error
+    if listed is None:
+        published.count_error(message.topic, rule, error)
+    elif is_final or not message.qos or isinstance(error, CreationDenied):
+        published.add_dropped(message.topic, message.payload, rule, _sender(session), listed)
+
+
 def _sender(session: Session) -> str:
     return f"{session.user} at {session.client}"
 
@@ -137,7 +185,7 @@ class Ingest:
         clients = self._node.clients
         if clients is None:
             raise CallerError(_NOT_SERVING.code, _NOT_SERVING.message)  # a shared one would collect tracebacks
-        if clients.handler.properties().is_restoring:  # its account and its session may not be restored yet
+        if clients.handler.is_restoring:  # its account and its session may not be restored yet
             raise incomplete_restore_error()
         if clients.limits.tls_only and not encrypted:
             raise CallerError(Status.NO_PERMISSION, "this server accepts passwords only over TLS")
@@ -163,9 +211,12 @@ class Ingest:
     async def store(
         self, session: Session, client_id: str, messages: Sequence[Publish], *, is_bridge: bool = False
     ) -> Errors:
-        """Write messages. Return for each None if all its points are stored, else its most severe error."""
+        """Write messages. Return for each None if all its points are stored, else its most severe error.
+
+        That is `UnstoredValues` only if the message has been kept.
+        """
         clients = self._node.clients
-        is_restoring = clients is not None and clients.handler.properties().is_restoring  # before any rule is looked up
+        is_restoring = clients is not None and clients.handler.is_restoring  # before any rule is looked up
         by_rule: dict[int, RuleMessage] = {}
         others: dict[int, Publish] = {}
         errors: Errors = [None] * len(messages)
@@ -190,11 +241,26 @@ class Ingest:
             if others:
                 results += await self._store_by_format(session, list(others.values()))
         for index, error in zip((*by_rule, *others), results, strict=True):
-            # Keeping one device's message until a GRANT would stop all other devices behind a bridge.
-            blocks_others = is_bridge and isinstance(error, CreationDenied)
-            errors[index] = CallerError(error.code, error.message) if error and blocks_others else error
+            errors[index] = error
+        if clients is not None and any(results):
+            await self._keep_unstored(clients, session, messages, errors, is_bridge)
+        for index in *by_rule, *others:
             self._record(session, client_id, messages[index], by_rule.get(index), errors[index])
         return errors
+
+    async def _keep_unstored(
+        self, clients: ClientService, session: Session, messages: Sequence[Publish], errors: Errors, is_bridge: bool
+    ) -> None:
+        """Keep the repairable messages in their order, and replace the errors of those that are not kept."""
+        unstored = {
+            index: UnstoredMessage(messages[index].topic, messages[index].payload, error)
+            for index, error in enumerate(errors)
+            if isinstance(error, UnstoredValues)
+        }
+        if unstored:
+            results = await self._on_node(_keep(clients, session, list(unstored.values()), is_bridge))
+            for index, error in zip(unstored, results, strict=True):
+                errors[index] = error
 
     def record_unread(self, session: Session, client_id: str, count: int) -> None:
         """Report QoS 0 messages that had arrived when their connection ended, and that were not decoded."""
@@ -231,7 +297,7 @@ class Ingest:
             return _NOT_SERVING
         if not database:
             return _NO_DATABASE
-        write = clients.handler.insert_lines(session, f"{database}/", message.payload, UNIT_BY_MAGNITUDE)
+        write = clients.handler.insert_published_lines(session, database, message.payload)
         return await _error_of(clients, session, write)
 
     async def _store_json(self, session: Session, published: Sequence[Publish]) -> Errors:
@@ -247,7 +313,7 @@ class Ingest:
         if not any(errors):
             return [message.error for message in messages]
         by_row = iter(errors)
-        return [most_severe((message.error, *itertools.islice(by_row, len(message.rows)))) for message in messages]
+        return [_joined([message.error, *itertools.islice(by_row, len(message.rows))]) for message in messages]
 
     async def _write(self, session: Session, rows: Sequence[TextRow]) -> Errors:
         clients = self._node.clients
@@ -270,20 +336,19 @@ class Ingest:
         self, session: Session, client_id: str, message: Publish, ruled: RuleMessage | None, error: CallerError | None
     ) -> None:
         """Count the outcome of a message, and log why it is not stored."""
-        outcome, clients = outcome_of(error), self._node.clients
-        if clients is not None:
+        outcome = outcome_of(error)
+        if (clients := self._node.clients) is not None:
             clients.published.outcomes[outcome] += 1
             if error is not None:
-                clients.rejected_writes.add("MQTT", session, error, is_final=outcome.is_final, is_itemized=True)
-                if outcome.is_final or not message.qos:
-                    rule = None if ruled is None else ruled.rule
-                    clients.published.add_dropped(message.topic, message.payload, rule, _sender(session), error)
+                _count_failure(clients, session, message, None if ruled is None else ruled.rule, error)
             elif ruled is not None:
                 clients.published.add_accepted(ruled)
-            if error is not None and outcome is WriteOutcome.REJECTED:
-                clients.published.rejections[_REASONS.get(error.code, "schema")] += 1
         if error is None:
             return
+
+        fate = "rejected" if outcome.is_final else "not stored and not acknowledged"
+        if isinstance(error, UnstoredValues):
+            fate = "rejected, and kept for a replay"
         key = client_id[:LOGGED_STATEMENT_CHARS_MAX], error.code
         count = self._failures[key] = self._failures.pop(key, 0) + 1
         if len(self._failures) > LOG_COUNTERS_MAX:
@@ -291,7 +356,7 @@ class Ingest:
         if count <= LOGGED_IN_FULL or count.bit_count() == 1:
             logger.warning(
                 "an MQTT message is %s (topic %r, client %r, user %s at %s, %d of this kind so far): %s",
-                "rejected" if outcome.is_final else "not stored and not acknowledged",
+                fate,
                 message.topic[:LOGGED_STATEMENT_CHARS_MAX],
                 *(key[0], session.user, session.client, count, error.message[:LOGGED_STATEMENT_CHARS_MAX]),
             )

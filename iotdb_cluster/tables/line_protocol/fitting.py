@@ -13,7 +13,16 @@ from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import GrantScope
 from iotdb_cluster.common.blocks import client_shape
-from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, Values, offsets_of, positions_by_key
+from iotdb_cluster.common.columns import (
+    Array,
+    BoolArray,
+    Column,
+    Int64Array,
+    Values,
+    factorize,
+    offsets_of,
+    positions_by_key,
+)
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.precision import PER_MS
@@ -25,7 +34,7 @@ from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.column_quota import ColumnQuota, is_added_by_limited_account
-from iotdb_cluster.tables.errors import TableStatus, table_error
+from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
 from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.targets import LineTarget, add_suffix, case_conflict, first_name, numbered_names
 from iotdb_cluster.tables.rows import TableRows
@@ -165,6 +174,8 @@ class _Fitter:
 
     def fit(self, rejections: Rejections) -> ColumnMapping:
         lines = self._lines
+        if self._target.renamed_labels:
+            self._reject_tags_named_twice(rejections)
         if (columns := self._existing_columns()) is not None:
             self._reject_misfits(columns, rejections)
             return ColumnMapping(columns)
@@ -227,7 +238,29 @@ class _Fitter:
 
     def _variants(self, key: LineKey) -> list[TableColumn]:
         spelled = [column for column in self._by_spelling.get(key.name, ()) if self._has_role(column, key)]
-        return spelled or self._in_any_case(key)
+        return spelled or self._renamed(key) or self._in_any_case(key)
+
+    def _renamed(self, key: LineKey) -> list[TableColumn]:
+        """Return the column that a tag was renamed to. Adding the tag again would split each device."""
+        renamed = self._target.renamed_labels if key.category is Category.TAG else {}
+        column = renamed.get(key.name) or renamed.get(key.name.lower())
+        return [] if column is None else [self._columns[column.name]]
+
+    def _reject_tags_named_twice(self, rejections: Rejections) -> None:
+        """Reject the lines that give a tag different values under two of its names."""
+        lines = self._lines
+        keys_by_column: dict[str, list[int]] = {}
+        for key, name in self.tag_columns().items():
+            keys_by_column.setdefault(name, []).append(lines.keys.index(key))
+        for name, indexes in keys_by_column.items():
+            if len(indexes) < 2 or not any(self._renamed(lines.keys[index]) for index in indexes):
+                continue
+            cells = _cells_of(lines.columns, indexes, len(lines.keys))
+            distinct, numbers = factorize(lines.strings(lines.values[cells]).tolist())
+            pairs = np.unique(lines.rows[cells].astype(np.int64) * len(distinct) + numbers)
+            spelled = " and ".join(f"'{lines.keys[index].name}'" for index in indexes)
+            error = semantic_error(f"{spelled} stand for the renamed tag '{name}': send only one, or add the other")
+            lines.reject(np.flatnonzero(np.bincount(pairs // len(distinct)) > 1), error, rejections)
 
     def _in_any_case(self, key: LineKey) -> list[TableColumn]:
         """Return the column with a key's name in another case, where one sender's spelling must not bind the others."""
@@ -359,6 +392,10 @@ def _pivot(lines: Lines, indexes: Int64Array, table: GrantScope, columns: Mappin
         cells = _cells_of(keys, to_integers, len(lines.keys))
         values[cells] = values[cells].view(np.float64)
     used = list(positions)
+    labels = [column.name for key, column in columns.items() if key.category is Category.TAG]
+    if len(set(labels)) < len(labels):  # a line can have a renamed tag under both names
+        first = np.sort(np.unique(rows.astype(np.int64) * len(used) + position_of.take(keys), return_index=True)[1])
+        rows, keys, values = rows[first], keys[first], values[first]
     types = tuple([ClientType.STRING if column.type is ClientType.BLOB else column.type for column in used])
     arrange = _sparse_columns if is_sparse(len(values), len(used) * len(indexes)) else _dense_columns
     arranged = arrange(lines, types, _Cells(position_of.take(keys), rows, values, len(indexes)))

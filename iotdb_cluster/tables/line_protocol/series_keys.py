@@ -120,14 +120,19 @@ def plain_columns(table: Table) -> dict[bytes, TableColumn]:
 
 def tag_layout(table: Table) -> bytes:
     """Encode the table's storage path and the spellings of its tags. Unlike a tuple, bytes cache their hash."""
-    spellings = {column.id: spelling for spelling, column in plain_columns(table).items()}
-    return b"\n".join([table.storage_path.encode(), *(spellings.get(tag.id, b"") for tag in table.tags)])
+    spellings = {column.id: [spelling] for spelling, column in plain_columns(table).items()}
+    for name, column in table.renamed_labels.items():
+        if "\\" not in name and "\n" not in name:
+            spellings.setdefault(column.id, []).append(name.encode())
+    return b"\n".join([table.storage_path.encode(), *(b"\\".join(spellings.get(tag.id, ())) for tag in table.tags)])
 
 
 @cached("tag_layouts", LAYOUTS_MAX)
-def _decode_layout(layout: bytes) -> tuple[str, list[bytes]]:
+def _decode_layout(layout: bytes) -> tuple[str, int, dict[bytes, int]]:
+    """Return the storage path, the number of tags, and the position of the tag for each spelling."""
     path, *tags = layout.split(b"\n")
-    return path.decode(), tags
+    positions = {name: position for position, names in enumerate(tags) for name in names.split(b"\\") if name}
+    return path.decode(), len(tags), positions
 
 
 def device_of(series: SeriesKey) -> str:
@@ -135,8 +140,9 @@ def device_of(series: SeriesKey) -> str:
     layout, key = series
     if len(key) > KEY_BYTES_MAX:
         raise ValueError("the series key is too long")
-    (path, names), tags = _decode_layout(layout), split_tags(key)
-    values = list(map(dict(tags).get, names))
+    path, count, positions = _decode_layout(layout)
+    tags = split_tags(key)
+    values = list(map({positions.get(name): value for name, value in tags}.get, range(count)))
     if len(values) - values.count(None) < len(tags):
         raise ValueError("a tag is repeated, or has no column")
     return device_of_tags(path, values)

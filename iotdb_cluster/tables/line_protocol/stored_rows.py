@@ -1,4 +1,4 @@
-"""Compares rows with truncated timestamps with the stored rows of the same tags and time.
+"""Compares replayed rows, and rows with truncated timestamps, with the stored rows of the same tags and time.
 
 A row has the remainder of its original timestamp in the series `REMAINDER`. Without a point there, it is
 unknown: the time was exact, or a client, an import or a release before 0.7.0 has truncated it.
@@ -14,6 +14,7 @@ import numpy as np
 from iotdb_cluster.common.blocks import Devices, Tablet, device_numbers
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, pick
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.common.widened_series import earlier_series
 from iotdb_cluster.query.devices.pages import device_of_rows
@@ -62,9 +63,6 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> CollisionCheck:
     The scan skips the longest periods over `gap` in which the tablet has no row. The result has the same tablet object
     if no remainder changes.
     """
-    for memtable in reader.snapshot.memtables:
-        if (newest := memtable.track_newest()).earlier is None:
-            newest.earlier = max([run.last_time for run in memtable.runs()], default=INT64_MIN)
     rows = _StoredRows(reader, tablet, gap)
     exists, overlaps, stored = rows.look_up()
     remainders = np.asarray(tablet.columns[rows.remainder_column].values)
@@ -95,10 +93,24 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> CollisionCheck:
     return CollisionCheck(np.flatnonzero(collides), tablet)
 
 
+def only_empty_cells(reader: SnapshotReader, tablet: Tablet, gap: int) -> tuple[Int64Array, BoolArray, Tablet]:
+    """Remove the values whose cells already have one from a tablet of a table or of the tree.
+
+    Returns the rows in which such a value differs, a mask of the rows that still add something, and the new tablet.
+    """
+    is_taken, differs = _StoredRows(reader, tablet, gap).taken_cells()
+    columns = [column.dense().masked(~taken) for column, taken in zip(tablet.columns, is_taken, strict=True)]
+    is_needed = np.logical_or.reduce([column.mask() for column in columns])
+    return np.flatnonzero(differs), is_needed, Tablet(tablet.devices, tablet.shape, tablet.times, columns)
+
+
 class _StoredRows:
     """Reads the stored rows at the devices and times of a tablet. Each result has an element for each of its rows."""
 
     def __init__(self, reader: SnapshotReader, tablet: Tablet, gap: int) -> None:
+        for memtable in reader.snapshot.memtables:
+            if (newest := memtable.track_newest()).earlier is None:
+                newest.earlier = max([run.last_time for run in memtable.runs()], default=INT64_MIN)
         self._reader = reader
         self._tablet = tablet
         self._gap = gap
@@ -106,15 +118,37 @@ class _StoredRows:
         self._times, self._ranks = np.unique(tablet.times.astype(np.int64), return_inverse=True)
         self.ids = self._devices * len(self._times) + self._ranks
         measurements = tablet.shape.measurements
-        self.remainder_column = measurements.index(REMAINDER)
+        is_table = is_table_path(self._names[0])
+        internal = (REMAINDER, ROW_MARKER) if is_table else ()
         self._series = list(zip(measurements, tablet.shape.types, strict=True))
-        self._fields = [number for number, name in enumerate(measurements) if name not in (REMAINDER, ROW_MARKER)]
+        self._fields = [number for number, name in enumerate(measurements) if name not in internal]
         # Pairs of a column of the tablet and a scanned series whose values it would replace.
         self._replaced = [(number, number) for number in self._fields]
-        for number in self._fields:
+        for number in self._fields if is_table else ():
             for earlier, kind in earlier_series(measurements[number]).items():
                 self._replaced.append((number, len(self._series)))
                 self._series.append((earlier, kind.stored_type))
+
+    @property
+    def remainder_column(self) -> int:
+        return self._tablet.shape.measurements.index(REMAINDER)
+
+    def taken_cells(self) -> tuple[BoolArray, BoolArray]:
+        """Return for each column which rows have a stored value, and in which rows a field's is not the tablet's."""
+        tablet = self._tablet
+        is_taken = np.zeros((len(tablet.columns), len(tablet)), np.bool_)
+        differs = np.zeros(len(tablet), np.bool_)
+        is_old = _may_be_stored(self._reader, tablet.devices, tablet.times)
+        for rows, columns, stored_rows in self._scan(is_old, decoded=self._fields):
+            is_taken[:, rows] = True  # a stored row keeps its marker and its remainder
+            is_taken[np.ix_(self._fields, rows)] = False
+            for number, scanned in self._replaced:
+                is_taken[number, rows] |= columns[scanned].mask()[stored_rows]
+            for number in self._fields:
+                new = tablet.columns[number][rows]
+                old = columns[number][stored_rows]
+                differs[rows] |= new.mask() & is_taken[number, rows] & ~(old.mask() & _are_identical(new, old))
+        return is_taken, differs
 
     def look_up(self) -> tuple[BoolArray, BoolArray, Column]:
         """Return which rows exist, which would lose a value, and their remainders, which are 0 where they are null."""

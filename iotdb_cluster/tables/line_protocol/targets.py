@@ -35,6 +35,7 @@ class LineTarget(msgspec.Struct, frozen=True):
     imported_from: str = ""  # see `Table.imported_from`
     shares_claim: bool = False  # see `Table.shares_claim`; also if the sender is about to claim the table in that way
     sender: Sender = ANY_SENDER
+    renamed_labels: Mapping[str, TableColumn] = {}  # see `Table.renamed_labels`
 
 
 def legacy_target(database: str, source: LineSource, precision: str) -> LineTarget:

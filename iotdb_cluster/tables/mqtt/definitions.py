@@ -58,11 +58,14 @@ def _list_path(options: Mapping[str, str]) -> str:
 
 
 def _ignored_filters(options: Mapping[str, str]) -> tuple[str, ...]:
-    filters = _paths(options, "ignore")
-    for topic_filter in filters:
-        if _level_names(topic_filter):
-            raise semantic_error(f"the ignored topic '{abbreviate(topic_filter)}' has a named level: use + or #")
-    return filters
+    return tuple(check_filter(text, "ignored topic") for text in _paths(options, "ignore"))
+
+
+def check_filter(topic_filter: str, role: str) -> str:
+    """Return a valid topic filter. Raises CallerError, whose message calls it by its `role`."""
+    if _level_names(topic_filter):
+        raise semantic_error(f"the {role} '{abbreviate(topic_filter)}' has a named level: use + or #")
+    return topic_filter
 
 
 def _level_names(topic: str) -> list[str]:

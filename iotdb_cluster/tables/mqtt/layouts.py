@@ -56,7 +56,8 @@ class RowLayout:
 
     Positions refer to a list of the record's values, followed by the levels of its topic and by None. `missing` are
     the columns that the table lacks. `error` is set if a key cannot have a column, and `diversion` describes a value
-    that goes to a column with the suffix of a type.
+    that goes to a column with the suffix of a type. `positions` are the values to store, of which the `unplaced` ones
+    lack a column.
     """
 
     def __init__(
@@ -67,16 +68,21 @@ class RowLayout:
         keys: tuple[str, ...],
         kinds: ValueKinds,
         misfits: frozenset[int],
+        only: frozenset[int] | None,
     ) -> None:
         """Match the keys. Raises NoValues or CallerError if there is no row.
 
         `field_level` is the topic's `{field}`. The values at the positions `misfits` have failed to convert.
+        `only` selects the positions to store. The other values still take their columns' names.
         """
         self.rule = rule
         self.table = table
         self.keys = keys
         self.kinds = kinds
         self.misfits = misfits
+        self._only = only
+        self.positions: set[int] = set()
+        self.unplaced: set[int] = set()
         self.diversion = ""
         self.missing: list[TableColumn] = []
         self.error: CallerError | None = None
@@ -99,7 +105,7 @@ class RowLayout:
         are_texts = _ABSENT not in self.tag_positions and _TEXT_OR_LEVEL.issuperset(tag_kinds)
         self._text_tags = _getter(self.tag_positions) if are_texts else None
         self._storage_path = "" if table is None else table.storage_path
-        has_tags = not self.missing
+        self.has_tags = table is not None and not self.missing
 
         fields = sorted(self._match_fields(kept), key=lambda field: field[0].id)
         self.fields = [column for column, _, _ in fields]
@@ -107,7 +113,7 @@ class RowLayout:
         self.converters = [convert for _, _, convert in fields]
         self._field_values = _getter(self.field_positions)
         self._has_only_doubles = all(convert is float for convert in self.converters)
-        self.is_storable = has_tags and bool(fields or self.attributes)
+        self.is_storable = self.has_tags and bool(self.positions) and bool(fields or self.attributes)
 
     def suits(self, values: list[Any]) -> bool:
         """Return whether the values certainly have the kinds of their classes: none is a quoted or a long number."""
@@ -156,8 +162,9 @@ class RowLayout:
         if rule.tags and not sources:
             raise invalid_payload(_lacks("tag", rule.tags[0][0], keys))
         tags = {}
+        renamed = {} if self.table is None else _renamed_tags(rule, self.table)
         for name, position in sources.items():
-            column = self._column(name, Category.TAG, ValueKind.TEXT)
+            column = self._column(renamed.get(name, name), Category.TAG, ValueKind.TEXT)
             if column.category is Category.ATTRIBUTE:
                 self.attributes.append((column, position))
             else:
@@ -174,11 +181,16 @@ class RowLayout:
                 continue
             # The items of a list are often different signals under one key, so one's 1 is not another's true.
             may_convert = position not in self.misfits and not self.rule.list_path
+            missing_count = len(self.missing)
             column = self._column(name.lower(), Category.FIELD, kind, may_convert=may_convert)
+            if self._only is not None and position not in self._only:
+                del self.missing[missing_count:]
+                continue
+            self.positions.add(position)
             if column.category is Category.ATTRIBUTE:
                 self.attributes.append((column, position))
             elif column.name not in self._existing:
-                continue
+                self.unplaced.add(position)
             elif kind is ValueKind.QUOTED_NUMBER and column.type is ClientType.DOUBLE and has_note(column, FROM_TEXT):
                 quoted.append((column, position))
             elif kind is ValueKind.TEXT and column.type is ClientType.DOUBLE and is_added_by_rule(column):
@@ -197,7 +209,9 @@ class RowLayout:
         yield column, position, float
         copy = self._column(name, Category.FIELD, ValueKind.TEXT)
         self.diversion = self.diversion or f"'{column.name}' has quoted values as numbers, and '{copy.name}' as sent"
-        if copy.category is Category.FIELD and copy.name in self._existing:
+        if copy.name not in self._existing:
+            self.unplaced.add(position)
+        elif copy.category is Category.FIELD:
             yield copy, position, converter(ValueKind.TEXT, copy.type)
 
     def _column(self, name: str, category: Category, kind: ValueKind, *, may_convert: bool = False) -> TableColumn:
@@ -241,6 +255,25 @@ class RowLayout:
             may_fit = may_convert and kind in _CONVERTED_KINDS.get(column.type, ()) and not has_note(column, FROM_TEXT)
             is_converted = may_fit and (typed is None or has_note(typed, MISFITS_ONLY))
         return name if is_converted else typed_name
+
+
+def _renamed_tags(rule: MqttRule, table: Table) -> dict[str, str]:
+    """Return the current name of each renamed tag of a rule. Adding such a tag again would split each device."""
+    names = [*(name for name in rule.named_levels if name != FIELD_LEVEL), *(name for _, name in rule.tags)]
+    renamed: dict[str, str] = {}
+    for name in names:
+        column = table.renamed_labels.get(name) or table.renamed_labels.get(add_suffix(name, Category.TAG.name))
+        chain: dict[str, str] = {}
+        old_name = name
+        # If the new name is that of another tag of the rule, the rule must mean that one by its earlier name too.
+        while column is not None and old_name not in chain:
+            chain[old_name] = column.name
+            if column.name not in names:
+                renamed |= chain
+                break
+            old_name = column.name
+            column = table.labels_by_earlier_name.get(old_name)
+    return renamed
 
 
 def _notes(kind: ValueKind, *, has_suffix: bool) -> str:

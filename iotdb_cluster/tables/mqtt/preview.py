@@ -22,7 +22,7 @@ ERROR_COLUMN = "Rejected"  # cannot be a table's column, whose names are in lowe
 
 
 def preview_columns(
-    message: RuleMessage, table: Table | None, context: ReadContext, unit_ns: int
+    message: RuleMessage, table: Table | None, context: ReadContext
 ) -> list[tuple[str, ClientType, list[Any]]]:
     """Return the name, type and cells of each column that the message writes. Raises CallerError if it has no row."""
     rule = message.rule
@@ -40,7 +40,8 @@ def preview_columns(
     rows = []
     for row in converted.rows[:ROWS_MAX]:
         layout = row.layout
-        cells: dict[str, Any] = {table.time.name: (context.now_ns if row.time_ns is None else row.time_ns) // unit_ns}
+        time_ns = context.now_ns if row.time_ns is None else row.time_ns
+        cells: dict[str, Any] = {table.time.name: time_ns // context.unit_ns}
         cells |= {name: to_text(row.values[position]) for name, position in layout.identity}
         cells |= {column.name: to_text(row.values[position]) for column, position in layout.attributes}
         rows.append(cells | {column.name: cell for column, cell in zip(layout.fields, row.cells, strict=True)})

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 from datetime import UTC, tzinfo
 from functools import cached_property
 from itertools import groupby
@@ -17,7 +17,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, TABLE_TAGS_MAX
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage
-from iotdb_cluster.dialects.write_outcomes import future_time_error, limit_exceeded
+from iotdb_cluster.dialects.write_outcomes import future_time_error, limit_exceeded, most_severe
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.column_origins import ORIGIN_PREFIX, origin_of
@@ -27,6 +27,7 @@ from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.layout import attribute_key, device_of_tags
 from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds
 from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records
+from iotdb_cluster.tables.mqtt.repairs import is_repairable
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, read_time_ns
 from iotdb_cluster.tables.mqtt.values import KINDS, exact_kind, to_text
 from iotdb_cluster.tables.senders import ANY_SENDER, Sender
@@ -47,22 +48,32 @@ _COLLISION = "the row would overwrite another one whose time differs only below 
 
 
 class ReadContext(NamedTuple):
-    """The current time, and a function that returns the time zone of a name."""
+    """The current time, a function that returns the time zone of a name, and the unit of stored times."""
 
     now_ns: int
     zone_named: Callable[[str], tzinfo]
+    unit_ns: int
 
 
 class MessageRow(msgspec.Struct, gc=False):
     """A row of a message. The layout's positions refer to `values`, and `cells` are its converted fields."""
 
     message: int
+    record: int
     source: RuleMessage
     layout: RowLayout
     device: str
     time_ns: int | None  # None for the time of arrival
     values: list[Any]
     cells: list[Any]
+
+
+class UnstoredPart(NamedTuple):
+    """The positions of a row's values that can be stored after a repair, and the first reason why they are not."""
+
+    row: MessageRow
+    positions: set[int]
+    cause: CallerError
 
 
 class MessageRows:
@@ -72,6 +83,9 @@ class MessageRows:
     `new_columns`, so the caller adds those columns and converts the messages again. If `cannot_add` is given, it
     rejects the values that need a new column. `without_values` says why a message has nothing to store, by its
     number, and `size_bytes` estimates the memory of the rows with their messages.
+
+    `unstored` has the repairable values by message and record, and `faults` each message's first error of another kind.
+    The writer adds the rows that it has sent to `timed`, and reports those that have `failed`.
 
     A row outside the `granted` devices is rejected before it can add a column or be compared with another sender's.
     The restrictions of the `sender` apply to the rows that need new columns or a new table.
@@ -91,6 +105,10 @@ class MessageRows:
         self.errors: list[CallerError | None] = [None] * len(messages)
         self.new_columns: dict[str, TableColumn] = {}
         self.without_values: dict[int, str] = {}
+        self.unstored: dict[tuple[int, int], UnstoredPart] = {}
+        self.faults: dict[int, CallerError] = {}
+        self.timed: list[tuple[MessageRow, int, int]] = []
+        self.failed: set[tuple[int, int]] = set()
         self.size_bytes = 0
         self.lacks_columns = False
         self._context = context
@@ -106,7 +124,24 @@ class MessageRows:
                 self.reject(number, error)
 
     def reject(self, message: int, error: CallerError) -> None:
+        """Record that a part of a message is dropped through the fault of its sender."""
         self.errors[message] = self.errors[message] or error.with_traceback(None)
+        self.faults.setdefault(message, error)
+
+    def fail(self, row: MessageRow, error: CallerError) -> None:
+        """Record that the write of a row has failed."""
+        self.failed.add((row.message, row.record))
+        self.errors[row.message] = most_severe((self.errors[row.message], error))
+        self._leave_out(row, row.layout.positions, error)
+
+    def _leave_out(self, row: MessageRow, positions: Collection[int], error: CallerError) -> None:
+        if not is_repairable(error):
+            self.unstored.pop((row.message, row.record), None)
+            self.reject(row.message, error)
+        elif positions:
+            self.errors[row.message] = self.errors[row.message] or error.with_traceback(None)
+            part = self.unstored.setdefault((row.message, row.record), UnstoredPart(row, set(), error))
+            part.positions.update(positions)
 
     def _add_message(self, number: int, message: RuleMessage) -> None:
         rule = message.rule
@@ -119,9 +154,11 @@ class MessageRows:
         earlier_rows = len(self.rows)
         no_values = ""
         self.size_bytes += 2 * (len(message.payload) + len(message.topic))
-        for record in read_records(message.payload, rule.list_keys):
+        for index, record in enumerate(read_records(message.payload, rule.list_keys)):
+            if message.kept is not None and index not in message.kept:
+                continue
             try:
-                self._add_record(number, message, record, levels, field_level, zone)
+                self._add_row(self._read_row(number, index, message, record, levels, field_level, zone))
             except NoValues as reason:
                 no_values = str(reason)
             except CallerError as error:
@@ -135,55 +172,84 @@ class MessageRows:
         field_level: str,
         keys: tuple[str, ...],
         kinds: ValueKinds,
+        only: frozenset[int] | None,
         misfits: frozenset[int] = frozenset(),
     ) -> RowLayout:
-        cache_key = id(rule), id(self.table), field_level, keys, kinds, misfits
+        cache_key = id(rule), id(self.table), field_level, keys, kinds, misfits, only
         if self._latest_layout is not None and self._latest_layout[0] == cache_key:
             return self._latest_layout[1]
         if (layout := _layouts.get(cache_key)) is None:
-            layout = RowLayout(rule, self.table, field_level, keys, kinds, misfits)
+            layout = RowLayout(rule, self.table, field_level, keys, kinds, misfits, only)
             size = _LAYOUT_BYTES + _KEY_BYTES * len(keys) + 2 * sum(map(len, (field_level, *keys)))
             size += _TABLE_COLUMN_BYTES * len(self._columns)
             _layouts.put(cache_key, layout, size, evict_first=bool(layout.missing))
         self._latest_layout = cache_key, layout
         return layout
 
-    def _add_record(
-        self, number: int, message: RuleMessage, record: Record, levels: list[str], field_level: str, zone: tzinfo
-    ) -> None:
+    def _read_row(
+        self,
+        number: int,
+        index: int,
+        message: RuleMessage,
+        record: Record,
+        levels: list[str],
+        field_level: str,
+        zone: tzinfo,
+    ) -> MessageRow:
+        """Convert a record to a row without a device. Values that do not fit their columns are left out."""
         rule = message.rule
         values = [*record.values(), *levels, None]
-        layout = self._layout(rule, field_level, tuple(record), tuple(map(_kind_of_class, map(type, record.values()))))
+        kept = None if message.kept is None else message.kept[index]
+        only = None if kept is None else frozenset(kept.positions)
+        kinds = tuple(map(_kind_of_class, map(type, record.values())))
+        layout = self._layout(rule, field_level, tuple(record), kinds, only)
         if layout.texts is not None:
             self.size_bytes += sum(map(len, layout.texts(values)))  # the rows of a list each copy an inherited text
         if not layout.suits(values):
-            layout = self._layout(rule, field_level, layout.keys, tuple(map(exact_kind, record.values())))
-        time_ns = None if layout.time_position is None else self._time_ns(values[layout.time_position], rule, zone)
-        cells = None
-        while cells is None:
+            layout = self._layout(rule, field_level, layout.keys, tuple(map(exact_kind, record.values())), only)
+
+        row = MessageRow(number, index, message, layout, "", None, values, [])
+        if kept is not None:
+            row.time_ns = kept.time * self._context.unit_ns + kept.remainder
+        elif layout.time_position is not None:
+            row.time_ns = self._time_ns(values[layout.time_position], rule, zone)
+
+        while True:
             try:
-                cells = layout.cells(values)
+                row.cells = layout.cells(values)
+                return row
             except (ValueError, OverflowError):
                 failing = layout.failing_fields(values)
-                if layout.misfits.issuperset(failing):  # they have no other column
-                    fitting = self._without_misfits(number, failing, record)
-                    self._add_record(number, message, fitting, levels, field_level, zone)
-                    return
-                layout = self._layout(rule, field_level, layout.keys, layout.kinds, layout.misfits.union(failing))
-        device = ""
-        if self._granted is not ALL_DEVICES and self.table and not self._granted.has(device := layout.device(values)):
-            raise self._granted.rejection(self.table, [device])
+            if layout.misfits.issuperset(failing):  # they have no other column
+                self._leave_out_misfits(row, failing)
+                only = frozenset(layout.positions.difference(failing))
+            misfits = layout.misfits.union(failing)
+            layout = row.layout = self._layout(rule, field_level, layout.keys, layout.kinds, only, misfits)
+
+    def _add_row(self, row: MessageRow) -> None:
+        layout = row.layout
+        if layout.has_tags:
+            row.device = layout.device(row.values)
+        try:
+            if self._granted is not ALL_DEVICES and self.table:
+                device = row.device or layout.device(row.values)
+                if not self._granted.has(device):
+                    raise self._granted.rejection(self.table, [device])
+            if layout.missing:
+                self._check_sender(layout, row.values, row.time_ns)
+        except CallerError as error:
+            self._leave_out(row, layout.positions, error)
+            return
+
         if layout.diversion:
-            message.diversion = layout.diversion
+            row.source.diversion = layout.diversion
         if layout.error is not None:
-            self.reject(number, layout.error)
+            self.reject(row.message, layout.error)
         if layout.missing:
-            self._check_sender(layout, values, time_ns)
-            self._request_columns(number, layout, values)
+            self._request_columns(row)
         if layout.is_storable:
-            device = device or layout.device(values)
-            self.rows.append(MessageRow(number, message, layout, device, time_ns, values, cells))
-            self.size_bytes += _ROW_BYTES + _VALUE_BYTES * len(values) + len(device)
+            self.rows.append(row)
+            self.size_bytes += _ROW_BYTES + _VALUE_BYTES * len(row.values) + len(row.device)
 
     def _time_ns(self, value: object, rule: MqttRule, zone: tzinfo) -> int:
         """Read a time. The rows of a message often share it, and then it is read once."""
@@ -194,16 +260,10 @@ class MessageRows:
                 raise invalid_payload(f"the time {shown(value)} is invalid: {error}") from None
         return self._latest_time[1]
 
-    def _without_misfits(self, number: int, failing: dict[int, TableColumn], record: Record) -> Record:
-        """Reject the values that do not fit their columns, and return the record with nulls in their place."""
-        items = list(record.items())
-        fitting = dict(record)
+    def _leave_out_misfits(self, row: MessageRow, failing: dict[int, TableColumn]) -> None:
         for position, column in failing.items():
-            key, value = items[position]
-            fitting[key] = None
-            text = f"the value {shown(value)} does not fit the {column.type.name} column '{column.name}'"
-            self.reject(number, CallerError(Status.STORAGE_ENGINE_ERROR, text))
-        return fitting
+            text = f"the value {shown(row.values[position])} does not fit the {column.type.name} column '{column.name}'"
+            self._leave_out(row, [position], CallerError(Status.STORAGE_ENGINE_ERROR, text))
 
     @property
     def _columns(self) -> tuple[TableColumn, ...]:
@@ -229,14 +289,15 @@ class MessageRows:
         if time_ns is not None and sender.latest_ms is not None and time_ns // 1_000_000 > sender.latest_ms:
             raise future_time_error()
 
-    def _request_columns(self, number: int, layout: RowLayout, values: list[Any]) -> None:
+    def _request_columns(self, row: MessageRow) -> None:
         """Add a row's missing columns to `new_columns` as far as the limits allow, and reject the other values.
 
         A field's comment names the device that added it. The count for each device thus holds on all nodes and after
         a restart, and falls when a column is dropped.
         """
         self.lacks_columns = True
-        tags = sorted(f"{name}={values[position]}" for name, position in layout.identity)
+        layout = row.layout
+        tags = sorted(f"{name}={row.values[position]}" for name, position in layout.identity)
         account = self._sender.limited_account
         prefix = account_origin(account, ORIGIN_PREFIX) if account else ORIGIN_PREFIX
         origin = " ".join([prefix, *tags])[:ORIGIN_CHARS_MAX]
@@ -247,7 +308,8 @@ class MessageRows:
                 text = error.message
                 if self.table is not None or self._cannot_add is None:  # otherwise the error is about the table
                     text = f"the column '{column.name}' cannot be added: {text}"
-                self.reject(number, CallerError(error.code, text, detailed_code=error.detailed_code))
+                positions = layout.unplaced if layout.has_tags else layout.positions
+                self._leave_out(row, positions, CallerError(error.code, text, detailed_code=error.detailed_code))
                 return
             is_field = column.category is Category.FIELD
             self._fields_by_origin[origin] += is_field

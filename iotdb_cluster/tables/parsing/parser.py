@@ -48,7 +48,7 @@ _SHARED_WITH_TREE = re.compile(
 _OF_ANY_SESSION = re.compile(
     r"\s*+(?:set\s+sql_dialect|show\s+current_(?:sql_dialect|database)"
     r"|create\s+(?:users|secret)|drop\s+(?:secret|password)|show\s+secrets"
-    r"|(?:create(?:\s+or\s+replace)?|preview|drop|show)\s+mqtt"
+    r"|(?:create(?:\s+or\s+replace)?|preview|drop|show|replay|discard)\s+mqtt"
     r"|(?:create|alter|drop|flush|verify)\s+(?:link|site)|show\s+(?:links|sites))\b",
     re.IGNORECASE,
 )
@@ -59,7 +59,7 @@ _TAG_GRANT_HINT = (
     "see docs/tag-grants.md"
 )
 _INSERT = re.compile(rf"{SPACE}insert\b", re.IGNORECASE)
-_VERIFY = re.compile(rf"{SPACE}verify\b", re.IGNORECASE)
+_LONG_RUNNING = re.compile(rf"{SPACE}(?:verify|replay|discard)\b", re.IGNORECASE)
 _EXECUTE = re.compile(rf"{SPACE}(?:(?:explain|analyze|verbose)\b{SPACE}){{0,3}}execute\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
 _QUOTED_OR_COMMENT = re.compile(rf"{STRING}|{QUOTED_NAME}|--[^\n]*+|/\*(?s:.*?)(?:\*/|\Z)")
@@ -99,8 +99,9 @@ def is_allowed_in_tree_session(text: str) -> bool:
     return _OF_ANY_SESSION.match(text) is not None
 
 
-def is_verification(text: str) -> bool:
-    return _VERIFY.match(text) is not None
+def is_long_running(text: str) -> bool:
+    """Return whether a statement returns rows, but is exempt from the timeout of queries."""
+    return _LONG_RUNNING.match(text) is not None
 
 
 def is_insert(text: str) -> bool:

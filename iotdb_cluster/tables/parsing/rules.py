@@ -21,7 +21,7 @@ from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, ambiguous_date, is_arithmetic
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.mqtt.definitions import define_rule
+from iotdb_cluster.tables.mqtt.definitions import check_filter, define_rule
 from iotdb_cluster.tables.parsing.names import current_database, fold_name, resolve_table
 from iotdb_cluster.tables.parsing.values import date_time, value_rows
 
@@ -38,7 +38,7 @@ GLOBAL_PRIVILEGES = {
 
 
 class MqttStatementRules:
-    """Parser callbacks for the statements that create, preview, list and drop MQTT rules."""
+    """Parser callbacks for the statements on MQTT rules and kept messages."""
 
     def mqtt_option(self, name: Token, _: Token, value: Token) -> tuple[str, str]:
         return fold_name(name), unquote(value)
@@ -62,6 +62,18 @@ class MqttStatementRules:
 
     def show_mqtt_rejections(self) -> st.ShowMqttRejections:
         return st.ShowMqttRejections()
+
+    def mqtt_sender(self, name: Token | None = None) -> str | None:
+        return None if name is None else unquote(name)
+
+    def mqtt_filter(self, text: Token | None = None) -> str:
+        return "#" if text is None else check_filter(unquote(text), "topic filter")
+
+    def replay_mqtt_messages(self, user: str | None, topic_filter: str) -> st.ReplayMqttMessages:
+        return st.ReplayMqttMessages(user, topic_filter)
+
+    def discard_mqtt_messages(self, user: str | None, topic_filter: str) -> st.DiscardMqttMessages:
+        return st.DiscardMqttMessages(user, topic_filter)
 
 
 def _integer(text: str) -> int:

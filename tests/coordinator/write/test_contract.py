@@ -16,6 +16,7 @@ from tests.support.write_interfaces import (
     ROOT,
     Import,
     Interface,
+    Mqtt,
     OldStringRecords,
     Point,
     RecordsWithoutVersion,
@@ -182,11 +183,15 @@ def test_schema_auto_creation_requires_the_matching_privilege(
     user, points = target.user(f"{has} ON {path}.**"), [Point(f"{path}.d", T0, 1.5)]
     before = series_of(target, f"{path}.**"), rows_of(target.admin, f"SHOW DATABASES {path}")
     with closing(interface(target, points, user)) as request:
-        # An interface that cannot report errors retries the write, because earlier releases accepted it.
-        assert request.send() is (Reply.REJECTED if interface.reports_errors else Reply.SEND_AGAIN)
+        # An interface that cannot report errors keeps or retries the write, because earlier releases accepted it.
+        is_answered = interface.reports_errors or interface is Mqtt
+        assert request.send() is (Reply.REJECTED if is_answered else Reply.SEND_AGAIN)
         assert (series_of(target, f"{path}.**"), rows_of(target.admin, f"SHOW DATABASES {path}")) == before
         target.run(f"GRANT {missing} TO USER {user}")
-        assert request.send() is Reply.STORED
+        if interface is Mqtt:
+            target.run(f"REPLAY MQTT MESSAGES FOR USER {user}")
+        else:
+            assert request.send() is Reply.STORED
     assert target.stored(points) == points
 
 

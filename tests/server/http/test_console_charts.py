@@ -356,6 +356,28 @@ def test_rejected_mqtt_message_leads_to_a_rule_and_a_chart(page: Any, mqtt_port:
     page.get_by_text("None. A rule stores").wait_for()
 
 
+def test_waiting_mqtt_messages_are_replayed_or_discarded(page: Any, port: int, mqtt_port: int, tmp_path: Path) -> None:
+    def execute(sql: str) -> None:
+        post(port, "/rest/table/v1/nonQuery", sql=sql)
+
+    execute("CREATE DATABASE kept")
+    execute("CREATE TABLE kept.m (n INT32)")
+    with closing(Link(mqtt_port, connect())) as link:
+        link.exchange(publish(1, b"m n=1.5", topic="kept/a"))
+        link.exchange(publish(2, b'm n="x"', topic="kept/it's"))
+    page.get_by_role("link", name="MQTT", exact=True).click()
+    page.get_by_text("field type conflict").first.wait_for()
+    page.screenshot(path=tmp_path / "waiting.png")
+    execute("ALTER TABLE kept.m ALTER COLUMN n SET DATA TYPE DOUBLE")
+    page.get_by_role("button", name="Replay all").click()
+    page.get_by_text("1 replayed, 1 waiting").wait_for()
+    page.get_by_text("kept/a").wait_for(state="hidden")
+    page.get_by_role("button", name="Discard").click()
+    page.get_by_role("button", name="Confirm discard").click()
+    page.get_by_text("Waiting for a replay").wait_for(state="hidden")
+    execute("DROP DATABASE kept")
+
+
 def test_console_agrees_with_doctor_and_suggests_a_row_per_item(page: Any, mqtt_port: int, tmp_path: Path) -> None:
     def send(topic: str, payload: Any) -> None:
         with closing(Link(mqtt_port, connect())) as link:

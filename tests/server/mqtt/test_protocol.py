@@ -20,7 +20,7 @@ from iotdb_cluster.cli.doctor import doctor
 from iotdb_cluster.common.budget_accounts import unlimited_account
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
-from iotdb_cluster.rpc.handler import ServerProperties, Session
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.server.mqtt import packets
@@ -107,21 +107,28 @@ def test_invalid_row_does_not_affect_other_rows_of_message(target: Target, link:
     assert [row[0] for row in rows_of(target.admin, f"SELECT v FROM {device}")] == [1, 3, 4]
 
 
-def test_message_lacking_schema_privilege_is_unacknowledged_but_others_are_stored(
+def test_message_lacking_schema_privilege_is_kept_and_others_are_stored(
     target: Target, link: Callable[..., Link]
 ) -> None:
     device = f"root.m.{unique('d')}"
     target.run(f"CREATE TIMESERIES {device}.v DOUBLE")
-    user, before = (
-        target.user("WRITE_DATA ON root.m.**"),
-        target.metric('iotdb_mqtt_messages_total{outcome="retryable"}'),
-    )
+    user = target.user("WRITE_DATA ON root.m.**")
     messages = message(device, 1), message(device, 2, name="fresh"), message(device, 3)
-    assert link(connect(user=user)).acknowledged(*messages) == [0]  # PUBACK 3 must not overtake PUBACK 2
+    assert link(connect(user=user)).acknowledged(*messages) == [0, 1, 2]
     assert count(target, device) == 2
+    assert target.metric("iotdb_mqtt_kept_messages") >= 1
+    assert f"please add privilege WRITE_SCHEMA on [{device}.fresh]" in target.cluster.log(1)
+    target.run(f"CREATE TIMESERIES {device}.fresh DOUBLE", f"REPLAY MQTT MESSAGES FOR USER {user}")
+    assert rows_of(target.admin, f"SELECT fresh FROM {device}") == [(2, 1.5)]
+
+
+def test_no_acknowledgement_follows_a_message_that_must_be_sent_again(
+    target: Target, link: Callable[..., Link]
+) -> None:
+    before = target.metric('iotdb_mqtt_messages_total{outcome="retryable"}')
+    assert link(connect(user=target.user())).acknowledged(b"{", message("root.m.x", 1), b"{") == [0]
     assert target.metric('iotdb_mqtt_messages_total{outcome="retryable"}') == before + 1
     assert "not stored and not acknowledged" in target.cluster.log(1)
-    assert f"please add privilege WRITE_SCHEMA on [{device}.fresh]" in target.cluster.log(1)
 
 
 def test_invalid_message_is_acknowledged_even_without_schema_privilege(
@@ -192,7 +199,7 @@ def test_line_protocol_is_stored_in_the_database_of_the_topic(target: Target, li
     assert reasons(gateway, f"/{database}/hall", *overwrites, *others) == [b""] * 5 + [b"\x99", b"", b""]
     assert reasons(gateway, database, *[b"untimed v=1"] * 5) == [b""] * 5
     assert reasons(gateway, "/", b"m v=1") == [b"\x99"]
-    assert reasons(link(connect(5, target.user())), database, b"m,id=a v=9 1700000000") == [b"\x87"]
+    assert reasons(link(connect(5, target.user("WRITE ON root.m.**"))), database, b"m,id=a v=9 1700000000") == [b"\x87"]
     with closing(write_interfaces.connect(target.port, tables=True)) as session:
         rows = rows_of(session, f"SELECT time, v FROM {database}.m ORDER BY id")
         assert rows == [(1_700_000_000_000, 4), (1_700_000_000_001, 7), (1_700_000_000_002, 8)]
@@ -222,9 +229,7 @@ def test_qos_0_messages_are_stored_after_the_client_has_gone(target: Target) -> 
 
 def clients_with(insert_published: Callable[..., Any]) -> SimpleNamespace:
     return SimpleNamespace(
-        handler=SimpleNamespace(
-            insert_published=insert_published, mqtt_rule=lambda _: None, properties=ServerProperties
-        ),
+        handler=SimpleNamespace(insert_published=insert_published, mqtt_rule=lambda _: None, is_restoring=False),
         track_call=lambda _method, _session, work: work,
         report_unexpected=lambda error, _: repr(error),
         published=PublishedMessages(lambda: 0),

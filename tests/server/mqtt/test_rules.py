@@ -345,6 +345,7 @@ def test_device_with_changing_keys_uses_up_only_its_own_columns(trial: Trial) ->
 
 def test_message_has_only_the_privileges_of_its_sender(trial: Trial) -> None:
     site = Site(trial)
+    site.sql("GRANT SELECT ON DATABASE plant TO USER sender")
     assert "INSERT" in site.publish("a", {"v": 1}, user="sender")[0]
     site.sql("GRANT INSERT ON DATABASE plant TO USER sender")
     (error,) = site.publish("a", {"v": 2}, user="sender")

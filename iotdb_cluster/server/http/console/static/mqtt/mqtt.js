@@ -1,4 +1,4 @@
-// The MQTT view: the topics that were recently rejected, the rules, and the form that leads from one to the other.
+// The MQTT view: the topics with rejected or waiting messages, the rules, and the form for a rule.
 
 import { linkTo } from "../address.js";
 import { showCard } from "../cluster/data.js";
@@ -20,11 +20,13 @@ export function showMqtt(view) {
   const editor = make("div", { hidden: true });
   const rejectedCard = make("section", { class: "card topics" });
   const rulesCard = make("section", { class: "card rules" });
+  const waitingCard = make("section", { class: "card waiting", hidden: true });
   let rules = [];
   let rejections = [];
   let unitsPerMs = 1;
   let dropping = null; // the name of the rule that waits for confirmation
-  fill(view, editor, rejectedCard, rulesCard);
+  let discarding = null; // likewise, the topic
+  fill(view, editor, waitingCard, rejectedCard, rulesCard);
 
   /** Opens the form for a rule, or else for a new one. `message` is the sample, and `ignored` a topic to ignore. */
   function edit(rule, message = { topic: "", sample: "" }, ignored = "") {
@@ -51,12 +53,51 @@ export function showMqtt(view) {
     reload();
   }
 
-  function rejectionCells(message) {
-    const rule = rules.find(({ name }) => name === message.rule);
+  /** Runs REPLAY or DISCARD for the waiting messages of a topic filter, and reports its counts. */
+  async function resolve(verb, topic) {
+    const sql = `${verb} MQTT MESSAGES TOPIC '${topic.replaceAll("'", "''")}'`;
+    try {
+      const [counts] = await records(sql, 1, undefined, SYSTEM_DATABASE);
+      const parts = Object.entries(counts).map(([name, count]) => `${number(count)} ${name.replace("_", " ")}`);
+      note(parts.join(", "), counts.waiting > 0);
+    } catch (error) {
+      note(error.message, true);
+    }
+    reload();
+  }
+
+  function discard(topic) {
+    const isConfirmed = discarding === topic;
+    discarding = isConfirmed ? null : topic;
+    return isConfirmed ? resolve("DISCARD", topic) : draw();
+  }
+
+  function messageCells(message, count) {
     const latest = `latest: ${age(toMs(message.last_time, unitsPerMs))}, from ${message.sender}`;
     return [
-      [make("b", {}, message.topic), make("small", {}, `${countOf(message.messages, "message")}; ${latest}`)],
+      [make("b", {}, message.topic), make("small", {}, `${countOf(count, "message")}; ${latest}`)],
       [make("code", {}, shortened(message.sample)), make("small", {}, message.error)],
+    ];
+  }
+
+  function waitingCells(message) {
+    const { topic, waiting } = message;
+    const dropped = message.messages - waiting;
+    return [
+      ...messageCells(message, waiting),
+      [
+        button("Replay", () => resolve("REPLAY", topic)),
+        " ",
+        button(discarding === topic ? "Confirm discard" : "Discard", () => discard(topic)),
+        dropped > 0 && make("small", { class: "bad" }, `${countOf(dropped, "other message")} rejected`),
+      ],
+    ];
+  }
+
+  function rejectionCells(message) {
+    const rule = rules.find(({ name }) => name === message.rule);
+    return [
+      ...messageCells(message, message.messages),
       [
         button(rule ? "Edit rule" : "Add a rule", () => edit(rule, message)),
         " ",
@@ -89,10 +130,20 @@ export function showMqtt(view) {
   }
 
   function draw() {
+    const topics = rejections.toSorted((a, b) => a.topic.localeCompare(b.topic)); // rows must stay under the pointer
+    const waiting = topics.filter((message) => message.waiting > 0);
+    showCard(waitingCard, {
+      title: "Waiting for a replay",
+      headings: ["Topic", "Latest message", ""],
+      items: waiting,
+      render: waitingCells,
+      footnote: "These messages are kept. Repair the cause, and replay them.",
+    });
+    waitingCard.hidden = replayAll.hidden = waiting.length === 0;
     showCard(rejectedCard, {
       title: "Rejected topics",
       headings: ["Topic", "Latest message", ""],
-      items: rejections.toSorted((a, b) => a.topic.localeCompare(b.topic)), // rows must not move under the pointer
+      items: topics.filter((message) => !waiting.includes(message)),
       render: rejectionCells,
       whenEmpty: "None in the last day. Devices can publish to nodes that have enable_mqtt_service=true.",
       footnote: "These messages were dropped in full or in part. A rule stores the ones that follow.",
@@ -119,7 +170,8 @@ export function showMqtt(view) {
 
   const create = button("New rule", () => edit(null));
   const clients = make("a", { href: "#clients", class: "button" }, "Connected and refused devices");
-  view.append(make("p", {}, create, " ", clients));
+  const replayAll = Object.assign(button("Replay all", () => resolve("REPLAY", "#")), { hidden: true });
+  view.append(make("p", {}, create, " ", clients, " ", replayAll));
   const polling = keepAdminViewCurrent(view, "MQTT rules are for administrators", load, POLL_MS);
   return { leave: polling.stop };
 }

@@ -1,0 +1,90 @@
+"""The values of MQTT messages that wait for a repair; see docs/design/mqtt-kept-messages.md."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum, IntEnum, auto
+from typing import TypeAlias
+
+import msgspec
+
+from iotdb_cluster.common.errors import CallerError, CreationDenied
+
+KeptValue: TypeAlias = bool | int | float | str
+
+
+class PayloadFormat(IntEnum):
+    """How a message was read when it arrived. The numbers are stored."""
+
+    RULE = 0
+    LINES = 1
+    TREE = 2
+
+
+class KeptRow(msgspec.Struct, frozen=True, array_like=True):
+    """The part of a row that is not stored yet. This is a stored format.
+
+    `time` has the cluster's precision, and `remainder` the nanoseconds that were cut off it. A line or a row of the
+    tree has its measurement or device in `source`, and its `values` by name. A row under a rule instead refers to its
+    payload, by the number of its `record` and the `positions` of the values in that.
+    """
+
+    time: int
+    source: str = ""
+    labels: dict[str, str] = {}
+    values: dict[str, KeptValue] = {}
+    remainder: int = 0
+    record: int = 0
+    positions: tuple[int, ...] = ()
+
+
+class KeptContent(msgspec.Struct, frozen=True, array_like=True):
+    """What a replay needs of a message. This is a stored format.
+
+    Only lines have a `database`. Only a message under a rule has its `payload`, with the `list_keys` that divided it
+    into records.
+    """
+
+    format: PayloadFormat
+    rows: list[KeptRow]
+    database: str = ""
+    payload: bytes = b""
+    list_keys: list[str] = []
+
+
+class UnstoredValues(CallerError):
+    """The error of a message with values that can be stored after a repair. `content` has those values.
+
+    `fault` is the error of any other values, which can never be stored. `lacks_series` is set if the sender may not
+    create a series of the tree.
+    """
+
+    def __init__(self, cause: CallerError, content: KeptContent, fault: CallerError | None = None) -> None:
+        super().__init__(cause.code, cause.message, detailed_code=cause.detailed_code)
+        self.content = content
+        self.fault = fault
+        self.lacks_series = content.format is PayloadFormat.TREE and isinstance(cause, CreationDenied)
+
+    @classmethod
+    def of_rows(cls, errors: Sequence[UnstoredValues], fault: CallerError | None) -> UnstoredValues:
+        """Combine the errors of a message's rows."""
+        content = KeptContent(errors[0].content.format, [row for error in errors for row in error.content.rows])
+        combined = cls(errors[0], content, fault or next((error.fault for error in errors if error.fault), None))
+        combined.lacks_series = any(error.lacks_series for error in errors)
+        return combined
+
+
+class UnstoredMessage(msgspec.Struct, frozen=True):
+    """A published message that the cluster is asked to keep."""
+
+    topic: str
+    payload: bytes
+    error: UnstoredValues
+
+
+class KeepOutcome(Enum):
+    """What becomes of a message that the cluster is asked to keep."""
+
+    KEPT = auto()
+    REFUSED = auto()  # its sender can store nothing, so it loses nothing by keeping the message itself
+    EXCESS = auto()  # there is no room, and refusing it would block other readings

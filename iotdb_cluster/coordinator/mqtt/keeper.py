@@ -1,0 +1,139 @@
+"""Keeps the MQTT messages that can be stored after a repair, and reports what is waiting."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from iotdb_cluster.auth import AuthState, GroupedPrivilege
+from iotdb_cluster.auth.table_privileges import TablePrivilege
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage
+from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, ENTRY_BYTES_MAX, KIB
+from iotdb_cluster.common.wording import count_of
+from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable, encode_content
+from iotdb_cluster.coordinator.mqtt.quotas import AccountKey, KeptQuotas
+from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.meta.mqtt_records import account_of
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.published_messages import SAMPLE_BYTES_MAX, shown_error
+from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
+from iotdb_cluster.runtime.turns import paced
+
+INLINE_BYTES_MAX = 64 * KIB  # more is encoded on a worker thread
+CONTENT_BYTES_MAX = ENTRY_BYTES_MAX - 256 * KIB  # leaves room for the other columns
+ROW_BYTES = 100  # counted for each message, besides its texts
+WARNING_SHARE = 0.5  # of a quota
+TOPICS_SHOWN_MAX = 10
+LISTING_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node must send its report to `iotdb doctor` in time
+_REMEDY = "repair the cause and run REPLAY MQTT MESSAGES, or run DISCARD MQTT MESSAGES; see docs/mqtt-replay.md"
+
+
+class MessageKeeper:
+    """Writes messages to the table of kept messages, as far as the quotas allow."""
+
+    def __init__(self, node: NodeContext, privileges: PrivilegeChecker, table: KeptTable) -> None:
+        self._node = node
+        self._privileges = privileges
+        self._table = table
+        self.quotas = KeptQuotas(node, table)
+
+    async def keep(self, session: Session, messages: Sequence[UnstoredMessage]) -> list[KeepOutcome]:
+        """Return the outcome of each message, once those that are kept are durable. Raises CallerError."""
+        session.require_open()
+        self._privileges.require_writable()
+        state = self._node.meta.state
+        if not _has_any_grant(state.auth, session.user):
+            return [KeepOutcome.REFUSED] * len(messages)
+        are_kept = await self._write(session, messages) if state.features.kept_messages else [False] * len(messages)
+        if all(are_kept):
+            return [KeepOutcome.KEPT] * len(messages)
+        other = KeepOutcome.EXCESS if await self._can_store_anything(session) else KeepOutcome.REFUSED
+        return [KeepOutcome.KEPT if is_kept else other for is_kept in are_kept]
+
+    async def _write(self, session: Session, messages: Sequence[UnstoredMessage]) -> list[bool]:
+        node = self._node
+        sender = AccountKey(session.user, account_of(node.meta.state.auth, session.user) or "")
+        await self.quotas.prepare()
+        cost = sum(len(item.payload) for item in messages) / INLINE_BYTES_MAX + len(messages) / INLINE_ITEMS_MAX
+        rows = await run_by_cost(node.world.workers, cost, lambda: [_row(sender, session, item) for item in messages])
+        are_kept = [
+            len(row["content"]) <= CONTENT_BYTES_MAX and self.quotas.admit(sender, row["bytes"]) for row in rows
+        ]
+        if kept := {self._table.new_key(): row for row, is_kept in zip(rows, are_kept, strict=True) if is_kept}:
+            has_failed = True
+            try:
+                await self._table.write(kept)
+                has_failed = False
+            finally:
+                self.quotas.record_write(has_failed=has_failed)
+        return are_kept
+
+    async def _can_store_anything(self, session: Session) -> bool:
+        """Return whether the user may write to the tree or to an existing table, or may be able to create a table."""
+        node = self._node
+        auth = node.meta.state.auth
+        if not self._privileges.is_restricted(session.user) or any(
+            privilege == GroupedPrivilege.WRITE_DATA for _, _, privilege, _ in auth.grouped_rows(session.user, False)
+        ):
+            return True
+        access = TableAccess(node, session)
+        held = {privilege for _, grants in auth.table_grants(session.user) for _, privilege, _ in grants.rows()}
+        may_insert = TablePrivilege.INSERT in held or bool(auth.tag_grants(session.user))
+        if may_insert and TablePrivilege.CREATE in held and node.settings.auto_create_schema:
+            return True
+        async for table in paced(list(node.meta.state.tables.all_tables()) if may_insert else []):
+            is_current = node.meta.state.tables.get(table.database, table.name) is table
+            if table.is_base_table and is_current and access.granted_devices(TablePrivilege.INSERT, table):
+                return True
+        return False
+
+    async def findings(self) -> list[Finding]:
+        """Return the findings on the waiting messages of the whole cluster, if this node leads the meta group."""
+        if not self._node.meta.leads:
+            return []
+        findings = []
+        try:
+            async with self._node.deadline(LISTING_MS_MAX).timeout():
+                topics = await self._table.topics(TOPICS_SHOWN_MAX + 1)
+        except (CallerError, TimeoutError):  # the last count is still worth reporting
+            topics = []
+            if self.quotas.messages:
+                summary = f"{count_of(self.quotas.messages, 'MQTT messages')} waiting"
+                findings.append(Finding(True, summary, f"see SHOW MQTT REJECTIONS, then {_REMEDY}"))
+        for waiting in topics[:TOPICS_SHOWN_MAX]:
+            reason = waiting.error if waiting.error.isprintable() else repr(waiting.error)
+            summary = f"{count_of(waiting.messages, 'MQTT messages')} waiting on the topic {waiting.topic!r}"
+            findings.append(Finding(True, f"{summary}; last from {waiting.sender}: {reason}", _REMEDY))
+        if len(topics) > TOPICS_SHOWN_MAX:
+            findings.append(Finding(True, "MQTT messages wait on more topics", "SHOW MQTT REJECTIONS lists them"))
+
+        sender = self.quotas.largest_sender
+        for owner, share, key in (
+            ("all users", self.quotas.total_share, "mqtt_kept_total_mb"),
+            (f"user {sender.user}", self.quotas.share_of(sender), "mqtt_kept_account_mb"),
+        ):
+            if findings and share >= WARNING_SHARE:
+                text = f"the kept MQTT messages of {owner} use {share:.0%} of {key}; beyond it, readings can be lost"
+                findings.append(Finding(True, text, f"raise that key, or {_REMEDY}"))
+        return findings
+
+
+def _has_any_grant(auth: AuthState, user: str) -> bool:
+    return bool(auth.tag_grants(user) or auth.table_grants(user) or auth.grouped_rows(user, False))
+
+
+def _row(sender: AccountKey, session: Session, message: UnstoredMessage) -> dict[str, Any]:
+    content, size = encode_content(message.error.content)
+    texts = {
+        "user_name": sender.user,
+        "account": sender.account,
+        "address": session.client,
+        "topic": message.topic,
+        "sample": message.payload[:SAMPLE_BYTES_MAX].decode(errors="replace"),
+        "error": shown_error(message.error),
+    }
+    return {**texts, "content": content, "bytes": ROW_BYTES + size + sum(map(len, texts.values()))}

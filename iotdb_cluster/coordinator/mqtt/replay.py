@@ -1,0 +1,242 @@
+"""Executes REPLAY MQTT MESSAGES and DISCARD MQTT MESSAGES."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from msgspec import structs
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.kept_messages import KeptRow, PayloadFormat
+from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
+from iotdb_cluster.common.postgres.quoting import quote_string
+from iotdb_cluster.coordinator.mqtt.kept_table import KeptMessage, KeptTable, MessageKey, encode_content
+from iotdb_cluster.coordinator.mqtt.line_writer import LineMessageWriter
+from iotdb_cluster.coordinator.mqtt.quotas import KeptQuotas
+from iotdb_cluster.coordinator.mqtt.tree_writer import TreeMessageWriter
+from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.tables.results import rows_result
+from iotdb_cluster.coordinator.write.names import parse_device
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.meta.mqtt_records import account_of
+from iotdb_cluster.rpc.handler import ResultSet, Session
+from iotdb_cluster.rpc.published_messages import shown_error
+from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.runtime.turns import next_turn, paced
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables import statements as st
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.mqtt.repairs import is_settled, replay_rounds, row_key
+
+CONCURRENT_SENDERS_MAX = 32
+WRITE_VALUES_MAX = 1_000  # per write, unless a single row or a message under a rule has more
+
+
+class MessageWriters(NamedTuple):
+    """The writer for each format of payloads."""
+
+    rules: RuleWriter
+    lines: LineMessageWriter
+    tree: TreeMessageWriter
+
+
+@dataclass(slots=True)
+class _Item:
+    """A message under a rule, or one row of another message. Its write leaves the unstored `rows`, with their error."""
+
+    message: KeptMessage
+    rows: list[KeptRow]
+    rule: MqttRule | None = None
+    error: CallerError | None = None
+
+
+@dataclass(eq=False, repr=False)
+class KeptStatements:
+    """Replays and discards kept messages.
+
+    The `writers` fill only empty cells. `superseded_rows` returns in how many rows they have met another value so far.
+    """
+
+    _node: NodeContext
+    _table: KeptTable
+    _quotas: KeptQuotas
+    _writers: MessageWriters
+    _superseded_rows: Callable[[], int]
+
+    def __post_init__(self) -> None:
+        self._running = asyncio.Lock()
+
+    async def execute(self, call: StatementCall, statement: st.KeptMessagesStatement) -> ResultSet:
+        administrator = self._node.meta.state.auth.administrator
+        if call.session.user != administrator:
+            text = f"No permissions for this operation: only {administrator} can replay or discard MQTT messages"
+            raise CallerError(Status.NO_PERMISSION, text)
+        condition = _condition(statement)
+        async with self._running:
+            try:
+                if isinstance(statement, st.ReplayMqttMessages):
+                    result = await self._replay(condition)
+                else:
+                    result = rows_result("discarded:INT64", [(await self._table.discard(condition),)])
+                await self._table.clean_up()
+            finally:
+                if self._table.exists:
+                    await self._quotas.announce_removal()
+        return result
+
+    async def _replay(self, condition: str) -> ResultSet:
+        superseded = self._superseded_rows()
+        replayed = total = 0
+        async for page in self._table.pages(condition):
+            replayed += await self._replay_page(page)
+            total += len(page)
+        counts = replayed, total - replayed, self._superseded_rows() - superseded
+        return rows_result("replayed:INT64 waiting:INT64 superseded_rows:INT64", [counts])
+
+    async def _replay_page(self, page: list[KeptMessage]) -> int:
+        """Write messages, record what is left of them, and return how many are stored in full."""
+        workers = self._node.world.workers
+        keyed = [entry async for entry in paced(self._items(page))]
+        outage = None
+        for items in await workers.run(replay_rounds, keyed, pool=Pool.LONG):
+            await self._write_round(items)
+            # Older messages must not take the cells that this round may have left empty.
+            if outage := next((item.error for item in items if item.error and not is_settled(item.error)), None):
+                break
+
+        stored, changed = await workers.run(_progress, page, [item for item, _ in keyed], pool=Pool.LONG)
+        await self._table.write({key: {"bytes": 0} for key in stored})
+        await self._table.write(changed)
+        if outage is not None:
+            raise outage
+        return len(stored)
+
+    def _items(self, page: list[KeptMessage]) -> Iterator[tuple[_Item, list[Hashable]]]:
+        """Yield the items of a page, newest first, each with keys that are equal for rows that may be the same."""
+        for message in page:
+            content = message.content
+            if content.format is PayloadFormat.RULE:
+                rule = self._node.meta.state.mqtt_rules.topics.match(message.topic)
+                attributes = [] if rule is None else self._attributes(rule.database, rule.table)
+                yield _Item(message, content.rows, rule), [row_key(row, attributes) for row in content.rows]
+                continue
+            for row in reversed(content.rows):
+                if content.format is PayloadFormat.TREE:
+                    yield _Item(message, [row]), [(parse_device(row.source), row.time)]
+                else:
+                    yield _Item(message, [row]), [row_key(row, self._attributes(content.database, row.source))]
+
+    def _attributes(self, database: str, name: str) -> list[str]:
+        table = self._node.meta.state.tables.get(database.lower(), name.lower())
+        return [] if table is None else [column.name for column in table.attributes]
+
+    async def _write_round(self, items: list[_Item]) -> None:
+        by_sender: dict[Hashable, list[_Item]] = {}
+        async for item in paced(items):
+            message = item.message
+            key = message.user, message.account, message.content.format, message.content.database
+            by_sender.setdefault(key, []).append(item)
+        pending = iter(by_sender.values())
+
+        async def write_pending() -> None:
+            for own in pending:
+                for batch in _batches(own):
+                    try:
+                        await self._write(batch)
+                    except CallerError as error:
+                        for failed in batch:
+                            failed.error = error.with_traceback(None)
+                    if not all(is_settled(written.error) for written in batch):
+                        return
+                    await next_turn()
+
+        await gather_all(write_pending() for _ in range(min(len(by_sender), CONCURRENT_SENDERS_MAX)))
+
+    async def _write(self, items: list[_Item]) -> None:
+        """Write items of one sender and format."""
+        session = self._session_of(items[0].message)
+        content = items[0].message.content
+        if content.format is PayloadFormat.RULE:
+            await self._write_by_rules(session, items)
+            return
+        rows = [item.rows[0] for item in items]
+        if content.format is PayloadFormat.TREE:
+            failed = await self._writers.tree.replay(session, rows)
+        else:
+            failed = await self._writers.lines.replay(session, content.database, rows)
+        for index, item in enumerate(items):
+            item.rows = [failed[index].rest()] if index in failed else []
+            item.error = failed[index].error if index in failed else None
+
+    async def _write_by_rules(self, session: Session, items: list[_Item]) -> None:
+        matched = []
+        for item in items:
+            topic = item.message.topic
+            content = item.message.content
+            if item.rule is None or item.rule.ignores(topic):
+                item.error = semantic_error("no rule stores the topic any more: create one, or discard the message")
+            elif item.rule.list_keys != content.list_keys:
+                item.error = semantic_error(
+                    "the rule's option 'list' or 'time' has changed: set it back for the replay"
+                )
+            else:
+                kept = {row.record: row for row in item.rows}
+                matched.append((item, RuleMessage(item.rule, topic, content.payload, kept=kept)))
+        errors = await self._writers.rules.write(session, [message for _, message in matched])
+        for (item, message), error in zip(matched, errors, strict=True):
+            item.rows = list((message.kept or {}).values())
+            if item.rows:
+                item.error = error or semantic_error("the rule now leaves out these values: check its option 'fields'")
+
+    def _session_of(self, message: KeptMessage) -> Session:
+        auth = self._node.meta.state.auth
+        user = message.user if message.account else auth.administrator  # a restore can change that name
+        if account_of(auth, user) != message.account:
+            raise CallerError(Status.NO_PERMISSION, f"the account {user} that sent it was dropped: discard the message")
+        return Session(0, user, "Z", "a replay of MQTT messages", CURRENT_DIALECT)
+
+
+def _batches(items: Sequence[_Item]) -> Iterator[list[_Item]]:
+    """Divide items into writes. The newest come first, because an attribute keeps the first value that it gets."""
+    batch: list[_Item] = []
+    values = 0
+    for item in reversed(items):
+        batch.append(item)
+        values += sum(len(row.values) + len(row.positions) for row in item.rows)
+        if values >= WRITE_VALUES_MAX or item is items[0]:
+            yield batch[::-1]
+            batch = []
+            values = 0
+
+
+def _progress(page: list[KeptMessage], items: list[_Item]) -> tuple[list[MessageKey], dict[MessageKey, dict[str, Any]]]:
+    """Return the messages that are stored in full, and the changed fields of the others."""
+    unstored: dict[MessageKey, list[_Item]] = {}
+    for item in reversed(items):
+        if item.rows:
+            unstored.setdefault(item.message.key, []).append(item)
+    changed = {}
+    for key, own in unstored.items():
+        message = own[0].message
+        content = structs.replace(message.content, rows=[row for item in own for row in item.rows])
+        error = next((shown_error(item.error) for item in own if item.error and is_settled(item.error)), message.error)
+        if (error, content) != (message.error, message.content):
+            changed[key] = {"error": error, "content": encode_content(content)[0]}
+    return [message.key for message in page if message.key not in unstored], changed
+
+
+def _condition(statement: st.KeptMessagesStatement) -> str:
+    """Return the SQL condition for the messages that a statement selects."""
+    terms = [] if statement.user is None else [f"user_name = {quote_string(statement.user)}"]
+    if statement.topic_filter != "#":
+        levels = statement.topic_filter.removesuffix("/#").split("/")
+        pattern = "/".join("[^/]*" if level == "+" else re.escape(level) for level in levels)
+        end = "(?s:/.*)?" if statement.topic_filter.endswith("/#") else ""
+        terms.append(f"regexp_like(topic, {quote_string(pattern + end)})")
+    return " AND ".join(terms) or "true"

@@ -1,0 +1,43 @@
+"""Describes what a rename means for the MQTT rules and the senders of line protocol that use the old name."""
+
+from __future__ import annotations
+
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import Category, Table
+
+RULES_SHOWN_MAX = 5
+
+
+def writer_warning(state: MetaState, before: Table, change: changes.RenameTable | changes.RenameColumn) -> str:
+    """Return the warning for a rename that has been applied to a table, or "" if no writer of it is known."""
+    if not (writers := _writers(state, before)):
+        return ""
+    subject = f"Warning: '{before.full_name}' is written by {writers}."
+    fate = "kept for REPLAY MQTT MESSAGES" if state.features.kept_messages else "not stored"
+    others = f"the MQTT messages of others are {fate}, and their other writes fail"
+    if isinstance(change, changes.RenameTable):
+        advice = "Point the rules, senders and grants to the new name."
+        return f"{subject} A sender that may create the table creates it again; {others}. {advice}"
+
+    column = before.by_name.get(change.column)
+    if column is None or column.category is Category.TIME:
+        return ""
+    if column.category is Category.FIELD or not state.features.earlier_labels:
+        return f"{subject} A sender that may add columns adds '{column.name}' again; {others}."
+    text = f"{subject} Rules and lines with the tag '{column.name}' now write '{change.new_name}'"
+    if (holder := before.renamed_labels.get(change.new_name)) is not None and holder.id != column.id:
+        return f"{text}. But '{change.new_name}' no longer stands for '{holder.name}': update the writers that use it."
+    return f"{text}; other clients must use the new name."
+
+
+def _writers(state: MetaState, table: Table) -> str:
+    rules = [
+        rule.name for rule in state.mqtt_rules.all() if (rule.database, rule.table) == (table.database, table.name)
+    ]
+    writers = [f"the MQTT rule '{name}'" for name in rules[:RULES_SHOWN_MAX]]
+    if len(rules) > RULES_SHOWN_MAX:
+        writers.append("further rules")
+    if table.line_source is not None or table.spelling is not None:
+        writers.append("line protocol")
+    return " and ".join(writers)

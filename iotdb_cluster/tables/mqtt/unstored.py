@@ -1,0 +1,66 @@
+"""Works out which values of messages under rules are left after a write."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from msgspec import structs
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat, UnstoredValues
+from iotdb_cluster.common.mqtt_rules import RuleMessage
+from iotdb_cluster.tables.mqtt.repairs import is_settled
+from iotdb_cluster.tables.mqtt.rows import MessageRow, MessageRows
+from iotdb_cluster.tables.mqtt.times import ArrivalTimes
+from iotdb_cluster.tables.mqtt.values import to_text
+
+
+class RuleOutcomes(NamedTuple):
+    """The error of each message, and the latest time of arrival that was given to an unstored row, or 0."""
+
+    errors: list[CallerError | None]
+    last_arrival: int
+
+
+def with_unstored_values(
+    messages: Sequence[RuleMessage], converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes
+) -> RuleOutcomes:
+    """Give the messages with repairable values the error `UnstoredValues`. Those get the times of their rows."""
+    times = {(row.message, row.record): (time, remainder) for row, time, remainder in converted.timed}
+    kept: dict[int, list[KeptRow]] = {}
+    causes: dict[int, CallerError] = {}
+    last_arrival = 0
+    for key, (row, positions, cause) in sorted(converted.unstored.items()):
+        labels = {name: (to_text(row.values[position]) or b"").decode() for name, position in row.layout.identity}
+        if row.time_ns is not None:
+            times[key] = divmod(row.time_ns, unit_ns)
+        elif key not in times:
+            times[key] = arrivals.assign(row.device or _provisional_device(row, labels)), 0
+            last_arrival = max(last_arrival, times[key][0])
+        time, remainder = times[key]
+        rest = KeptRow(time, labels=labels, remainder=remainder, record=row.record, positions=tuple(sorted(positions)))
+        kept.setdefault(row.message, []).append(rest)
+        causes.setdefault(row.message, cause)
+
+    errors = list(converted.errors)
+    for number, rows in kept.items():
+        if is_settled(errors[number]):
+            message = messages[number]
+            content = KeptContent(PayloadFormat.RULE, rows, payload=message.payload, list_keys=message.rule.list_keys)
+            errors[number] = UnstoredValues(causes[number], content, converted.faults.get(number))
+    return RuleOutcomes(errors, last_arrival)
+
+
+def _provisional_device(row: MessageRow, labels: dict[str, str]) -> str:
+    """Return a name for the device of a row whose table or tags do not exist yet."""
+    return repr((row.layout.rule.database, row.layout.rule.table, sorted(labels.values())))
+
+
+def remove_stored_values(converted: MessageRows) -> None:
+    """Remove the values that a replay has stored from the `kept` rows of their messages."""
+    for row, _, _ in converted.timed:
+        if (kept := row.source.kept) is not None and (row.message, row.record) not in converted.failed:
+            earlier = kept.pop(row.record)
+            if positions := set(earlier.positions) - (row.layout.positions - row.layout.unplaced):
+                kept[row.record] = structs.replace(earlier, positions=tuple(sorted(positions)))

@@ -1,0 +1,63 @@
+"""Rules and lines follow renamed tags, and other renames lose no message."""
+
+import pytest
+
+from iotdb_cluster.meta import MetaState
+from tests.coordinator.mqtt.fleet import T0, TABLE_FORMATS, Fleet
+from tests.support.simulated_cluster import Trial
+
+
+def rename(fleet: Fleet, old: str, new: str) -> str:
+    return fleet.sql.message(f"ALTER TABLE {fleet.table} RENAME COLUMN {old} TO {new}")
+
+
+@pytest.mark.parametrize("form", TABLE_FORMATS)
+def test_writers_follow_renamed_tags(trial: Trial, form: str) -> None:
+    fleet = Fleet(trial, form)
+    fleet.publish({"a": 0.5})
+    assert (f"rule '{fleet.name}'" if form == "rule" else "line protocol") in rename(fleet, "site", "place")
+    rename(fleet, "place", "town")
+    rename(fleet, "unit", "machine")
+    assert fleet.publish({"t": 1, "a": 1.5}, {"t": 2, "a": 2.5, "c": 1.5}) == ["stored", "kept"]
+    assert fleet.publish({"t": 3, "a": 3.5, "b": 1.5}, user="root") == ["stored"]
+    assert fleet.send(fleet.message({"a": 9.5}, unit="other")) == ["dropped"]
+    assert fleet.rows("town, machine, a") == [("north", fleet.name, offset + 0.5) for offset in range(4)]
+    table = trial.state().tables.get(fleet.name, "rooms")
+    assert len(table.tags) == 2
+    assert MetaState.load(trial.state().dump()).tables.current(table) == table
+
+    fleet.sql(f"DROP TABLE {fleet.table}")  # the grant now names a tag that the messages seem to lack
+    assert fleet.publish({"a": 4.5}) == ["kept"]
+
+
+def test_lines_can_use_the_old_name_the_new_one_or_both(trial: Trial) -> None:
+    fleet = Fleet(trial, "lines")
+    rename(fleet, "site", "place")
+    tags = "site=a", "place=b", "site=c,place=c", "Site=d", "site=e,place=f"
+    lines = [f"rooms,{each},unit={fleet.name} a=1 {T0 + offset}" for offset, each in enumerate(tags)]
+    assert fleet.send((f"{fleet.name}/x", "\n".join(lines))) == ["kept"]
+    assert fleet.send(*((f"{fleet.name}/x", line) for line in lines)) == ["stored"] * 4 + ["kept"]
+    assert fleet.rows("place") == [("a",), ("b",), ("c",), ("d",)]
+    fleet.add_field("site", "TAG")
+    assert fleet.replay() == (2, 0, 0)
+    assert fleet.rows("site, place")[4:] == [("e", "f")]
+
+
+def test_a_rule_follows_a_tag_that_takes_the_name_of_another(trial: Trial) -> None:
+    fleet = Fleet(trial, "rule")
+    rename(fleet, "site", "place")
+    assert "no longer stands for 'place'" in rename(fleet, "unit", "site")
+    assert fleet.publish({"a": 1.5}) == ["stored"]
+    assert fleet.rows("place, site") == [("north", fleet.name)]
+
+
+@pytest.mark.parametrize("form", TABLE_FORMATS)
+@pytest.mark.parametrize("change", ["RENAME TO halls", "RENAME COLUMN a TO b"])
+def test_a_renamed_table_or_field_is_created_again_or_waited_for(trial: Trial, form: str, change: str) -> None:
+    fleet = Fleet(trial, form)
+    fleet.publish({"a": 0.5})
+    assert "REPLAY MQTT MESSAGES" in fleet.sql.message(f"ALTER TABLE {fleet.table} {change}")
+    assert fleet.publish({"t": 1, "a": 1.5}) == ["kept"]
+    assert fleet.publish({"t": 2, "a": 2.5}, user="root") == ["stored"]
+    assert fleet.replay() == (1, 0, 0)
+    assert fleet.rows("a")[-2:] == [(1.5,), (2.5,)]
