@@ -18,7 +18,6 @@ import click
 
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.runs import current_commit
-from tests.installation.known_faults import KnownFault
 from tests.installation.pairs import Pairs
 from tests.installation.plan import ROUNDS, Plan, Rounds, draw_plan, parse_rounds
 from tests.installation.presets import PRESETS
@@ -68,7 +67,6 @@ def _seeds(first: int, seeds: int | None, minutes: float | None) -> Iterable[int
 @click.option("--steps", type=parse_rounds, help="Rounds such as update:7+crash,merge, instead of the seed's.")
 @click.option("--devices", help="Only these devices write, such as rest,mqtt_rule.")
 @click.option("--processes", is_flag=True, help="Use real processes, and upgrade them from the previous release.")
-@click.option("--strict", is_flag=True, help="Fail on the known faults, too.")
 @click.option("--reduce", "reduces", is_flag=True, help="Reduce a failure to a short history.")
 @click.option("--keep-going", is_flag=True, help="Continue after a seed fails.")
 @click.option("--pairs", "reports_pairs", is_flag=True, help="Print which steps have followed and overlapped which.")
@@ -85,7 +83,6 @@ def main(
     steps: Rounds | None,
     devices: str | None,
     processes: bool,
-    strict: bool,
     reduces: bool,
     keep_going: bool,
     reports_pairs: bool,
@@ -93,8 +90,8 @@ def main(
 ) -> None:
     """Test a whole installation against a model. If a seed fails, print its history, and exit with 1."""
     logging.basicConfig(level=level.upper(), format="%(levelname)s %(name)s: %(message)s")
-    run = partial(run_on_processes if processes else simulate, excused=() if strict else tuple(KnownFault))
-    flags = " --strict" * strict + " --processes" * processes
+    run = run_on_processes if processes else simulate
+    flags = " --processes" * processes
     writers = None if devices is None else tuple(filter(None, devices.split(",")))
     given = {"rounds": steps, "devices": writers, "precision": precision}
     changes = {name: value for name, value in given.items() if value is not None}

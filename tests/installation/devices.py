@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
 from contextlib import suppress
 from random import Random
 
 from tests.installation.installation import Installation, Refusal
 from tests.installation.interfaces import INTERFACES
-from tests.installation.known_faults import KnownFault
 from tests.installation.model import Insert, Row, Violation
 from tests.installation.sessions import retry
 from tests.installation.wire import RequestFailed
@@ -22,12 +20,10 @@ LATE_SHARE = 0.4
 class Device:
     """A device, its account and its tag have the name of its interface. It learns of a rename between two attempts."""
 
-    def __init__(self, installation: Installation, unit: str, excused: Collection[KnownFault]) -> None:
+    def __init__(self, installation: Installation, unit: str) -> None:
         self._installation = installation
         self._unit = unit
         self._interface = INTERFACES[unit]
-        self._excused = excused
-        self.doubtful: list[tuple[KnownFault, Row]] = []  # acknowledged while a known fault could lose them
 
     async def run(self, rng: Random, stop: asyncio.Event) -> None:
         installation = self._installation
@@ -56,9 +52,8 @@ class Device:
         installation.table.begin(insert)
         refusals = await retry(f"a write through {self._unit}", attempt)
         installation.counts.update(readings=len(rows), resends=attempts - 1)
-        faults = [refusal.fault for refusal in refusals if refusal.fault in self._excused]
-        if faults and self._interface.port == "mqtt":
-            self.doubtful += [(faults[0], row) for row in rows]
+        if refusals and self._interface.port == "mqtt":
+            installation.waiting.append(insert)
         else:
             installation.table.acknowledge(insert, was_resent=attempts > 1)
 

@@ -12,7 +12,6 @@ from random import Random
 from tests.installation.cluster import Cluster
 from tests.installation.copies import CopyModel
 from tests.installation.interfaces import insert_statement
-from tests.installation.known_faults import KnownFault
 from tests.installation.line import Line
 from tests.installation.model import Change, Insert, Key, Row, States, TableModel
 from tests.installation.presets import WEEK
@@ -84,7 +83,6 @@ class CenterModel:
 class Refusal:
     """A time in which the operator has made valid writes fail, for one unit or for all."""
 
-    fault: KnownFault
     unit: str = ""
     has_ended: bool = False
 
@@ -115,6 +113,8 @@ class Installation:
         self.backup: Backup | None = None
         self.restores = 0  # that have replaced the table
         self.refusals: list[Refusal] = []
+        self.waiting: list[Insert] = []  # acknowledged by MQTT during a refusal, so due only after the next replay
+        self.renames: list[tuple[str, str]] = []  # of this round: the statements that undo and repeat each
         self.damaged_node = 0  # only one disk is faulty, so that an intact copy survives the loss of another node
         self._used_times: set[int] = set()
 
@@ -137,8 +137,8 @@ class Installation:
         return rng.choice(self.rows or [self.new_row(rng, "none", self.start_ms)])
 
     @contextmanager
-    def refusing(self, fault: KnownFault, unit: str = "") -> Iterator[None]:
-        refusal = Refusal(fault, unit)
+    def refusing(self, unit: str = "") -> Iterator[None]:
+        refusal = Refusal(unit)
         self.refusals.append(refusal)
         yield
         refusal.has_ended = True
@@ -176,6 +176,11 @@ class Installation:
         }
         for name in sorted(names - {self.defined.secret_name}):
             await self.edge.execute(f"DROP SECRET IF EXISTS {name} FOR USER {units}")
+
+    async def replay(self) -> None:
+        (counts,) = await self.edge.records("REPLAY MQTT MESSAGES")
+        self.note(f"root: REPLAY MQTT MESSAGES returns {counts}")
+        self.counts["replayed"] += counts["replayed"]
 
     async def keep_from(self, hour: int) -> None:
         """Set a TTL that hides the rows before an hour."""

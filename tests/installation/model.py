@@ -105,6 +105,13 @@ class TableModel:
         for key in change.keys(self.states):
             self._store(key, {change.result(key, state) for state in self.states.get(key, ABSENT)}, overlapping)
 
+    def replay(self, insert: Insert) -> None:
+        """Record that the values of an open insert have filled the cells that were empty."""
+        overlapping = [insert, *self._open[insert]]
+        for key, row in insert.rows.items():
+            filled = {Insert({key: state or row}).result(key, row) for state in self.states.get(key, ABSENT)}
+            self._store(key, filled, overlapping)
+
     def _store(self, key: Key, states: Iterable[State], later: Collection[Change]) -> None:
         """Give a row these states, and all that the `later` changes can make of them in any order."""
         reached = set(states)

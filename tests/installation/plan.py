@@ -164,4 +164,5 @@ def _with_upgrade(plan: Plan) -> Plan:
     """Add a rolling restart to the first round, in place of the steps that cannot overlap it."""
     upgrade = PlannedStep("rolling_restart", plan.seed)
     kept = [step for steps in plan.rounds[:1] for step in steps if not STEPS[step.name].conflict(STEPS[upgrade.name])]
+    kept = [step for step in kept if not STEPS[step.name].needs_upgrade]
     return replace(plan, rounds=((upgrade, *kept), *plan.rounds[1:]))

@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -22,7 +22,6 @@ from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.runtime.world import real_world
 from tests.installation.cluster import Address, Port
-from tests.installation.known_faults import KnownFault
 from tests.installation.plan import Plan
 from tests.installation.scenario import LIMIT_MS, Outcome, Scenario
 from tests.installation.sessions import PATIENCE_S
@@ -174,7 +173,7 @@ class NodeProcesses:
         self.world.workers.close()
 
 
-def run_on_processes(plan: Plan, excused: Collection[KnownFault] = tuple(KnownFault)) -> Outcome:
+def run_on_processes(plan: Plan) -> Outcome:
     """Run a plan. The directories and logs of a failed run are kept."""
     directory = Path(tempfile.mkdtemp(prefix="installation-"))
     previous = extract(PREVIOUS_RELEASE, directory)
@@ -189,7 +188,7 @@ def run_on_processes(plan: Plan, excused: Collection[KnownFault] = tuple(KnownFa
             for cluster in (edge, center):
                 for node in cluster.members:
                     cluster.start(node)
-            scenario = Scenario(plan, edge, center, excused)
+            scenario = Scenario(plan, edge, center)
             try:
                 await asyncio.wait_for(scenario.run(), LIMIT_MS / 1000)
             except Exception as error:

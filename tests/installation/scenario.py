@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import traceback
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import chain
@@ -16,12 +16,12 @@ from tests.installation.cluster import Cluster
 from tests.installation.devices import Device
 from tests.installation.installation import Installation
 from tests.installation.interfaces import INTERFACES
-from tests.installation.known_faults import KnownFault
 from tests.installation.line import Line
 from tests.installation.model import Violation
 from tests.installation.pairs import Pairs
 from tests.installation.plan import Plan, PlannedStep
 from tests.installation.steps import STEPS
+from tests.installation.steps.kept_messages import repair_and_replay
 from tests.installation.wire import RequestFailed
 
 START_DELAYS_S = (0.05, 0.3, 2.0)
@@ -52,12 +52,10 @@ class Outcome:
 
 
 class Scenario:
-    def __init__(
-        self, plan: Plan, edge: Cluster, center: Cluster, excused: Collection[KnownFault], line: Line | None = None
-    ) -> None:
+    def __init__(self, plan: Plan, edge: Cluster, center: Cluster, line: Line | None = None) -> None:
         self._plan = plan
         self._installation = Installation(edge, center, plan.seed, list(INTERFACES), line)
-        self._devices = {unit: Device(self._installation, unit, excused) for unit in plan.devices}
+        self._devices = {unit: Device(self._installation, unit) for unit in plan.devices}
         self._pairs = Pairs()
 
     async def run(self) -> None:
@@ -104,6 +102,7 @@ class Scenario:
     async def _run_round(self, steps: Sequence[PlannedStep]) -> None:
         stop = asyncio.Event()
         self._pairs.begin_round()
+        refusals = len(self._installation.refusals)
 
         async def run_steps() -> None:
             await asyncio.sleep(LEAD_S)
@@ -114,6 +113,8 @@ class Scenario:
             device.run(Random(f"{unit}:{self._plan.seed}:{steps[:1]}"), stop) for unit, device in self._devices.items()
         ]
         await asyncio.gather(run_steps(), *writers)
+        if len(self._installation.refusals) > refusals:
+            await repair_and_replay(self._installation)
 
     async def _run_step(self, step: PlannedStep) -> None:
         rng = Random(f"{step.name}:{step.seed}")
@@ -131,9 +132,6 @@ class Scenario:
         await checks.check_edge(installation, rng)
         await center_checks.check_center(installation, rng)
         await checks.check_doctor(installation, installation.edge)
-        for device in self._devices.values():
-            installation.counts.update(fault.value for fault, row in device.doubtful if row not in installation.rows)
-            device.doubtful.clear()
 
     def outcome(self, error: Exception | None, digest: str = "") -> Outcome:
         installation = self._installation

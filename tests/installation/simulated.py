@@ -6,7 +6,7 @@ import asyncio
 import gc
 import logging
 import sys
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -31,7 +31,6 @@ from iotdb_cluster.simulation.swarm import cheap_passwords
 from iotdb_cluster.simulation.thresholds import draw_thresholds, preset, use_thresholds
 from iotdb_cluster.simulation.world import Simulation
 from tests.installation.cluster import Address, Port
-from tests.installation.known_faults import KnownFault
 from tests.installation.line import Line, LineChannel
 from tests.installation.machines import DISK_RESERVE_BYTES, GRACE_S, DiskCopy, Machines
 from tests.installation.plan import Plan
@@ -169,7 +168,7 @@ def _rare_collections() -> Iterator[None]:
         gc.collect()
 
 
-def simulate(plan: Plan, excused: Collection[KnownFault] = tuple(KnownFault)) -> Outcome:
+def simulate(plan: Plan) -> Outcome:
     nodes.warm_up_parsers()
     with (
         cheap_passwords(),
@@ -184,7 +183,7 @@ def simulate(plan: Plan, excused: Collection[KnownFault] = tuple(KnownFault)) ->
         center = SimulatedNodes(simulation, CENTER_NODE, plan.choice("center_nodes"), center_settings)
         line = Line(simulation, center, plan.choice("round_trip_ms"))
         edge = SimulatedNodes(simulation, 1, plan.nodes, plan.settings, line)
-        scenario = Scenario(plan, edge, center, excused, line)
+        scenario = Scenario(plan, edge, center, line)
         try:
             simulation.run(scenario.run(), LIMIT_MS)
         except Exception as error:

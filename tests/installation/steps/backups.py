@@ -11,7 +11,6 @@ from iotdb_cluster.backup.restore.reasons import InsertReason
 from tests.installation.checks import Reader, names_in, refresh_views
 from tests.installation.cluster import Cluster
 from tests.installation.installation import Backup, Installation
-from tests.installation.known_faults import KnownFault
 from tests.installation.model import Violation, check_rows
 from tests.installation.sessions import Sessions, password_of
 from tests.installation.steps.registry import Subject, step
@@ -61,6 +60,7 @@ def lose_all_nodes(cluster: Cluster) -> None:
 
 def go_back_to(installation: Installation, backup: Backup) -> None:
     installation.restores += 1
+    installation.waiting.clear()  # they may have reached the lost table
     installation.table.replace(backup.states)
     installation.defined = deepcopy(backup.definitions)
     installation.at_center.has_view_break = True
@@ -94,15 +94,16 @@ async def restore_copy(installation: Installation, rng: Random) -> None:
     await installation.edge.execute("DROP DATABASE IF EXISTS rescued")
 
 
-@step(changes=Subject.BACKUP | Subject.TABLE, needs=DEFINITIONS)
+@step(changes=Subject.BACKUP | Subject.TABLE, needs=DEFINITIONS, needs_upgrade=True)
 async def drop_and_restore_table(installation: Installation, rng: Random) -> None:
     backup = await _take_backup(installation)
-    with installation.refusing(KnownFault.DROPPED_TABLE):
+    with installation.refusing():
         await installation.edge.execute("DROP TABLE IF EXISTS {table}")
         go_back_to(installation, backup)
         await asyncio.sleep(rng.uniform(0, 2))
         table = installation.defined.names["table"].removeprefix("cold.")
         await restore_latest(installation.edge, rng, "exists", database="cold", table=table)
+    await installation.replay()
     await installation.define_views()
 
     # A grant on the database no longer follows a tag that was renamed in the dropped table.

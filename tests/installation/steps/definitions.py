@@ -6,8 +6,7 @@ import asyncio
 from random import Random
 
 from tests.installation.installation import Installation
-from tests.installation.known_faults import KnownFault
-from tests.installation.model import Row
+from tests.installation.model import FIELDS, Row
 from tests.installation.queries import (
     HOUR,
     draw_range,
@@ -19,25 +18,31 @@ REACTION_S_MAX = 3.0  # between two statements that an operator types
 LIVE_HOURS_MIN = 2
 
 
-@step(2, changes=Subject.COLUMNS, needs=Subject.TABLE)
+@step(2, changes=Subject.COLUMNS, needs=Subject.TABLE | Subject.ACCOUNTS, needs_upgrade=True)
 async def rename_column(installation: Installation, rng: Random) -> None:
     names = installation.defined.names
     column = rng.choice(Row._fields[1:])
     new_name = f"{names[column]}x"
-    with installation.refusing(KnownFault.RENAMED_COLUMN):
+    with installation.refusing():
         statement = f"ALTER TABLE {{table}} RENAME COLUMN IF EXISTS {names[column]} TO {new_name}"
         await installation.edge.execute(statement)
+        if column in FIELDS:  # writers follow a tag
+            undo = f"ALTER TABLE {{table}} RENAME COLUMN IF EXISTS {new_name} TO {names[column]}"
+            installation.renames.append((undo, statement))
         await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
         names[column] = new_name
         await installation.admit_devices()
 
 
-@step(changes=Subject.COLUMNS, needs=Subject.TABLE)
+@step(changes=Subject.COLUMNS, needs=Subject.TABLE | Subject.ACCOUNTS, needs_upgrade=True)
 async def rename_table(installation: Installation, rng: Random) -> None:
     names = installation.defined.names
     new_name = f"{names['table']}x"
-    with installation.refusing(KnownFault.RENAMED_TABLE):
-        await installation.edge.execute(f"ALTER TABLE IF EXISTS {{table}} RENAME TO {new_name.removeprefix('cold.')}")
+    with installation.refusing():
+        statement = f"ALTER TABLE IF EXISTS {names['table']} RENAME TO {new_name.removeprefix('cold.')}"
+        undo = f"ALTER TABLE IF EXISTS {new_name} RENAME TO {names['table'].removeprefix('cold.')}"
+        await installation.edge.execute(statement)
+        installation.renames.append((undo, statement))
         await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
         names["table"] = new_name
         await installation.admit_devices()
@@ -107,12 +112,12 @@ async def change_grant(installation: Installation, _: Random) -> None:
     sites ^= {"east"}
 
 
-@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER)
+@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER, needs_upgrade=True)
 async def replace_account(installation: Installation, rng: Random) -> None:
     """Create the accounts of some devices again, while those keep trying to connect."""
 
     async def replace(unit: str) -> None:
-        with installation.refusing(KnownFault.MISSING_ROLE, unit):
+        with installation.refusing(unit):
             await installation.edge.execute(f"DROP USER {unit}", repeated="not exist")
             await installation.create_user(unit)
             await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))

@@ -8,7 +8,6 @@ from random import Random
 
 from tests.installation.cluster import Cluster
 from tests.installation.installation import Backup, Definitions, Installation
-from tests.installation.known_faults import KnownFault
 from tests.installation.machines import DiskCopy
 from tests.installation.steps.backups import DEFINITIONS, finish_recovery, go_back_to, lose_all_nodes, restore_latest
 from tests.installation.steps.registry import Subject, step
@@ -63,7 +62,7 @@ async def replace_edge(installation: Installation, rng: Random) -> None:
     installation.damaged_node = 0
     installation.backup = None
     go_back_to(installation, Backup({}, Definitions(installation.defined.oldest_hour)))
-    with installation.refusing(KnownFault.MISSING_ROLE):
+    with installation.refusing():
         await installation.set_up_edge(rng)
     await finish_recovery(installation)
 

@@ -42,7 +42,7 @@ REASONS = {
     Subject.TTL: "it is undefined whether a statement or a backup includes rows that are just expiring",
     Subject.OVERWRITES: "a correction can undo a concurrent overwrite, as the manual says",
     Subject.CUSTOMER: "the model must know the customer's sites during a statement or a backup",
-    Subject.ACCOUNTS: "the model must know the accounts that a backup has, and each is replaced once at a time",
+    Subject.ACCOUNTS: "the model must know a backup's accounts, and a dropped account's messages cannot be replayed",
     Subject.ATTRIBUTES: "the model has one value for each attribute",
     Subject.LINK: "one step would undo the state of the link that the other waits for",
     Subject.BACKUP: "the model has one backup, and one database for its copy",
@@ -64,6 +64,7 @@ class Step:
     needs: Subject
     nodes_min: int
     is_simulated: bool  # it needs `Cluster.machines`, which real processes lack
+    needs_upgrade: bool  # it cannot run while a node has the previous release
 
     def conflict(self, other: Step) -> str:
         """Return why the two steps cannot overlap, or an empty string."""
@@ -81,11 +82,12 @@ def step(
     needs: Subject = Subject.NONE,
     nodes_min: int = 1,
     is_simulated: bool = False,
+    needs_upgrade: bool = False,
 ) -> Callable[[Action], Action]:
     """Declare a step, which has the name of its function."""
 
     def declare(action: Action) -> Action:
-        STEPS[action.__name__] = Step(action, weight, changes, needs, nodes_min, is_simulated)
+        STEPS[action.__name__] = Step(action, weight, changes, needs, nodes_min, is_simulated, needs_upgrade)
         return action
 
     return declare
