@@ -216,6 +216,8 @@ class World:
     """Free all unreachable reference cycles. No other thread runs meanwhile."""
     open_channel: Callable[[Endpoint], Channel] = no_channel
     """Return a channel from a link to its center. Raises ChannelError."""
+    time_zone: str = "UTC"
+    """The name or offset of the machine's time zone. A simulation does not depend on the machine that runs it."""
 
 
 def disk_is_full(error: BaseException | None) -> bool:

@@ -33,6 +33,7 @@ from iotdb_cluster.server.http.link_channel import HttpChannel
 from iotdb_cluster.server.http.listener import start_influx, start_web
 from iotdb_cluster.server.http.machine_routes import MachineRoutes
 from iotdb_cluster.server.launch import run_in_home
+from iotdb_cluster.server.local_zone import machine_zone
 from iotdb_cluster.server.memory import machine_stats, process_usage, usable_bytes
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import PortThread
@@ -153,7 +154,11 @@ def _run(configuration: _Configuration) -> int:
 async def _serve(configuration: _Configuration) -> str:
     """Run the node until a stop is requested, and return the reason for the stop."""
     world, settings, link = real_world(usable_bytes()), configuration.loaded.settings, configuration.link
-    world = replace(world, open_channel=lambda endpoint: HttpChannel(node.settings, world.workers, endpoint))
+    world = replace(
+        world,
+        time_zone=machine_zone(),
+        open_channel=lambda endpoint: HttpChannel(node.settings, world.workers, endpoint),
+    )
     facts = ProcessFacts(os.getpid(), iotdb_cluster.__version__)
     own_addresses = [(host, port) for _, host, port in own_ports(settings)]
     addresses = list(dict.fromkeys([*own_addresses, *shared_ports(configuration.machine).values()]))

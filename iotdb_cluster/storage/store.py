@@ -9,6 +9,7 @@ import re
 import threading
 from bisect import bisect_left, insort
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from datetime import UTC, tzinfo
 from itertools import filterfalse
 from typing import Self
 
@@ -69,6 +70,7 @@ class Store:
         self.shared_shards_min = 0
         self.file_version = SUMMARIES_VERSION  # of new chunk files; every node of the cluster must be able to read it
         self.ticks_per_second = 1_000  # the unit of the timestamps
+        self.summary_zone: tzinfo = UTC  # the segments of new files also end at its midnights
         self.current_partition: float = -math.inf  # by the clock; earlier time partitions get only late rows or imports
         self.last_points = LatestCache()
         self.corrupt: dict[ShardId, str] = {}

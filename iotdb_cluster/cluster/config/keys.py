@@ -57,6 +57,7 @@ RELOADABLE_SETTINGS = frozenset(
         "rpc_tls_optional",
         "slow_query_threshold_ms",
         "storage_group_level",
+        "summary_time_zone",
         "web_plain_passwords",
         "write_timeout_ms",
     }
@@ -455,6 +456,8 @@ _ENGINE: list[ConfigKey] = [
     ConfigKey("compaction_write_throughput_mb_per_sec", ENGINE_FILE, "renamed", "",
         "merge_write_throughput_mb_per_sec in "
         "0.13", "compaction_bytes_per_s", "megabytes"),
+    _e("summary_time_zone", "", "summary_time_zone", "time_zone", "time zone, such as Europe/Berlin, whose days and "
+       "months new files summarize besides those of UTC; it changes no result. Empty: the machine's zone"),
     _e("scrub_interval_ms", "604800000", "scrub_interval_ms", "count", "time between the beginnings of two passes in "
        "which the node verifies and repairs all its files; 0 disables them"),
     _e("scrub_throughput_mb_per_sec", "8", "scrub_bytes_per_s", "megabytes", "rate limit for the reads of those "

@@ -19,6 +19,7 @@ from iotdb_cluster.common.limits import MIB, PROCESSES_MAX
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.meta import NodeAddress
+from iotdb_cluster.rpc.zones import canonical_zone
 from iotdb_cluster.schema.inference import InferenceRules
 
 SEGMENT_BYTES_MIN = 16 * MIB  # a segment must hold one Raft Ready, which can have several entries of 4 MiB
@@ -287,6 +288,13 @@ def _parse_label(text: str) -> str:
     return text
 
 
+def _parse_time_zone(text: str) -> str:
+    try:
+        return text and canonical_zone(text)
+    except ValueError:
+        raise ValueError("expected a region such as Europe/Berlin, or an offset such as +05:30") from None
+
+
 def _parse_seeds(text: str) -> tuple[NodeAddress, ...]:
     seeds = tuple(parse_seed(item) for item in text.split(",") if item.strip())
     if not seeds:
@@ -336,6 +344,7 @@ _PARSERS: dict[str, Callable[[str], Any]] = {
     "seeds": _parse_seeds,
     "addresses": _parse_address_map,
     "user": _parse_user,
+    "time_zone": _parse_time_zone,
     "label": _parse_label,
     "host": normalize_host,
     "listen": lambda text: "" if normalize_host(text) in ("0.0.0.0", "::") else normalize_host(text),

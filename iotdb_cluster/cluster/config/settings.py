@@ -116,6 +116,7 @@ class Settings:
     memtable_flush_age_ms: int = limits.MEMTABLE_FLUSH_AGE_MS
     shared_shards_min: int = limits.SHARED_SHARDS_MIN
     compaction_bytes_per_s: int = limits.COMPACTION_BYTES_PER_S
+    summary_time_zone: str = ""  # empty: the machine's
     scrub_interval_ms: int = 604_800_000  # 0: never
     scrub_bytes_per_s: int = 8 * limits.MIB
     log_segment_bytes: int = limits.LOG_SEGMENT_BYTES

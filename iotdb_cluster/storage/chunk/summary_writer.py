@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Sequence
+from datetime import UTC, tzinfo
 
 import numpy as np
 from crc32c import crc32c
@@ -12,6 +13,7 @@ from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.chunk.midnights import midnights_near
 from iotdb_cluster.storage.chunk.summaries import ColumnField, Summaries
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION
 from iotdb_cluster.storage.codecs.numbers import EncodingHints, decimals_of, encode_lines
@@ -64,12 +66,18 @@ def _bucket_lengths(times: Int64Array, starts: Int64Array, rows_min: float, tick
     return lengths
 
 
-def segment_offsets(times: Int64Array, counts: Int64Array, rows_min: float, ticks_per_second: int) -> Int64Array:
-    """Cut the rows of devices at the multiples of their buckets' length. Return the first rows, and the end."""
+def segment_offsets(
+    times: Int64Array, counts: Int64Array, rows_min: float, ticks_per_second: int, zone: tzinfo = UTC
+) -> Int64Array:
+    """Cut the rows of devices at the multiples of their buckets' length, and at the midnights of a zone.
+
+    Return the first rows, and the end. A device with too few rows for any buckets is not cut.
+    """
     starts = offsets_of(counts)
     lengths = _bucket_lengths(times, starts, rows_min, ticks_per_second)
     if not lengths.any():
         return starts
+
     if (lengths == lengths[0]).all():  # numpy divides by a scalar several times faster
         buckets = times // lengths.item(0)
     else:
@@ -77,6 +85,17 @@ def segment_offsets(times: Int64Array, counts: Int64Array, rows_min: float, tick
     is_first = np.empty(len(times) + 1, np.bool_)
     np.not_equal(buckets[1:], buckets[:-1], out=is_first[1:-1])
     is_first[starts] = True
+    (offsets,) = is_first.nonzero()
+
+    # Short buckets usually end at the midnights anyway, which the segments show without a pass over the rows.
+    has_buckets = lengths[starts.searchsorted(offsets[:-1], "right") - 1] > 0
+    firsts, lasts = times[offsets[:-1][has_buckets]], times[offsets[1:][has_buckets] - 1]
+    midnights = midnights_near(firsts, zone, ticks_per_second)
+    if np.array_equal(midnights.searchsorted(firsts, "right"), midnights.searchsorted(lasts, "right")):
+        return offsets
+
+    days = midnights.searchsorted(times, "right")
+    is_first[1:-1] |= (days[1:] != days[:-1]) & (lengths > 0).repeat(counts)[1:]
     return is_first.nonzero()[0]
 
 
@@ -106,9 +125,12 @@ def _compressible_terms(high: Float64Array, low: Float64Array, samples: Array) -
 class SummaryWriter:
     """Collects the summaries of a group while its rows are written. `density` is the share of cells with a value."""
 
-    def __init__(self, keys: Sequence[SeriesKey], ticks_per_second: int, density: float, hints: EncodingHints) -> None:
+    def __init__(
+        self, keys: Sequence[SeriesKey], ticks_per_second: int, zone: tzinfo, density: float, hints: EncodingHints
+    ) -> None:
         self._keys = keys
         self._ticks_per_second = ticks_per_second
+        self._zone = zone
         self._rows_min = SEGMENT_ROWS_MIN / density
         self._hints = hints
         self._segment_count = 0
@@ -118,7 +140,7 @@ class SummaryWriter:
     def add(self, counts: Int64Array, rows: RowSet) -> None:
         """Summarize the next rows, of which `counts[i]` belong to one device."""
         times = rows.times
-        offsets = segment_offsets(times, counts, self._rows_min, self._ticks_per_second)
+        offsets = segment_offsets(times, counts, self._rows_min, self._ticks_per_second, self._zone)
         self._segments.append(np.stack((np.diff(offsets), times[offsets[:-1]], times[offsets[1:] - 1])))
         for column, pieces in zip(rows.columns, self._states, strict=True):
             if column is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, tzinfo
 from itertools import compress
 
 import numpy as np
@@ -64,10 +65,12 @@ class ChunkWriter:
         *,
         version: int = layout.SUMMARIES_VERSION,
         ticks_per_second: int = 1_000,
+        summary_zone: tzinfo = UTC,
         page_filters: bool = False,
     ) -> None:
         self.version = version
         self.ticks_per_second = ticks_per_second  # the unit of the timestamps
+        self._summary_zone = summary_zone
         self._long_pages = LongPages(page_rows, LONG_PAGE_SECONDS_MAX * ticks_per_second)
         self._out = _ChunkOutput(files, path)
         self.level = level
@@ -143,7 +146,8 @@ class ChunkWriter:
         self, series: Sequence[tuple[str, DataType]], with_summaries: bool, density: float
     ) -> StatisticsWriter | None:
         if with_summaries and self.version >= layout.SUMMARIES_VERSION:
-            return StatisticsWriter(series, SummaryWriter(series, self.ticks_per_second, density, self._summary_hints))
+            summaries = SummaryWriter(series, self.ticks_per_second, self._summary_zone, density, self._summary_hints)
+            return StatisticsWriter(series, summaries)
         return StatisticsWriter(series, None)
 
     def _write_directory(self) -> bytes:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
+from datetime import tzinfo
 from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -38,6 +39,7 @@ class JobStore(Protocol):
     shared: SharedFiles
     file_version: int
     ticks_per_second: int
+    summary_zone: tzinfo
 
     @property
     def first_open_partition(self) -> float: ...
@@ -88,7 +90,11 @@ def write_files(
 ) -> Generator[int, None, list[WrittenFile | None]]:
     """Write several chunk files at the same time, each as `write_file` does. A failure discards all of them."""
     new_writer = partial(
-        ChunkWriter, version=store.file_version, ticks_per_second=store.ticks_per_second, page_filters=True
+        ChunkWriter,
+        version=store.file_version,
+        ticks_per_second=store.ticks_per_second,
+        summary_zone=store.summary_zone,
+        page_filters=True,
     )
     writers: list[ChunkWriter] = []
     written: list[WrittenFile | None] = []
