@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -23,6 +24,7 @@ from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob, is_permanent
+from iotdb_cluster.coordinator.jobs.time_shares import fair_share
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup, current_view
 from iotdb_cluster.coordinator.views.gaps import Interruption
@@ -35,12 +37,14 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import RecordRefresh
 
 if TYPE_CHECKING:
+    from iotdb_cluster.coordinator.views.ranges import RefreshResult
     from iotdb_cluster.coordinator.views.refresher import ViewRefresher
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.rollups.jobs")
 
-PAUSE_MS_MIN, LAG_TARGET_MS = 5_000, 45_000
-PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one recomputes the whole current window
+PAUSE_MS_MIN, LAG_TARGET_MS = 5_000, 50_000
+PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one rewrites the current window
+TIME_SHARE = 1 / 3  # for the work of all views together, unless a client waits or windows would freeze
 RETRY_MS = 1_000
 CURRENT_LAG_MS_MAX = 60_000
 ROUND_MS_MIN = 200  # between the starts of refreshes that leave work
@@ -65,10 +69,20 @@ class ViewProgress:
     finished: int = 0
     completed: int = 0
     requested: int = 0
+    awaited_ms: float = -math.inf  # when that client last asked
+    prompted: int = 0  # the first refresh that begins after the last one of its source
+    demand: float = 0  # the share of time that would keep it current
+    rested_ms: float = 0  # when its last work is within its share
     failure: RefreshFailure | None = None
     refresher: ViewRefresher | None = None
     counters: Counter[str] = field(default_factory=Counter)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
+
+    def retire_refresher(self) -> None:
+        if self.refresher is not None:
+            self.refresher.close()
+        self.refresher = None
+        self.demand = 0
 
 
 class RollupJobs:
@@ -92,11 +106,19 @@ class RollupJobs:
                 progress.completed = 0
                 progress.due_ms = 0
             jobs.append(RecurringJob(("view", view.id), self._delay_ms(progress), partial(self._catch_up, progress)))
-        self.progress = current if self._node.meta.leads else {}
+        previous, self.progress = self.progress, current if self._node.meta.leads else {}
+        for view_id, progress in previous.items():
+            if view_id not in self.progress:
+                progress.retire_refresher()
         return jobs
 
     def _delay_ms(self, progress: ViewProgress) -> float:
-        return 0 if progress.requested > progress.finished else progress.due_ms - self._clock.monotonic_ms()
+        if progress.requested > progress.finished:
+            return 0
+        now_ms = self._clock.monotonic_ms()
+        due_ms = now_ms if progress.prompted > progress.finished else progress.due_ms
+        is_awaited = progress.requested > progress.completed and now_ms < progress.awaited_ms + 2 * AWAIT_MS
+        return (due_ms if is_awaited else max(due_ms, progress.rested_ms)) - now_ms
 
     async def _catch_up(self, progress: ViewProgress) -> None:
         while (
@@ -121,11 +143,13 @@ class RollupJobs:
         try:
             refresher = await self._refresher(progress)
             began_ms = self._clock.monotonic_ms()  # loading the libraries is not a recurring cost
-            result = await refresher.refresh(self._interruption(progress))
+            result = await self._refresh_in_share(progress, refresher)
         except RefreshSuperseded:
             return None
         except CallerError as error:
             is_lasting = is_permanent(error)
+            if isinstance(error, RollupStopped):
+                progress.retire_refresher()
             progress.was_stopped |= isinstance(error, RollupStopped)
             progress.due_ms = self._clock.monotonic_ms() + (PAUSE_MS_MIN if is_lasting else RETRY_MS)
             return RefreshFailure(error.message, is_lasting, not isinstance(error, RollupStopped))
@@ -142,12 +166,26 @@ class RollupJobs:
             progress.due_ms = now_ms + self._pause_ms(refresher, now_ms - began_ms)
         for downstream in self.progress.values():
             if self._upstream(downstream) is progress:  # otherwise the pauses along a chain would add up
-                downstream.requested = self._begun + 1
+                downstream.prompted = self._begun + 1
         if result.window_error is not None:
             return RefreshFailure(result.window_error.message, is_lasting=True, may_quote_rows=True)
         if result.is_complete:
             progress.completed, progress.current_ms = number, current_ms
         return None
+
+    async def _refresh_in_share(self, progress: ViewProgress, refresher: ViewRefresher) -> RefreshResult:
+        """Run a refresh, and let the view rest until the time of that work is within its share."""
+        result = None
+        try:
+            result = await refresher.refresh(self._interruption(progress))
+            return result
+        finally:
+            progress.demand = 1 if result is not None and not result.is_complete else refresher.busy_ms / LAG_TARGET_MS
+            share = fair_share(TIME_SHARE, (other.demand for other in self.progress.values() if other is not progress))
+            rest_ms = min(refresher.busy_ms * (1 / share - 1), self._pause_ms_max(refresher))
+            if result is None:  # it has probably waited for another node, and not worked
+                rest_ms = min(rest_ms, refresher.busy_ms)
+            progress.rested_ms = self._clock.monotonic_ms() + rest_ms
 
     def _interruption(self, progress: ViewProgress) -> Interruption:
         since_ms = progress.current_ms if progress.attempted_ms is None else progress.attempted_ms
@@ -169,19 +207,22 @@ class RollupJobs:
             return ViewRefresher(self._services, binding, progress.counters)
 
         if progress.refresher is None or progress.refresher.binding != binding:
+            progress.retire_refresher()
             await self._services.queries.load()
             progress.refresher = await self._node.world.workers.run(create, pool=Pool.LONG)
         return progress.refresher
 
     def _pause_ms(self, refresher: ViewRefresher, duration_ms: float) -> float:
-        """Return the pause after a refresh. With a short TTL, each window must be refreshed before it freezes."""
         pause_ms = max(PAUSE_MS_MIN, min(PAUSE_PER_DURATION * duration_ms, LAG_TARGET_MS - 2 * duration_ms))
-        window_ms = (refresher.windows.length + refresher.binding.rollup.lookback) / PER_MS[
-            self._node.settings.timestamp_precision
-        ]
+        return min(pause_ms, self._pause_ms_max(refresher))
+
+    def _pause_ms_max(self, refresher: ViewRefresher) -> float:
+        """Return the longest pause after which each window is still refreshed before a TTL freezes it."""
+        reach = refresher.windows.length + refresher.binding.rollup.lookback
+        window_ms = reach / PER_MS[self._node.settings.timestamp_precision]
         ttls_ms = {refresher.binding.ttl_ms, *refresher.binding.source_ttls.by_path.values()}
         margins_ms = [ttl_ms - window_ms for ttl_ms in ttls_ms if ttl_ms is not None and ttl_ms > window_ms]
-        return min([pause_ms, *(max(ROUND_MS_MIN, margin_ms / 4) for margin_ms in margins_ms)])
+        return min([math.inf, *(max(ROUND_MS_MIN, margin_ms / 4) for margin_ms in margins_ms)])
 
     async def _record(self, progress: ViewProgress) -> None:
         """Store in the catalog since when a view is stale, so that its lag outlasts this leader."""
@@ -208,6 +249,7 @@ class RollupJobs:
             return RefreshOutcome(ticket, False, RefreshFailure("the cluster is read-only or being restored", True))
         if progress.completed <= ticket[2]:
             progress.requested = max(progress.requested, ticket[2] + 1)
+            progress.awaited_ms = self._clock.monotonic_ms()
             self._services.scheduler.start_due()
             await completes_within(progress.ended.wait(), min(AWAIT_MS, deadline.left_ms / 2))
         failure = progress.failure if progress.finished > ticket[2] else None

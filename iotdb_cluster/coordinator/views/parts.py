@@ -14,6 +14,7 @@ from iotdb_cluster.common.time_ranges import Intervals, intersect
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.views.changes import StaleRange, clipped
+from iotdb_cluster.coordinator.views.health import current_time
 from iotdb_cluster.coordinator.views.slices import SLICE_MS, SliceWriter
 from iotdb_cluster.query.budget import is_over_budget
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, EVERYTHING, NOTHING, SEPARATOR, GroupScope, LabelChoice
@@ -26,6 +27,9 @@ DIVISIONS = 4  # of a part that has failed
 UNFINISHED_SLICES_MAX = tunable(256, tiny_views=2)
 FAILED_GROUPS_MAX = 1_000  # that are set aside in one window
 RETRIED_GROUPS_MAX = 16  # of those, one by one in each refresh
+# An open window is computed for all groups once this share and number of its devices have changed.
+BUSY_SHARE_MIN = 0.25
+BUSY_DEVICES_MIN = tunable(32, tiny_views=2)
 KEPT_KEYS_MAX = tunable(100_000, tests=(2,))  # of the failed and changed groups of all unfinished slices
 
 
@@ -47,6 +51,7 @@ class SliceProgress:
     suspects: list[GroupScope] = field(default_factory=list)  # the divisions of its parts that have failed
     failed: dict[str, CallerError] = field(default_factory=dict)  # by key; passes leave these groups out
     unconfined: CallerError | None = None  # an error that was not traced to single groups
+    passes: int = 0  # that have begun
     load: float = 0  # the highest of any part
     has_rows: bool = False
 
@@ -90,22 +95,26 @@ class SliceParts:
             return
         count = self._device_count = await self._reads.device_count(ALL_GROUPS)
         if not self._cut_count / 2 <= count <= self._cut_count * 1.25:
-            self._cuts = await self._cuts_of(ALL_GROUPS, count)
+            parts = min(PARTS_MAX, math.ceil(count / self._part_devices))
+            cuts = (await self._reads.spaced_keys(ALL_GROUPS, parts))[1:] if parts > 1 else []
+            if cuts != self._cuts:
+                self._writer.open_windows.drop_states()
+            self._cuts = cuts
             self._cut_count = count
         if self._writer.binding.source.view is not None:
             self._recount_ms = now_ms + RECOUNT_MS
-
-    async def _cuts_of(self, scope: GroupScope, devices: int) -> list[str]:
-        parts = min(PARTS_MAX, math.ceil(devices / self._part_devices))
-        return (await self._reads.spaced_keys(scope, parts))[1:] if parts > 1 else []
 
     async def share_of(self, groups: LabelChoice) -> float:
         """Return the size of some groups relative to a part of all groups. It is above 0 and at most 1."""
         if groups.is_all:
             return 1
+        return min(1, max(1, await self._devices_in(groups)) * (len(self._cuts) + 1) / max(1, self._device_count))
+
+    async def _devices_in(self, groups: LabelChoice) -> int:
+        if groups.is_all:
+            return self._device_count
         is_known = self._reads.labels.names_devices(groups)
-        count = len(groups) if is_known else await self._reads.device_count(GroupScope(groups))
-        return min(1, max(1, count) * (len(self._cuts) + 1) / max(1, self._device_count))
+        return len(groups) if is_known else await self._reads.device_count(GroupScope(groups))
 
     # --- unfinished slices --------------------------------------------------------------------------------------------
 
@@ -143,12 +152,14 @@ class SliceParts:
         """Compute parts of a slice until the deadline. The errors of its rows are raised if it has several windows."""
         self.unfinished = [item for item in self.unfinished if item is not progress]
         progress.load = 0
+        may_pause = self.may_pause and progress.high < current_time(self._node)
         is_resumable = progress.is_one_window  # after an error, a longer slice starts again as shorter ones
         try:
             failed_before = list(progress.failed)
             while progress.has_work:
                 await self._compute_next(progress)
-                if deadline.passed and (self.may_pause or progress.error):
+                # A slice that changes during every pause would never be finished.
+                if deadline.passed and (progress.error or (may_pause and progress.passes == 1)):
                     break
             await self._retry(progress, failed_before, deadline)
             is_resumable = True
@@ -158,18 +169,27 @@ class SliceParts:
                 self._remember(progress)
             self._failed_last = frozenset(progress.failed) or self._failed_last
 
+    async def _begin_pass(self, progress: SliceProgress) -> None:
+        groups = progress.changed
+        is_open = (progress.low, progress.high) in self._writer.open_windows.bounds
+        devices = await self._devices_in(groups) if is_open or self._cuts else 0
+        if is_open and devices >= max(BUSY_DEVICES_MIN, BUSY_SHARE_MIN * self._device_count):
+            groups = EVERYTHING  # devices that take turns would otherwise lose their states
+        cuts = self._cuts if groups.is_all or devices > self._part_devices else []
+        progress.parts = GroupScope(groups).divided(cuts)
+        progress.changed = NOTHING
+        progress.passes += 1
+
     async def _compute_next(self, progress: SliceProgress) -> None:
         # A pass ends before the next begins, or constant changes would keep its last parts from being computed.
         if not (progress.parts or progress.suspects):
-            is_large = bool(self._cuts) and await self.share_of(progress.changed) == 1
-            progress.parts = GroupScope(progress.changed).divided(self._cuts if is_large else ())
-            progress.changed = NOTHING
+            await self._begin_pass(progress)
 
         queue = progress.parts or progress.suspects
         scope = replace(queue[0], excluded=queue[0].excluded.union(progress.failed))
         patience = self._node.deadline(4 * SLICE_MS)
         try:
-            await self._compute(progress, scope)
+            await self._compute(progress, scope, recurs=queue is progress.parts)
         except CallerError as error:
             if not progress.is_one_window:
                 raise
@@ -184,8 +204,8 @@ class SliceParts:
         else:
             del queue[0]
 
-    async def _compute(self, progress: SliceProgress, scope: GroupScope) -> None:
-        outcome = await self._writer.refresh(progress.low, progress.high, scope)
+    async def _compute(self, progress: SliceProgress, scope: GroupScope, *, recurs: bool = False) -> None:
+        outcome = await self._writer.refresh(progress.low, progress.high, scope, recurs=recurs)
         progress.valid_from = max(progress.valid_from, outcome.valid_from)
         progress.load = max(progress.load, outcome.load)
         progress.has_rows |= outcome.has_rows
@@ -196,7 +216,8 @@ class SliceParts:
         """Return smaller scopes in place of one that has failed, or record the error if it cannot be divided."""
         if is_first and scope.chosen.is_all and (likely := self._failed_last - scope.excluded):
             return [replace(scope, excluded=scope.excluded | likely), replace(scope, chosen=self._choice(*likely))]
-        keys = await self._reads.spaced_keys(scope, DIVISIONS) if len(progress.failed) < FAILED_GROUPS_MAX else []
+        async with self._writer.working():
+            keys = await self._reads.spaced_keys(scope, DIVISIONS) if len(progress.failed) < FAILED_GROUPS_MAX else []
         if len(keys) > 1:
             return scope.divided(keys[1:])
         if keys:

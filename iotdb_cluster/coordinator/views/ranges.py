@@ -109,7 +109,8 @@ class RangeRefresher:
 
             load = max(progress.load, 1 / SLICE_GROWTH)
             span = min(span_max, max(int(length / load), 1 if load > 1 else span))
-            if stale.groups.is_all and progress.load:
+            is_open = (progress.low, progress.high) in self._writer.open_windows.bounds  # unusually cheap
+            if stale.groups.is_all and progress.load and not is_open:
                 self._span = span
             self._record(progress, phase)
             if progress.has_work:

@@ -13,8 +13,9 @@ from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.table_sql.views.scopes import GroupScope
+from iotdb_cluster.table_sql.views.settled_scans import Settlement
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
-from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListForm
+from iotdb_cluster.tables.scans.interface import BatchCursor, DeviceFilter, DeviceList, ListForm, TableScan
 
 
 class ScopedReader(ClusterTableReader):
@@ -31,16 +32,25 @@ class ScopedReader(ClusterTableReader):
         table: Table,
         keys: Mapping[int, TableColumn],
         scope: GroupScope,
+        settlement: Settlement | None = None,
     ) -> None:
         super().__init__(node, session, now_ms)
         self._table = table
         self._keys = keys
         self._scope = scope
+        self._settlement = settlement
 
     def table(self, database: str | None, name: str) -> Table:
         return structs.replace(self._table, database=database or self._table.database, name=name)
 
+    def scan(self, request: TableScan) -> BatchCursor:
+        cursor = super().scan(request)
+        return cursor if self._settlement is None else self._settlement.cursor(request, cursor)
+
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
+        if self._settlement is not None:  # states are kept by device, and dropped by tags
+            columns = {*wanted.columns, *(tag.name for tag in table.tags)}
+            wanted = replace(wanted, columns=columns, short_form=ListForm.COMPLETE)
         if self._scope.is_all:
             return (yield from super().devices(table, wanted))
 

@@ -37,6 +37,7 @@ from iotdb_cluster.table_sql.views.analysis import plan_rollup
 from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS, PreviousReadings, ViewCounters
 from iotdb_cluster.table_sql.views.held import ViewHold, without_silent_windows
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope, ViewLabels, keys_of
+from iotdb_cluster.table_sql.views.settled_scans import Settlement
 from iotdb_cluster.tables.arrays import integer_array
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.scans.devices import device_count
@@ -91,19 +92,28 @@ class RollupReads:
         by_id = {column.id: column for column in table.columns}
         return {label: by_id[label] for label in self.plan.key_columns}
 
-    def _reader(self, table: Table, now_ms: int, scope: GroupScope = ALL_GROUPS) -> ScopedReader:
+    def _reader(
+        self, table: Table, now_ms: int, scope: GroupScope = ALL_GROUPS, settlement: Settlement | None = None
+    ) -> ScopedReader:
         self.latest_ms = max(self.latest_ms, now_ms)
-        return ScopedReader(self._node, self._session, now_ms, table, self._key_columns(table), scope)
+        return ScopedReader(self._node, self._session, now_ms, table, self._key_columns(table), scope, settlement)
 
     async def computed_rows(
-        self, low: int, high: int, account: MemoryAccount, scope: GroupScope = ALL_GROUPS
+        self,
+        low: int,
+        high: int,
+        account: MemoryAccount,
+        scope: GroupScope = ALL_GROUPS,
+        settlement: Settlement | None = None,
     ) -> list[RowBatch]:
         """Run the view's query on the source's rows in [low, high], and charge its result to `account`."""
         extension: PlanExtension | None = without_silent_windows if self.plan.hold else None
         if (counters := self.plan.counters) is not None:
             with closing(MemoryAccount(self._node.query_budget, self._node.settings)) as searched:
                 extension = PreviousReadings(await self._nan_gaps(counters, searched, scope).lookbacks(low, high))
-        return await self._select(self._call(), self._binding.source, (low, high), account, scope, extension)
+        return await self._select(
+            self._call(), self._binding.source, (low, high), account, scope, extension, settlement
+        )
 
     async def stored_rows(
         self, low: int, high: int, account: MemoryAccount, scope: GroupScope = ALL_GROUPS
@@ -170,8 +180,9 @@ class RollupReads:
         account: MemoryAccount,
         scope: GroupScope,
         extension: PlanExtension | None = None,
+        settlement: Settlement | None = None,
     ) -> list[RowBatch]:
-        reader_at = partial(self._reader, table, scope=scope)
+        reader_at = partial(self._reader, table, scope=scope, settlement=settlement)
         result = await self._queries.execute_in_range(call, reader_at, time_range, extension=extension)
         batches = []
         try:

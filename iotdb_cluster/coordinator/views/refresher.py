@@ -16,7 +16,7 @@ from iotdb_cluster.coordinator.views.lasting_changes import LastingChanges
 from iotdb_cluster.coordinator.views.ranges import RangeRefresher, RefreshResult
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.views.slices import SliceWriter
-from iotdb_cluster.coordinator.views.suspects import clear_empty_suspects, clear_suspects
+from iotdb_cluster.coordinator.views.suspects import clear_empty_suspects, clear_suspects, suspect_windows
 from iotdb_cluster.coordinator.views.trackers import TrackerClient, ViewClaim
 from iotdb_cluster.data.change_tracking import ChangeTracker, TrackedSource
 from iotdb_cluster.data.changed_devices import DeviceChange
@@ -47,24 +47,44 @@ class ViewRefresher:
         self._tracked = TrackedSource(binding.databases, attributes, *self.windows.grid, version)
         self._failed: Intervals = ()  # windows that earlier refreshes could not compute
         self._missed = MissedWindows(node, binding, self.windows, self._reads)
+        self._searched_suspects: Intervals = ()
         self._followed: object = None  # identifies the last claim whose changes have reached what is kept in memory
+
+    @property
+    def busy_ms(self) -> float:
+        """The time that the last refresh has worked, without its waits for other views."""
+        return self._writer.busy_ms
+
+    def close(self) -> None:
+        self._writer.open_windows.close()
 
     async def refresh(self, interruption: Interruption) -> RefreshResult:
         """Recompute changed windows for a limited time. Raises CallerError or `RefreshSuperseded`."""
         self._reads.latest_ms = 0  # the clock may have been corrected since the last refresh
+        self._writer.busy_ms = 0
+        self._writer.open_windows.close_idle()
         slots_version = self._node.meta.state.members_changed
         responses = await self._trackers.read()
         trackers = [response.tracker for response in responses if response.tracker is not None]
         await self._missed.record_frozen_changes(trackers, interruption)
         claim = await self._trackers.claim(self._tracked) if self._has_work(trackers, len(responses)) else None
+        if claim is not None and intersect([claim.changes.times, self._searched_suspects]):
+            self._searched_suspects = ()
         await self._writer.confirm_binding()
         # Changes that were moving between groups with their slots may have been missed.
         is_settled = slots_version == self._node.meta.state.members_changed
         result = RefreshResult(is_settled and not any(response.is_receiving for response in responses))
         if claim is not None:
             await self._refresh_claim(claim, unite([tracker.pending for tracker in trackers]), result)
-        await clear_empty_suspects(self._node, self.binding.view, self._reads)
+        await self._narrow_suspects()
         return result
+
+    async def _narrow_suspects(self) -> None:
+        """Clear the suspect windows without rows, if they or their rows may have changed since the last search."""
+        suspects = suspect_windows(self._node, self.binding.view)
+        if suspects != self._searched_suspects:
+            await clear_empty_suspects(self._node, self.binding.view, self._reads)
+            self._searched_suspects = suspects
 
     def _has_work(self, trackers: list[ChangeTracker], groups: int) -> bool:
         changed = unite([ranges for tracker in trackers for ranges in (tracker.pending, tracker.claimed)])
@@ -116,6 +136,9 @@ class ViewRefresher:
         losses = self._node.meta.state.losses[-1:]
         if self._followed != (claim.replaced_ids, losses):
             parts.unfinished.clear()
+            self._writer.open_windows.drop_states()
+        if claim.replaced_ids is not None:
+            await self._writer.open_windows.follow(claim.new_changes | relabeled)
         parts.may_pause = claim.replaced_ids is not None
         parts.keep_only(claim.changes.times, self._writer.first_unfrozen())
         if parts.unfinished:
@@ -132,7 +155,8 @@ class ViewRefresher:
         unfrozen = self._missed.unfrozen()
         changes = claim.changes | ViewChanges(self._missed.computable())
         # These join the claim when the changes that they follow from are released.
-        derived |= await self._consequences(changes | derived)
+        async with self._writer.working():
+            derived |= await self._consequences(changes | derived)
         changes |= derived
         stale = await self._stale_ranges(changes)
         outstanding = intersect([unite([((item.low, item.high),) for item in stale]), unfrozen])
@@ -169,6 +193,10 @@ class ViewRefresher:
             return
         node, ranges = self._node, self._ranges
         await ranges.parts.count_devices()
+        # An open window uses its states only in a slice of its own.
+        open_windows = tuple(self._writer.open_windows.bounds)
+        stale = clipped(stale, open_windows + complement(unite([open_windows])))
+
         now = current_time(node)
         current = ((now - from_ms(CURRENT_MS, node.settings.timestamp_precision), now),)
         for times in (current, new):
@@ -176,3 +204,4 @@ class ViewRefresher:
             await ranges.refresh(clipped(stale, windows), result)
         is_done = await ranges.refresh(clipped(stale, complement(self._failed)), result)
         result.is_complete &= is_done and await ranges.refresh(stale, result)
+        result.is_complete &= not any(item.error and item.has_work for item in ranges.parts.unfinished)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from contextlib import closing
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
 from itertools import islice
 from typing import NamedTuple
 
@@ -12,6 +13,7 @@ from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.coordinator.tables.steps import range_steps
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
+from iotdb_cluster.coordinator.views.open_windows import OpenWindows
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.write.ttl import OutOfTtl
@@ -37,7 +39,7 @@ class SliceOutcome(NamedTuple):
 class SliceWriter:
     """Writes to a view for as long as its binding stays the same. Create it on a worker: that analyzes the query.
 
-    `expired` are the view's stored cutoffs at the last confirmation.
+    `expired` are the view's stored cutoffs at the last confirmation. `busy_ms` adds up the time of its work.
     """
 
     def __init__(self, services: RefreshServices, binding: RollupBinding, counters: Counter[str]) -> None:
@@ -49,6 +51,10 @@ class SliceWriter:
         self._plan = self.reads.plan
         self.windows = self._plan.windows
         self.expired = binding.rollup.expired
+        self.open_windows = OpenWindows(services.node, services.states, self._plan, self.reads.labels)
+        self.busy_ms = 0.0
+        self._lock = services.slice_lock(binding.view.id)
+        self._last_turn = self._lock.turns
 
     async def confirm_binding(self) -> None:
         """Raise unless this node still leads the meta group, and the view's definition and privileges are unchanged."""
@@ -81,18 +87,39 @@ class SliceWriter:
         await self.confirm_binding()
         return self.first_unfrozen()
 
-    async def refresh(self, low: int, high: int, scope: GroupScope) -> SliceOutcome:
-        """Recompute some groups in the windows [low, high]. Raises CallerError or `RefreshSuperseded`."""
-        node = self._node
-        async with self._services.slice_lock(self.binding.view.id), self._services.permits:
-            with closing(MemoryAccount(node.query_budget, node.settings)) as account:
-                return await self._refresh(low, high, scope, account)
+    @asynccontextmanager
+    async def working(self) -> AsyncIterator[None]:
+        """Wait for the view's turn, and count the duration of a block as its work."""
+        clock = self._node.world.clock
+        async with self._services.permits:
+            began_ms = clock.monotonic_ms()
+            try:
+                yield
+            finally:
+                self.busy_ms += clock.monotonic_ms() - began_ms
 
-    async def _refresh(self, low: int, high: int, scope: GroupScope, account: MemoryAccount) -> SliceOutcome:
+    async def refresh(self, low: int, high: int, scope: GroupScope, *, recurs: bool) -> SliceOutcome:
+        """Recompute some groups in the windows [low, high]. Raises CallerError or `RefreshSuperseded`.
+
+        The states of an open window are kept only for a scope that `recurs` in later refreshes.
+        """
+        node = self._node
+        async with self._lock, self.working():
+            if self._lock.turns != self._last_turn:  # the trackers do not report the writes of this process
+                self.open_windows.drop_states()
+            self._last_turn = self._lock.turns = self._lock.turns + 1
+            with closing(MemoryAccount(node.query_budget, node.settings)) as account:
+                return await self._refresh(low, high, scope, account, recurs)
+
+    async def _refresh(
+        self, low: int, high: int, scope: GroupScope, account: MemoryAccount, recurs: bool
+    ) -> SliceOutcome:
         node = self._node
         timer = node.deadline(SLICE_MS)
-        computed = await self.reads.computed_rows(low, high, account, scope)
-        stored = await self.reads.stored_rows(low, high, account, scope)
+        settlement = self.open_windows.settlement(low, high, scope) if recurs else None
+        computed = await self.reads.computed_rows(low, high, account, scope, settlement)
+        if (stored := self.open_windows.take_written(low, high, scope)) is None:
+            stored = await self.reads.stored_rows(low, high, account, scope)
         bytes_max = min(SLICE_BYTES, node.settings.query_memory_bytes // 2)
         load = max(account.used_bytes / bytes_max, timer.elapsed_ms / SLICE_MS)
 
@@ -101,6 +128,8 @@ class SliceWriter:
             return SliceOutcome(low, False, load)
         view = self.reads.view
         cutoffs = self._cutoffs()
+        if settlement is not None and cutoffs.latest <= low:  # hidden rows can reappear without a tracked change
+            self.open_windows.keep(low, high, scope, settlement)
         if self._plan.counters:
             computed = await node.world.workers.run(
                 keep_expired_steps, self._plan, view, self._step_cutoffs(), computed, stored, pool=Pool.LONG
@@ -114,6 +143,8 @@ class SliceWriter:
         is_linked = node.meta.state.links.sends(node.meta.state.tables, view)
         arguments = view, computed, stored, low, high, self.windows.length if is_linked else None, scope.is_all
         stored_from = await self._apply(await node.world.workers.run(compare_rows, *arguments, pool=Pool.LONG))
+        if settlement is not None and max(cutoffs.latest, stored_from) <= low:
+            self.open_windows.keep_written(low, high, scope, computed)
         self._counters["computed"] += sum(map(len, computed))
         return SliceOutcome(max(low, stored_from), bool(computed or stored), load)
 

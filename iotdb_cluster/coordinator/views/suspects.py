@@ -11,6 +11,7 @@ from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect, sub
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import current_view
 from iotdb_cluster.coordinator.views.services import RefreshServices
+from iotdb_cluster.coordinator.views.waiting import refresh_order
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import ClearSuspects
@@ -34,11 +35,7 @@ async def assess_view(services: RefreshServices, view: Table) -> None:
     view, _ = current_view(node.meta.state, view.database, view.id)
     if not needs_assessment(node, view):
         return
-    queries = []
-    source: Table | None = view
-    while source is not None and source.rollup is not None:
-        queries.append(source.rollup.query)
-        source = node.meta.state.tables.source_of(source)
+    queries = [item.rollup.query for item in refresh_order(node, view) if item.rollup is not None]
 
     def is_affected() -> bool:
         from iotdb_cluster.table_sql.views.long_lists import depended_on_row_order

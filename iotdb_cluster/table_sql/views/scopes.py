@@ -111,6 +111,9 @@ class GroupScope:
                 is_inside &= ~_is_among(keys, self.excluded)
         return is_inside
 
+    def may_overlap(self, other: GroupScope) -> bool:
+        return (self.stop is None or other.first < self.stop) and (other.stop is None or self.first < other.stop)
+
     def divided(self, cuts: Sequence[str]) -> list[GroupScope]:
         """Divide the scope before each of these ascending keys. Neighboring keys are usually stored together."""
         bounds = pairwise([self.first, *cuts, self.stop])
@@ -138,6 +141,10 @@ class ViewLabels:
     def devices(self, selectors: Iterable[str]) -> LabelChoice:
         """Return the devices of the source that are selected, or that contribute to selected devices of the view."""
         return self._choice(selectors, self._source_tags)
+
+    def selects_view(self, selectors: Iterable[str]) -> bool:
+        """Return whether any of the selectors may be for devices of the view itself."""
+        return ".".join(self._view_path) in "\n".join(selectors)
 
     def names_devices(self, choice: LabelChoice) -> bool:
         """Return whether each key is likely to choose a single device, because it includes the last tag."""

@@ -192,11 +192,11 @@ def _align_fields(
         yield [indexes[number] for number in numbers], _AlignedStates(states, stacked, len(numbers))
 
 
-def _state_columns(needs: Needs, kind: ClientType) -> Iterator[tuple[str, ClientType]]:
+def _state_columns(needs: Needs, kind: ClientType, has_exact_sums: bool) -> Iterator[tuple[str, ClientType]]:
     """Yield the name and type of each partial aggregate column that a field needs, except the count."""
     if Needs.SUM in needs:
         yield "sum", ClientType.DOUBLE
-        if kind in (ClientType.INT32, ClientType.INT64):
+        if has_exact_sums or kind in (ClientType.INT32, ClientType.INT64):
             yield "remainder", ClientType.DOUBLE
     if Needs.EXTREMES in needs:
         yield from (("min", kind), ("max", kind))
@@ -215,9 +215,11 @@ class AggregateCursor:
     """Returns the partial aggregates of an `AggregateScan`. Output 0 describes the rows, and output i + 1 field i.
 
     With a `partition_interval`, a large result is divided by time first, so that each request reads few shards.
+    If it `has_exact_sums`, those of floats have their `remainder_i` too.
     """
 
-    def __init__(self, scan: AggregateScan, partition_interval: int = 0) -> None:
+    def __init__(self, scan: AggregateScan, partition_interval: int = 0, *, has_exact_sums: bool = False) -> None:
+        self._state_columns = partial(_state_columns, has_exact_sums=has_exact_sums)
         self._scan = scan
         self._partition_interval = partition_interval
         self._fields = [(scan.devices.table.by_name[name], needs) for name, needs in scan.fields]
@@ -231,7 +233,7 @@ class AggregateCursor:
             kinds = dict.fromkeys([state_kind(source.stored_type, needs) for source in source_types(field)])
             self._field_outputs.append(_FieldOutputs(field.type, needs, [(kind, index + 1) for kind in kinds]))
             columns.append((f"count_{index}", pa.int64()))
-            columns += [(f"{name}_{index}", ARROW_TYPES[kind]) for name, kind in _state_columns(needs, field.type)]
+            columns += [(f"{name}_{index}", ARROW_TYPES[kind]) for name, kind in self._state_columns(needs, field.type)]
         self.schema = pa.schema(columns)
         self._has_ends = any(Needs.ENDS in needs for _, needs in self._fields)
         self._layers = [source_keys(field) for field, _ in self._fields if field.earlier_types]
@@ -294,7 +296,7 @@ class AggregateCursor:
             by_field: dict[int, tuple[pa.Array, ...]] = {}
             for indexes, states in _align_fields(response, self._field_outputs, cells, rows.keys):
                 kind, needs, _ = self._field_outputs[indexes[0]]
-                columns = [states.counts(), *starmap(states.arrays, _state_columns(needs, kind))]
+                columns = [states.counts(), *starmap(states.arrays, self._state_columns(needs, kind))]
                 by_field.update(zip(indexes, zip(*columns, strict=True), strict=True))
             arrays += [array for index in range(len(by_field)) for array in by_field[index]]
             return pa.RecordBatch.from_arrays(arrays, schema=self.schema)

@@ -1,0 +1,124 @@
+"""Refreshes compute only changed groups, divide large windows, confine errors, and stay within their share of time."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.coordinator.jobs.time_shares import fair_share
+from iotdb_cluster.coordinator.views import parts, ranges
+from iotdb_cluster.coordinator.views.reads import RollupReads
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.levels import ALL_FEATURES
+from tests.coordinator.views.support import (
+    CREATE_HOURLY,
+    HOUR,
+    WEEK,
+    insert,
+    metric,
+    refreshed,
+    refuses,
+    start_of_next_hour,
+    status,
+    stored,
+)
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
+
+METERS = "abcdefghi"
+CREATE_RATIOS = CREATE_HOURLY.replace("avg(kw)", "6 / CAST(max(kw) AS INT32)")
+REFRESH = "REFRESH MATERIALIZED VIEW hourly"
+
+
+def slow_down(monkeypatch: pytest.MonkeyPatch, duration_s: float) -> list[tuple[int, int]]:
+    """Delay the queries of views, and return a list that receives the start and the row count of each."""
+    computed_rows, queries = RollupReads.computed_rows, []
+
+    async def slow_query(reads: RollupReads, low: int, *arguments: Any) -> Any:
+        await asyncio.sleep(duration_s)
+        batches = await computed_rows(reads, low, *arguments)
+        queries.append((low, sum(map(len, batches))))
+        return batches
+
+    monkeypatch.setattr(RollupReads, "computed_rows", slow_query)
+    return queries
+
+
+def test_changes_of_one_meter_cost_only_its_rows_along_a_chain(
+    sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    insert(sql, [(hour * HOUR, meter, hour) for hour in range(3) for meter in METERS])
+    sql(CREATE_HOURLY.replace("avg(kw)", "sum(counter_diff(kw))"))
+    sql("CREATE MATERIALIZED VIEW daily AS SELECT date_bin(1d, time), meter, max(kw) AS kw FROM hourly GROUP BY 1, 2")
+    refreshed(sql, "daily")
+    queries = slow_down(monkeypatch, 0)
+    sql(f"UPDATE meters SET kw = 0.5 WHERE meter = 'a' AND time = {HOUR}")
+    assert refreshed(sql, "daily")[0] == (0, "a", 1.5)
+    sql("DELETE FROM meters WHERE meter = 'b'")
+    sql("DELETE DEVICES FROM meters WHERE meter = 'c'")
+    refreshed(sql, "daily")
+    assert refreshed(sql, "daily") == [(0, "a", 1.5), *((0, meter, 1) for meter in METERS[3:])]
+    assert sum(rows for _, rows in queries) == 3
+
+
+def test_view_continues_without_a_fill_when_devices_begin_to_be_tracked(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(MetaState, "features", ALL_FEATURES._replace(changes_by_device=False))
+    insert(sql, [(week * WEEK, meter, 1) for week in range(3) for meter in "ab"])
+    sql(CREATE_HOURLY)
+    refreshed(sql)
+    insert(sql, [(0, "a", 2)])
+    monkeypatch.undo()
+    refreshed(sql)
+    insert(sql, [(0, "b", 3)])
+    assert refreshed(sql)[:2] == [(0, "a", 2), (0, "b", 3)]
+    assert metric(trial, "computed_rows_total") == 6 + 2 + 1
+
+
+def test_failing_groups_do_not_stop_the_others(sql: SqlSession) -> None:
+    insert(sql, [(hour * HOUR, meter, int(meter not in "cg")) for hour in range(2) for meter in METERS])
+    sql(CREATE_RATIOS)
+    refuses(sql, REFRESH, "in the group 'c'")
+    assert stored(sql) == [(hour * HOUR, meter, 6) for hour in range(2) for meter in "abdefhi"]
+    insert(sql, [(1, "a", 2), (1, "g", 3)])
+    refuses(sql, REFRESH, "in the group 'c'")
+    assert [row for row in stored(sql) if row[2] != 6] == [(0, "a", 3), (0, "g", 2)]
+    sql("DELETE FROM meters WHERE kw = 0")
+    assert len(refreshed(sql)) == 15
+    assert status(sql)["state"] == "CURRENT"
+
+
+def test_large_window_pauses_between_its_parts_and_misses_no_change(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(parts, "PART_DEVICES_MAX", 3)
+    monkeypatch.setattr(ranges, "PHASE_MS", 500)
+    now = start_of_next_hour(trial)
+    queries = slow_down(monkeypatch, 1)
+    insert(sql, [(0, meter, 1) for meter in METERS])
+    sql(CREATE_HOURLY)
+    trial.until(lambda: metric(trial, "written_rows_total") > 0)
+    queries.clear()
+    insert(sql, [(1, "a", 3), (now, "i", 5)])
+    assert refreshed(sql) == [(0, "a", 2), *((0, meter, 1) for meter in METERS[1:]), (now, "i", 5)]
+    assert [query for query in queries if query[1]] == [(now, 1), (0, 3), (0, 3), (0, 1)]
+
+
+def test_costly_view_rests_and_reports_its_lag(trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    sql(CREATE_HOURLY.replace("avg", "median"))
+    refreshed(sql)
+    queries = slow_down(monkeypatch, 30)
+    lags = []
+    for step in range(11):
+        insert(sql, [(step, "a", step)])
+        trial.run(asyncio.sleep(10))
+        lags.append(metric(trial, "lag_seconds"))
+    assert len(queries) == 1
+    assert max(lags) > 60
+    assert status(sql)["state"] == "REFRESHING"
+
+
+@pytest.mark.parametrize(("others", "share"), [([], 12), ([1, 2], 9), ([50, 2], 5), ([5, 50], 4)])
+def test_costly_jobs_divide_what_cheap_ones_leave(others: list[float], share: float) -> None:
+    assert fair_share(12, others) == share
