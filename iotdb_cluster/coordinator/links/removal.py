@@ -13,12 +13,12 @@ from iotdb_cluster.coordinator.links.comparison import Compared, Comparer, Mode,
 from iotdb_cluster.coordinator.links.connection import CenterConnection
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
 from iotdb_cluster.coordinator.links.progress import TableProgress
-from iotdb_cluster.coordinator.links.selected_cells import SelectionSet
+from iotdb_cluster.coordinator.links.selected_cells import SelectedCells, SelectionSet, device_slices
 from iotdb_cluster.coordinator.links.unscoped_deletes import plan_unscoped
 from iotdb_cluster.data.link_tracking import NO_CHANGES, TableChanges
 from iotdb_cluster.links.messages import VERSION_2, Announce, Decision, Repaired
 from iotdb_cluster.links.rows import TableMapping
-from iotdb_cluster.links.slices import Slice
+from iotdb_cluster.links.slices import PARTS_MAX, Slice
 from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger(__name__)
@@ -147,6 +147,9 @@ class Removal:
             count.selected = SelectionSet(deletes.selections, table.center_ranges(deletes.deleted))
             cells = await self._workers.run(count.selected.cells, mapping, pool=Pool.LONG)
             times = unite([cells.times, count.selected.unspecified])
+            if not deletes.deleted and (slices := await self._device_slices(cells)):
+                count.uncounted.slices = slices
+                times = ()
         else:
             first = table.first_complete()
             plan = await self._workers.run(plan_unscoped, mapping, deletes, first, pool=Pool.LONG)
@@ -159,12 +162,21 @@ class Removal:
         self._waiting = self._deferred = NO_CHANGES
         return count
 
+    async def _device_slices(self, cells: SelectedCells) -> list[Slice] | None:
+        """Return slices of only the deleted devices, if one time range has all deletes."""
+        first = max(self._table.first_complete(), self._table.first_wanted())
+        times = intersect([cells.times, ((first, INT64_MAX),)])
+        return await self._workers.run(device_slices, cells, *times[0], pool=Pool.LONG) if len(times) == 1 else None
+
     async def _count_slice(self, count: _Count) -> Compared | None:
         compared = await self._comparer.step(self._table, count.uncounted, Mode(False, True, deleted=count.selected))
         if compared is not None and count.selected is None:
             count.deferred_rows += compared.repaired.surplus
         elif compared is not None and compared.repaired.surplus:
-            count.surplus.add(compared.piece.times)
+            if compared.piece.parts == PARTS_MAX:
+                count.surplus.slices.append(compared.piece)
+            else:
+                count.surplus.add(compared.piece.times)
             count.add(compared.repaired)
         return compared
 

@@ -15,6 +15,7 @@ from iotdb_cluster.common.columns import Array, Column, Int64Array, factorize, p
 from iotdb_cluster.common.cutoffs import TagPath
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.time_ranges import Intervals, intersect
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.coordinator.links.connection import SliceTooLarge
 from iotdb_cluster.data.changed_ranges import merge_ranges, occupied_cells
@@ -25,12 +26,13 @@ from iotdb_cluster.links.messages import Scope, SelectedRange, SelectedRows
 from iotdb_cluster.links.pages import RowEncoder
 from iotdb_cluster.links.reads import local_range
 from iotdb_cluster.links.rows import LinkRows, TableMapping, collect_rows
-from iotdb_cluster.links.slices import Extent, Slice, divide
+from iotdb_cluster.links.slices import PARTS_MAX, Extent, Slice, divide
 from iotdb_cluster.schema import PathPattern, split_path
 from iotdb_cluster.tables.catalog import TreeSource
 from iotdb_cluster.tables.layout import NULL_NODE, STORAGE_NODES, attribute_key, device_of_tags, field_series
 from iotdb_cluster.tables.views import node_value
 
+DEVICE_SLICES_MAX = tunable(8, tests=(0,))  # deleted devices that are compared one by one, without the others
 CELLS_PER_SELECTION = 1_024
 SCOPE_ROWS_BYTES_MAX = 2 * MIB  # in memory; a slice with more selected rows is divided
 
@@ -69,6 +71,8 @@ class SelectedCells:
         self._lists = [item for item in selections if item.devices and self._columns(item.series) != ()]
         listed = (self._scaled(*bounds) for item in self._lists for bounds in _occupied_times(item))
         self.times = merge_ranges(tuple((item.low, item.high) for item in self.ranges), tuple(listed))
+        listed_devices = {device for item in self._lists for device in item.devices}
+        self.named_devices = len(listed_devices) + len({tags for item in self.ranges for tags in item.values})
 
     def _scaled(self, low: int, high: int) -> tuple[int, int]:
         low, high = (max(INT64_MIN, min(INT64_MAX, time * self.mapping.time_factor)) for time in (low, high))
@@ -184,6 +188,21 @@ def hashes_of_range(selected: SelectedRange) -> UInt64Array:
     for name, values in zip(selected.tags, zip(*selected.values, strict=True), strict=True):
         tags[name] = Column.of(DataType.TEXT, [None if value is None else value.encode() for value in values])
     return device_hashes(tags, len(selected.values))
+
+
+def device_slices(cells: SelectedCells, low: int, high: int) -> list[Slice] | None:
+    """Return a slice of [low, high] for each selected device, or None unless they are few and have all tags named."""
+    mapping = cells.mapping
+    if cells.named_devices > DEVICE_SLICES_MAX or not mapping.tag_positions:
+        return None
+    if any(len(selected.tags) < len(mapping.tag_positions) for selected in cells.ranges):
+        return None
+    hashes = [
+        *map(hashes_of_range, cells.ranges),
+        *(hashes_of_rows(mapping, rows) for rows in cells.rows(Slice(low, high)).values()),
+    ]
+    parts = {device % PARTS_MAX for devices in hashes for device in devices.tolist()}
+    return [Slice(low, high, part, PARTS_MAX) for part in sorted(parts)]
 
 
 def _require_smaller(piece: Slice, pieces: int, hashes: Sequence[Array], times: Sequence[Array]) -> None:

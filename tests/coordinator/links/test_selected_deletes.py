@@ -9,7 +9,7 @@ import pytest
 from msgspec import structs
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.coordinator.links import linked_table, receiver, selected_cells, site_tables
+from iotdb_cluster.coordinator.links import comparison, linked_table, receiver, selected_cells, site_tables
 from iotdb_cluster.data import link_tracking
 from iotdb_cluster.links import messages
 from iotdb_cluster.meta import commands
@@ -97,6 +97,16 @@ def test_selections_survive_a_restart_and_slot_moves_and_are_sent_in_pieces(pair
     assert not any(
         item.claimed or item.pending for machine in machines for item in machine.data.links.trackers.values()
     )
+
+
+def test_changes_of_one_meter_compare_no_rows_of_the_others(pair: LinkedClusters) -> None:
+    before = link_with_other_rows(pair)
+    with patch.object(comparison, "grid_for", wraps=comparison.grid_for) as grids:
+        send(pair, "INSERT INTO meters (time, meter, kw) VALUES (3, 'b', 1)")
+        assert keys(pair) == before | {(3, "b")}
+        send(pair, "DELETE FROM meters WHERE meter = 'b'")
+    assert keys(pair) == {key for key in before if key[1] != "b"}
+    assert {call.args[0] for call in grids.call_args_list} == {0}
 
 
 def test_only_selected_attributes_are_removed(pair: LinkedClusters) -> None:
