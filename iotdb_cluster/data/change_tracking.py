@@ -67,6 +67,9 @@ class TrackerDetail(msgspec.Struct):
     replaced: tuple[int, int, int] = (0, 0, 0)
     new_common: Intervals = ()
     new: list[DeviceChange] = []
+    # The times at which rows may have left a group. A device's current attributes do not show which group that was.
+    pending_removals: Intervals = ()
+    claimed_removals: Intervals = ()
 
 
 class ChangeTracker(msgspec.Struct):
@@ -98,8 +101,11 @@ class ChangeTracker(msgspec.Struct):
             case RowsWritten() | RowsDeleted():
                 if not is_own or not self.is_from_claimant(change.request):
                     self.add_rows(change.blocks)
+                if isinstance(change, RowsDeleted):
+                    self.add_removals(with_rows((), change.blocks, self.source.width, self.source.origin))
             case RangeDeleted():
                 self.add_selected(((change.low, change.high),), map(selector_of, change.patterns))
+                self.add_removals(((change.low, change.high),))
             case AttributesSet():
                 for key in self.source.attributes:
                     if key in change.outdated_devices:
@@ -120,6 +126,10 @@ class ChangeTracker(msgspec.Struct):
             self.pending = add_change(self.detail.pending, self.pending, times, selectors)
         else:
             self.add_ranges(times)
+
+    def add_removals(self, times: Intervals) -> None:
+        if self.detail:
+            self.detail.pending_removals = merge_ranges(self.detail.pending_removals, times)
 
     def add_rows(self, blocks: Sequence[Block]) -> None:
         """Record the devices of these blocks, and the grid cells in which they have rows."""
@@ -212,7 +222,8 @@ class ChangeTrackers:
                 tracker.claimed = add_change(detail.claimed, tracker.claimed, change.times, change.selectors)
             detail.replaced = tracker.claim
             detail.new_common, detail.new = tracker.pending, detail.pending
-            detail.pending = []
+            detail.claimed_removals = merge_ranges(detail.claimed_removals, detail.pending_removals)
+            detail.pending, detail.pending_removals = [], ()
         tracker.claim = request.node, request.start, request.sequence
         tracker.claimed_devices = tuple(sorted({*tracker.claimed_devices, *tracker.pending_devices}))
         tracker.pending, tracker.pending_devices = (), ()
@@ -233,6 +244,8 @@ class ChangeTrackers:
             if detail := tracker.detail:
                 detail.claimed = without_times(detail.claimed, body.refreshed)
                 detail.new_common, detail.new = (), []
+                derived = (times for times, _ in body.device_changes)
+                detail.claimed_removals = merge_ranges(subtract(detail.claimed_removals, body.refreshed), *derived)
                 for times, selectors in body.device_changes:
                     tracker.claimed = add_change(detail.claimed, tracker.claimed, times, selectors)
 
@@ -265,6 +278,7 @@ class ChangeTrackers:
             tracker.add_devices(other.pending_devices + other.claimed_devices)
             if other.detail:
                 tracker.detail = tracker.detail or TrackerDetail(other.detail.step)
+                tracker.add_removals(unite([other.detail.pending_removals, other.detail.claimed_removals]))
                 for change in other.detail.pending + other.detail.claimed:
                     tracker.add_selected(change.times, change.selectors)
         for database_id in arriving:

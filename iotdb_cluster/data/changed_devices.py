@@ -6,7 +6,9 @@ below it. Replicas must agree, so no result here may depend on the order of a se
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 import msgspec
@@ -127,14 +129,12 @@ def _shrink_largest(changes: list[DeviceChange], common: Intervals) -> Intervals
 
 def _parents(selectors: set[str]) -> set[str] | None:
     """Return the selectors, one level shorter. Return None if they are many, or select a whole database."""
-    parents = set()
-    for selector in selectors:
-        parents.add(_parent(selector))
-        if len(parents) > 2 * PARENTS_MAX:
-            return None
+    if len(set(map(_parent, islice(selectors, 8 * PARENTS_MAX)))) > 2 * PARENTS_MAX:
+        return None  # as below, whichever selectors the sample has
+    children = Counter(map(_parent, selectors))
     # A site that an earlier step has made a selector stays one while further devices of it arrive.
-    if kept := parents & selectors:
-        parents = kept.union(map(_parent, selectors - kept))
+    kept = selectors.intersection(children)
+    parents = kept.union(children - Counter(map(_parent, kept)))
     return parents if len(parents) <= PARENTS_MAX and all(parent.count(".") > 1 for parent in parents) else None
 
 

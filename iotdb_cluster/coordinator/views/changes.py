@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import reduce
@@ -45,11 +46,11 @@ class StaleRange(NamedTuple):
 
 def clipped(ranges: Sequence[StaleRange], times: Intervals) -> list[StaleRange]:
     """Return the parts of some ranges that lie within these times."""
+    lows, highs = [low for low, _ in times], [high for _, high in times]
     return [
         stale._replace(low=max(low, stale.low), high=min(high, stale.high))
         for stale in ranges
-        for low, high in times
-        if low <= stale.high and stale.low <= high
+        for low, high in times[bisect_left(highs, stale.low) : bisect_right(lows, stale.high)]
     ]
 
 

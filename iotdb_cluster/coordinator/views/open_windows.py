@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 from functools import cache
+from itertools import accumulate
 from typing import TypeAlias
 
 import numpy as np
@@ -27,6 +29,7 @@ from iotdb_cluster.tables.catalog import Category
 WINDOW_MS_MIN = tunable(300_000, tests=(0,))  # a shorter window has too few refreshes to gain from states
 OPEN_WINDOWS_MAX = tunable(3, tiny_views=1)
 ASSUMED_DELAY_MS = 60_000  # of rows, if the changes do not show it
+AWAITED_DELAY_MS_MAX = 600_000  # of a tenth of the devices; with more, they lose their states instead
 CLOSING_MS = 180_000  # after which a window that is neither the current nor the newest one loses its states
 DELAY_MEMORY_MS = 3_600_000  # for which a delay is expected again after it has cost all states twice
 
@@ -148,7 +151,7 @@ class OpenWindows:
     def _settle(self, bounds: tuple[int, int], window: _OpenWindow, changes: ViewChanges) -> None:
         """Let a window settle up to where most of its new rows began. The choice affects only the cost."""
         now, now_ms = current_time(self._node), self._node.world.clock.monotonic_ms()
-        start = _usual_start(changes, (bounds,))
+        start = self._usual_start(changes, (bounds,))
         if start is not None and start < window.settled_before and intersect([changes.common, (bounds,)]):
             self._misses = [*self._misses[-1:], (now_ms, now - start)]
         if start is None or start == bounds[0]:
@@ -158,6 +161,18 @@ class OpenWindows:
             # Reading most of the window in every refresh would cost more than an occasional miss.
             start = min(start, now - delay) if 2 * delay < self._windows.length else start
         window.settled_before = min(start, now) if now >= bounds[0] else start
+
+    def _usual_start(self, changes: ViewChanges, window: Intervals) -> int | None:
+        """Return the time from which most of the changed devices have changed in a window, if any has."""
+        if common := intersect([changes.common, window]):
+            return common[0][0]
+        inside = ((intersect([change.times, window]), change.selectors) for change in changes.by_device)
+        starts = sorted((times[0][0], self._labels.guess_devices(selectors)) for times, selectors in inside if times)
+        if not starts:
+            return None
+        totals = list(accumulate(count for _, count in starts))
+        early, median = (starts[bisect_right(totals, totals[-1] // divisor)][0] for divisor in (10, 2))
+        return early if median - early <= self._units(AWAITED_DELAY_MS_MAX) else median
 
     # --- slices -------------------------------------------------------------------------------------------------------
 
@@ -202,16 +217,3 @@ class OpenWindows:
             key = "written", self._key(low, scope)
             window.written[key] = scope
             self._states.put(key, rows, sum(batch.nbytes for batch in rows), evict_first=True)
-
-
-def _usual_start(changes: ViewChanges, window: Intervals) -> int | None:
-    """Return the time from which most of the changed devices have changed in a window, if any has."""
-    if common := intersect([changes.common, window]):
-        return common[0][0]
-    inside = ((intersect([change.times, window]), len(change.selectors)) for change in changes.by_device)
-    starts = sorted((times[0][0], count) for times, count in inside if times)
-    stragglers = sum(count for _, count in starts) // 10
-    for start, count in starts:
-        if (stragglers := stragglers - count) < 0:
-            return start
-    return None

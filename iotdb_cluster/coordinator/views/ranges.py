@@ -17,7 +17,7 @@ from iotdb_cluster.coordinator.views.parts import SliceParts, SliceProgress, is_
 from iotdb_cluster.coordinator.views.slices import SliceWriter
 
 PHASE_MS = 10_000  # of each refresh, for current windows, other new changes, the backlog, and windows that failed
-FAILED_WINDOWS_MAX = 8  # per phase
+FAILED_WINDOWS_MAX = 8  # per phase; those in which other groups succeed count only when they are retried
 SLICE_SPAN_MS_MAX = 7 * DAY_MS
 SLICE_GROWTH = 8  # also the factor by which a slice of few groups may exceed the longest span
 
@@ -48,6 +48,7 @@ class RefreshResult:
 class _Phase:
     deadline: Deadline
     result: RefreshResult
+    is_retry: bool
     failures: int = 0
 
 
@@ -62,7 +63,7 @@ class RangeRefresher:
         self._span_max = from_ms(SLICE_SPAN_MS_MAX, node.settings.timestamp_precision)
         self.parts = SliceParts(node, writer)
 
-    async def refresh(self, stale: Sequence[StaleRange], result: RefreshResult) -> bool:
+    async def refresh(self, stale: Sequence[StaleRange], result: RefreshResult, *, is_retry: bool = False) -> bool:
         """Refresh what `result` lacks of some ranges, the shortest range first. Return False if time ran out."""
         unfrozen = ((self._writer.first_unfrozen(), INT64_MAX),)
         ranges = clipped(stale, subtract(unfrozen, unite([result.refreshed, result.failed])))
@@ -73,7 +74,7 @@ class RangeRefresher:
         extent = min(item.low for item in ranges), max(item.high for item in ranges)
         await confirm_databases(self._node, databases, *extent)
 
-        phase = _Phase(self._node.deadline(PHASE_MS), result)
+        phase = _Phase(self._node.deadline(PHASE_MS), result, is_retry)
         for item in sorted(ranges, key=lambda item: item.high - item.low):
             if phase.failures < FAILED_WINDOWS_MAX and not await self._refresh_range(item, phase):
                 return False
@@ -121,7 +122,7 @@ class RangeRefresher:
 
     def _record(self, progress: SliceProgress, phase: _Phase) -> None:
         if (error := progress.error) is not None:
-            phase.failures += 1
+            phase.failures += phase.is_retry or not progress.has_rows
             phase.result.add_failed(progress.low, progress.high, error)
         elif not progress.has_work:
             phase.result.add_refreshed(progress.valid_from, progress.high)

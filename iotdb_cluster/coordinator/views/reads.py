@@ -13,7 +13,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import Int64Array, RowBatch
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, PATH_CHARS_MAX
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, covers, unite
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, StatementCall
@@ -46,6 +46,7 @@ from iotdb_cluster.tables.scans.interface import DeviceFilter, ListForm
 T = TypeVar("T")
 
 SAMPLED_KEYS_MAX = 20_000  # of each table, from which the bounds of parts are chosen
+NAMED_GROUPS_MAX = 2_000  # that are looked up for the devices of one change
 FETCH_ROWS = 100_000
 SEARCHED_RANGES_MAX = 4  # of a change under HOLD; earlier ones are assumed to reach back by MAX_AGE
 COPIES = 3  # of the rows, at the peak of their comparison
@@ -246,6 +247,26 @@ class RollupReads:
             if scope.is_all and source.view is None:
                 return (yield from device_count(source))
             return len((yield from self._reader(source, now_ms, scope).devices(source, DeviceFilter({}, ()))))
+
+        return await self._run(steps)
+
+    async def current_groups(self, selectors: set[str]) -> set[str]:
+        """Return selectors of the view's groups to which the selected devices belong now, or `selectors` if many do."""
+        source = self._binding.source
+        names = {label: column.name for label, column in self._key_columns(source).items()}
+
+        def steps(now_ms: int) -> Steps[set[str]]:
+            self.latest_ms = max(self.latest_ms, now_ms)
+            scope = GroupScope(self.labels.devices(selectors))
+            reader = ScopedReader(
+                self._node, self._session, now_ms, source, {tag.id: tag for tag in source.tags}, scope
+            )
+            devices = yield from reader.devices(source, DeviceFilter({}, set(names.values())))
+            examples = devices.take(np.unique(devices.groups(names.values())))
+            if len(examples) > NAMED_GROUPS_MAX:
+                return selectors
+            groups = self.labels.group_selectors({label: examples.labels[name] for label, name in names.items()})
+            return groups if all(len(group) <= PATH_CHARS_MAX for group in groups) else selectors
 
         return await self._run(steps)
 

@@ -102,6 +102,9 @@ class ViewRefresher:
 
     # --- from changes to work -----------------------------------------------------------------------------------------
 
+    async def _windows_of(self, times: Intervals) -> Intervals:
+        return await self._node.world.workers.run(self.windows.covering, times, pool=Pool.LONG)
+
     async def _stale_ranges(self, changes: ViewChanges) -> list[StaleRange]:
         arguments = changes, self._changeable(), self.windows, self._reads.labels
         return await self._node.world.workers.run(stale_ranges, *arguments, pool=Pool.LONG)
@@ -112,6 +115,19 @@ class ViewRefresher:
             return ViewChanges()
         extent = await self._reads.source_extent(INT64_MIN, INT64_MAX, devices)
         return ViewChanges((), (DeviceChange.of(extent, devices),))
+
+    async def _claimed_changes(self, claim: ViewClaim) -> ViewChanges:
+        """Return the changes of a claim. If attributes decide the groups of written rows, look these up."""
+        changes, labels = claim.changes, self._reads.labels
+        if not (labels.groups_by_attributes and self._plan.is_window_local):
+            return changes
+        by_device = []
+        for change in changes.by_device:
+            if intersect([change.times, claim.removals]) or labels.selects_view(change.selectors):
+                by_device.append(change)
+            else:
+                by_device.append(DeviceChange.of(change.times, await self._reads.current_groups(change.selectors)))
+        return ViewChanges(changes.common, tuple(by_device))
 
     async def _consequences(self, changes: ViewChanges) -> ViewChanges:
         """Return what else some changes make stale, because it depends on rows outside its own window."""
@@ -153,7 +169,7 @@ class ViewRefresher:
         derived |= await self._lasting.extension(claim, derived)
         await self._follow(claim, derived)
         unfrozen = self._missed.unfrozen()
-        changes = claim.changes | ViewChanges(self._missed.computable())
+        changes = await self._claimed_changes(claim) | ViewChanges(self._missed.computable())
         # These join the claim when the changes that they follow from are released.
         async with self._writer.working():
             derived |= await self._consequences(changes | derived)
@@ -192,16 +208,20 @@ class ViewRefresher:
         if not stale:
             return
         node, ranges = self._node, self._ranges
+        # Only a few failed windows are retried, which must not hold up the changes of their other groups.
+        new = await self._windows_of(new)
+        unfinished = tuple((item.low, item.high) for item in ranges.parts.unfinished if item.has_work)
+        self._failed = subtract(self._failed, unite([new, unfinished]))
         await ranges.parts.count_devices()
+
         # An open window uses its states only in a slice of its own.
         open_windows = tuple(self._writer.open_windows.bounds)
-        stale = clipped(stale, open_windows + complement(unite([open_windows])))
+        stale = clipped(stale, tuple(sorted(open_windows + complement(unite([open_windows])))))
 
         now = current_time(node)
         current = ((now - from_ms(CURRENT_MS, node.settings.timestamp_precision), now),)
-        for times in (current, new):
-            windows = await node.world.workers.run(self.windows.covering, times, pool=Pool.LONG)
-            await ranges.refresh(clipped(stale, windows), result)
+        await ranges.refresh(clipped(stale, await self._windows_of(current)), result)
+        await ranges.refresh(clipped(stale, new), result)
         is_done = await ranges.refresh(clipped(stale, complement(self._failed)), result)
-        result.is_complete &= is_done and await ranges.refresh(stale, result)
+        result.is_complete &= is_done and await ranges.refresh(stale, result, is_retry=True)
         result.is_complete &= not any(item.error and item.has_work for item in ranges.parts.unfinished)

@@ -51,6 +51,10 @@ class ViewClaim:
         return ViewChanges(unite([detail.new_common for detail in details]), tuple(by_device))
 
     @property
+    def removals(self) -> Intervals:
+        return unite([tracker.detail.claimed_removals for tracker in self.trackers.values() if tracker.detail])
+
+    @property
     def relabeled(self) -> set[str]:
         """The devices whose attributes have changed."""
         return {device for tracker in self.trackers.values() for device in tracker.claimed_devices}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import pairwise
+from itertools import pairwise, repeat
 from urllib.parse import unquote
 
 import numpy as np
@@ -20,10 +20,11 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.tables.arrays import array_of, column_of
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.layout import STORAGE_NODES
+from iotdb_cluster.tables.layout import STORAGE_NODES, tag_node
 from iotdb_cluster.tables.views import node_value
 
 SEPARATOR = "\0"
+PARENT_DEVICES = 1_000  # the assumed number of devices below a selector that lacks the last tag
 
 
 def keys_of(labels: Sequence[pa.Array]) -> pa.Array:
@@ -133,6 +134,8 @@ class ViewLabels:
         label_of = {view.columns[index].id: label for label, index in key_columns.items()}
         self._view_tags = [label_of.get(tag.id) for tag in view.tags]
         self.keys = tuple(key_columns)
+        has_attribute_key = any(attribute.id in key_columns for attribute in source.attributes)
+        self.groups_by_attributes = has_attribute_key and bool(source.tags) and source.tags[-1].id not in key_columns
 
     def groups(self, selectors: Iterable[str]) -> LabelChoice:
         """Return the groups that the selected devices of the source or of the view can belong to."""
@@ -141,6 +144,17 @@ class ViewLabels:
     def devices(self, selectors: Iterable[str]) -> LabelChoice:
         """Return the devices of the source that are selected, or that contribute to selected devices of the view."""
         return self._choice(selectors, self._source_tags)
+
+    def group_selectors(self, values: Mapping[int, pa.Array]) -> set[str]:
+        """Return selectors of the view's devices that have these values of all labels that are keys."""
+        columns = [repeat("*") if tag is None else map(tag_node, values[tag].to_pylist()) for tag in self._view_tags]
+        return {".".join((*self._view_path, *nodes)) for nodes in zip(*columns, strict=False)}
+
+    def guess_devices(self, selectors: Collection[str]) -> int:
+        """Estimate how many devices some selectors stand for, without listing them."""
+        dots = len(self._tree_prefix or self._view_path) + len(self._source_tags) - 1
+        are_parents = len(selectors) < PARENT_DEVICES and all(selector.count(".") < dots for selector in selectors)
+        return len(selectors) * (PARENT_DEVICES if are_parents else 1)
 
     def selects_view(self, selectors: Iterable[str]) -> bool:
         """Return whether any of the selectors may be for devices of the view itself."""

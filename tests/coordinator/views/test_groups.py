@@ -61,6 +61,32 @@ def test_changes_of_one_meter_cost_only_its_rows_along_a_chain(
     assert sum(rows for _, rows in queries) == 3
 
 
+def test_attribute_finds_the_group_of_a_written_row_but_not_of_a_deleted_one(trial: Trial, sql: SqlSession) -> None:
+    sql("INSERT INTO meters (time, meter, model, kw) VALUES (0, 'a', 'x', 1), (0, 'b', 'x', 3), (0, 'c', 'y', 7)")
+    sql(CREATE_HOURLY.replace("meter,", "model,"))
+    refreshed(sql)
+    insert(sql, [(1, "a", 8)])
+    assert refreshed(sql) == [(0, "x", 4), (0, "y", 7)]
+    assert metric(trial, "computed_rows_total") == 3
+    sql("DELETE DEVICES FROM meters WHERE meter = 'a'")
+    assert refreshed(sql) == [(0, "x", 3), (0, "y", 7)]
+
+
+def test_devices_of_the_tree_are_selected_by_their_levels(trial: Trial, sql: SqlSession) -> None:
+    tree = SqlSession(trial)
+    tree.session.tables = False
+    for device in ("hall.a", "hall.`b.1`", "hall.c", "yard.a"):
+        tree(f"INSERT INTO root.site.{device} (time, kw) VALUES (0, 1.0)")
+    sql("CREATE VIEW hall (meter TAG, kw DOUBLE FIELD) AS root.site.hall.**")
+    sql(CREATE_HOURLY.replace("FROM meters", "FROM hall"))
+    refreshed(sql)
+    for device in ("hall.`b.1`", "yard.a"):
+        tree(f"INSERT INTO root.site.{device} (time, kw) VALUES (1, 3.0)")
+    tree("DELETE FROM root.site.*.c.kw")
+    assert refreshed(sql) == [(0, "a", 1), (0, "b.1", 2)]
+    assert metric(trial, "computed_rows_total") == 4
+
+
 def test_view_continues_without_a_fill_when_devices_begin_to_be_tracked(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -76,7 +102,8 @@ def test_view_continues_without_a_fill_when_devices_begin_to_be_tracked(
     assert metric(trial, "computed_rows_total") == 6 + 2 + 1
 
 
-def test_failing_groups_do_not_stop_the_others(sql: SqlSession) -> None:
+def test_failing_groups_do_not_stop_the_others(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ranges, "FAILED_WINDOWS_MAX", 1)
     insert(sql, [(hour * HOUR, meter, int(meter not in "cg")) for hour in range(2) for meter in METERS])
     sql(CREATE_RATIOS)
     refuses(sql, REFRESH, "in the group 'c'")
