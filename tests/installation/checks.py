@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from random import Random
 
 from tests.installation.cluster import Cluster
+from tests.installation.growth import CREATE_GROWTH_VIEW, expected_growth
 from tests.installation.installation import FIRST_NAMES, Definitions, Installation
 from tests.installation.lasting import hourly_areas
 from tests.installation.model import EXAMPLES_MAX, Row, Violation
@@ -121,6 +122,10 @@ async def check_edge(installation: Installation, rng: Random) -> None:
         await installation.edge.execute(f"REFRESH MATERIALIZED VIEW cold.{name}_held")
         areas = hourly_areas([*side.live.values(), *side.expired[side.held_from :]], before)
         await operator.expect(f"SELECT time, site, unit, area FROM cold.{name}_held WHERE time < {before}", areas)
+
+        await installation.edge.execute(CREATE_GROWTH_VIEW.format(name=name))
+        await installation.edge.execute(f"REFRESH MATERIALIZED VIEW cold.{name}_growth")
+        await operator.expect(*expected_growth(name, side.live.values()))
 
 
 async def check_archive(installation: Installation, rng: Random) -> None:

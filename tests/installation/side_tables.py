@@ -81,6 +81,7 @@ class SideTable:
 
     async def drop(self) -> None:
         edge = self._installation.edge
+        await edge.execute(f"DROP MATERIALIZED VIEW IF EXISTS cold.{self.name}_growth")
         await edge.execute(f"DROP MATERIALIZED VIEW IF EXISTS cold.{self.name}_held")
         await edge.execute(f"DROP MATERIALIZED VIEW IF EXISTS cold.{self.name}_hourly")
         if self.is_in_tree:

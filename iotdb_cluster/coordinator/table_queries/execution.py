@@ -249,8 +249,7 @@ class TableQueries:
             call.session.database,
             settings.table_query_pushdown,
             rules=RULES if self._node.meta.state.features.operands_without_nan else RULES_OF_LEVEL_9,
-            # Until then, the fragments of counters are exactly those of the previous release.
-            checks_resets=self._node.meta.state.features.operands_without_nan,
+            checks_resets=self._node.meta.state.features.tolerant_counters,
             **specific,
         )
 

@@ -43,7 +43,7 @@ class Lineage:
                 continue
             pending += [each for name in part.columns if name not in seen for each in self._definitions.get(name, ())]
             seen.update(part.columns)
-        return seen - self._definitions.keys()
+        return {name for name in seen if name not in self._definitions}
 
     def steps(self, sql: Sql) -> list[Step] | None:
         """Return the steps by which an expression follows from its origins, or None if it is not monotonic."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import filterfalse
 
 from sqlglot import exp
 
@@ -58,6 +59,7 @@ class _Checks:
         self._lineage = lineage
         self._scans = [scan for scan in workspace.scans if scan.is_stored]
         self._times = {scan.time for scan in self._scans}
+        self._row_columns = {scan.name: set(filterfalse(scan.is_label, scan.columns)) for scan in self._scans}
 
     def aggregate(self, node: Aggregate, aggregate: SqlAggregate) -> None:
         function = aggregate.function
@@ -94,7 +96,7 @@ class _Checks:
                 compared = self._lineage.origins(joined(join.expressions()))
                 origins |= compared if compared & own_times else set()  # such as the price at each reading
         scans = (scan for scan in self._scans if not origins.isdisjoint(scan.columns))
-        return {name for scan in scans for name in scan.columns if not scan.is_label(name)}
+        return set[str]().union(*(self._row_columns[scan.name] for scan in scans))
 
     def _is_period(self, test: Sql, varying: set[str], *, has_other_bounds: bool) -> bool:
         """Return whether a test that reads `varying` columns keeps a single range of each device's times."""
