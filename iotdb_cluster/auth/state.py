@@ -443,6 +443,10 @@ class AuthState:
         """Return (is_role, name) of the users and roles with table privileges of their own."""
         return list({**self._table_grants, **self._tag_grants})
 
+    def is_granted_to_anyone(self, privilege: TablePrivilege, scope: GrantScope) -> bool:
+        """Return whether some user or role has a grant without a condition that covers a scope."""
+        return any(grants.allows(privilege, scope) for grants in self._table_grants.values())
+
     def table_grant_bytes(self, holder: tuple[bool, str] | None = None) -> int:
         """Return the size of the table privileges of one (is_role, name), or of all users and roles."""
         if holder is not None:

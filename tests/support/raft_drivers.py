@@ -362,5 +362,5 @@ def context_of(world: Any, **parts: Any) -> NodeContext:
     parts.setdefault("runner", MaintenanceRunner(world.clock))
     parts.setdefault("copy_failures", CopyFailures(world))
     parts.setdefault("copy_space", CopySpace(1, getattr(world, "files", None), parts.get("settings")))
-    del defaults["write_latencies"], defaults["query_latencies"]
+    del defaults["write_latencies"], defaults["query_latencies"], defaults["new_devices"]
     return NodeContext(**{**defaults, "world": world, "clock": ClusterClock(world.clock), "calls": calls, **parts})

@@ -54,10 +54,12 @@ def role_warning(state: MetaState, role: str, user: str) -> str:
 async def view_warning(state: MetaState, view: GrantScope) -> str:
     """Return a warning if an existing grant shows all of a new view to a user who is limited on its sources."""
     auth = state.auth
+    if not (auth.has_tag_grants and auth.is_granted_to_anyone(TablePrivilege.SELECT, view)):
+        return ""
     reach = GrantReach(state)
     whole_view = [TagGrant(view, TablePrivilege.SELECT, ())]
     turn = TurnBudget(COMPARISONS_PER_TURN)
-    for user in auth.users() if auth.has_tag_grants else ():
+    for user in auth.users():
         held = held_grants(auth, user, is_role=False) if auth.permits_table(user, TablePrivilege.SELECT, view) else []
         if lifted := _lifted_limit(reach, whole_view, held):
             return _unlimited_warning("a user with grants by tag has", lifted)

@@ -51,7 +51,7 @@ def permitted_rows(rows: TableRows, table: Table | None, sender: Sender, precisi
     positions = np.flatnonzero(is_permitted)
     if failures:
         is_used = [column.name in existing or values.mask()[positions].any() for column, values in declared]
-        rows = _with_columns(rows, np.flatnonzero(is_used)).take(positions)
+        rows = _with_columns(rows, np.flatnonzero(np.array(is_used, np.bool_))).take(positions)
     return PermittedRows(rows, positions, failures)
 
 

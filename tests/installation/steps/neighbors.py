@@ -31,8 +31,7 @@ async def _send(installation: Installation, user: str, parameters: str, lines: l
     await retry(f"the wait for status {expected} for {user}", attempt)
 
 
-# Real processes can run the previous release, which lets the first device decide.
-@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER, is_simulated=True)
+@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER, needs_upgrade=True)
 async def misconfigure_device(installation: Installation, rng: Random) -> None:
     """Let the first sender of a new table use a wrong tag, spelling and type, and changing keys."""
     edge = installation.edge

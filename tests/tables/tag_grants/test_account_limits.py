@@ -1,9 +1,11 @@
 """The limits on an account's future times, new devices and query time, and the report of a flood of devices."""
 
 import asyncio
+import json
 import time
 from contextlib import AbstractContextManager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -13,6 +15,9 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.dialects.write_outcomes import outcome_of
+from iotdb_cluster.server.mqtt.ingest import Ingest
+from iotdb_cluster.server.mqtt.packets import Publish
 from iotdb_cluster.tables.new_devices import NewDevices
 from tests.support.commands import run_iotdb
 from tests.support.line_protocol import rejected_lines
@@ -23,7 +28,7 @@ from tests.support.write_interfaces import PASSWORD, reserved_port
 from tests.tables.tag_grants.agree import KEYS
 from tests.tables.tag_grants.ports import ALL_OR_NOTHING, WRITERS, Ports
 from tests.tables.tag_grants.rooms import EVERY_VALUE, NORTH, refusal, values
-from tests.tables.tag_grants.test_writes import OWN_UNIT
+from tests.tables.tag_grants.test_writes import OWN_UNIT, publish
 
 
 def limits(trial: Trial, **settings: Any) -> AbstractContextManager:
@@ -53,6 +58,8 @@ def test_future_times_are_limited_for_each_sender(
     assert send_together(trial, *requests) == [True, True, True]
     with limits(trial, account_future_ms_max=60_000):
         assert send_together(trial, *requests) == [False, True, True]
+        with limits(trial, shard_min_devices=100):  # lines for one shard share a write
+            assert send_together(trial, *requests[::2] * 3) == [False, True] * 3
         with limits(trial, account_exempt_role="staff"):
             assert send_together(trial, *requests) == [True, True, True]
 
@@ -70,6 +77,38 @@ def test_new_devices_count_for_the_account_that_creates_them(
         assert send_together(trial, (acme, "south", 5)) == [True]
     assert root("COUNT DEVICES FROM rooms") == [(6 + 3 + 1,)]
     assert "user acme added 3 devices to plant.rooms within a day, and more were rejected" in checkup(trial)
+
+
+@pytest.mark.parametrize("by_rule", [True, False])
+def test_mqtt_messages_beyond_a_limit_are_kept(trial: Trial, root: SqlSession, acme: SqlSession, by_rule: bool) -> None:
+    def send(site: str, moment: int, **fields: int) -> None:
+        if by_rule:
+            topic, payload = f"json/{site}/acme", json.dumps({"t": moment, **fields})
+        else:
+            cells = ",".join(f"{name}={value}" for name, value in fields.items())
+            topic, payload = "plant", f"rooms,site={site},unit=acme {cells} {moment}"
+
+        async def store() -> list[CallerError | None]:
+            ingest = Ingest(SimpleNamespace(clients=acme.service), asyncio.ensure_future)
+            return await ingest.store(acme.session, "client", [Publish(1, 1, topic, payload.encode())])
+
+        assert outcome_of(*trial.run(store())).is_final
+
+    root(OWN_UNIT)
+    root("GRANT CREATE ON rooms TO ROLE staff")
+    root("CREATE OR REPLACE MQTT RULE rooms TOPIC 'json/{site}/{unit}' INTO rooms WITH (time='t')")
+    whole_quota = ",".join(f"f{number}=1" for number in range(500))
+    assert trial.run(rejected_lines(acme, f"rooms,site=first,unit=acme {whole_quota} 1000000")) == []
+    now = trial.world.clock.wall_ms()
+    with limits(trial, account_future_ms_max=60_000, account_new_devices_max=1):
+        send("north", now + 600_000, v=7)
+        send("second", now, v=8)
+        send("north", now, v=9, more=10)
+        assert root("REPLAY MQTT MESSAGES")[0][:2] == (0, 3)
+        assert values(root, "rooms WHERE v > 6") == [9]
+    root("ALTER TABLE rooms ADD COLUMN more DOUBLE")
+    assert root("REPLAY MQTT MESSAGES")[0][:2] == (3, 0)
+    assert root("SELECT v, more FROM rooms WHERE v > 6 ORDER BY v") == [(7, None), (8, None), (9, 10)]
 
 
 def test_a_count_begins_again_after_a_day() -> None:
@@ -96,7 +135,11 @@ def test_the_tree_has_the_same_limits(trial: Trial) -> None:
         assert "in the future" in refusal(acme, f"INSERT INTO root.a.d(time, v) VALUES ({tomorrow}, 1), (2, 2)")
         acme("INSERT INTO root.a.d(time, other) VALUES (1, 1)")
         assert "devices_per_day" in refusal(acme, "INSERT INTO root.a.e(time, v) VALUES (1, 3)")
+        for device, moment in ("d", tomorrow), ("e", 5):
+            publish(trial, acme, "tree", device=f"root.a.{device}", timestamp=moment, measurements=["v"], values=[4])
     assert root("SELECT v FROM root.a.*") == [(2,)]
+    assert SqlSession(trial)("REPLAY MQTT MESSAGES")[0][:2] == (2, 0)
+    assert root("SELECT sum(d.v), sum(e.v) FROM root.a") == [(6, 4)]
 
 
 def test_a_slow_update_ends_at_the_limit(trial: Trial, root: SqlSession, acme: SqlSession) -> None:

@@ -22,7 +22,7 @@ from tests.tables.tag_grants.rooms import DENIED, EVERY_VALUE, NORTH, refusal, v
 OWN_UNIT = "GRANT INSERT ON DATABASE plant WHERE unit = current_user TO ROLE staff"
 
 
-def publish(trial: Trial, sql: SqlSession, topic: str, **payload: float) -> str:
+def publish(trial: Trial, sql: SqlSession, topic: str, **payload: object) -> str:
     async def store() -> list[CallerError | None]:
         ingest = Ingest(SimpleNamespace(clients=sql.service), asyncio.ensure_future)
         return await ingest.store(sql.session, "client", [Publish(1, 1, topic, json.dumps(payload).encode())])
