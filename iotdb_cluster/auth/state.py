@@ -530,6 +530,10 @@ class AuthState:
 
     # --- lists --------------------------------------------------------------------------------------------------------
 
+    @property
+    def user_count(self) -> int:
+        return len(self._users)
+
     def users(self) -> list[str]:
         return sorted(self._users)
 

@@ -14,6 +14,7 @@ from iotdb_cluster.cli.accounts import fleet
 from iotdb_cluster.cli.accounts.secrets_file import SecretsFile, locked_secrets
 from iotdb_cluster.cli.client.connection import LoginOptions, RequestRefused
 from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.runtime.channels import LINK_PATH
 from tests.support import mqtt_packets as mqtt
 from tests.support.commands import run_iotdb
 from tests.support.http_calls import HttpCaller
@@ -154,6 +155,7 @@ def test_every_port_accepts_a_secret_until_it_is_revoked(operator: Operator, tar
             assert postgres.execute("SELECT current_user").fetchall() == [(user,)]
             assert web.call("POST", "/rest/v2/query", '{"sql": "SHOW VERSION"}', f"{user}:{secrets[index]}")[0] == 200
             assert web.call("POST", f"/write?db=d&u={user}&p={secrets[index]}", "", "")[0] == 204
+            assert web.call("POST", LINK_PATH, "", f"{user}:{secrets[index]}")[0] == 415  # checked after the login
 
         check_works(0)
         check_works(1)

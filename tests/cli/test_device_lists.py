@@ -56,3 +56,12 @@ def test_a_workbook_keeps_long_numbers_and_leading_zeros(tmp_path: Path) -> None
     workbook.active["A2"].number_format = "000"
     workbook.save(tmp_path / "list.xlsx")
     assert run_iotdb(*DRY_RUN, tmp_path / "list.xlsx").stdout == "007\n352099001761481\n"
+
+
+@pytest.mark.parametrize(
+    ("name", "message"), [("Total", "unlike the others"), ("m1", "repeats 'm1'"), ("Ku\u0308hl3", "separate accent")]
+)
+def test_doubtful_names_get_a_warning(name: str, message: str) -> None:
+    done = run_iotdb(*DRY_RUN, "-", stdin=f"m1\nm2\n{name}\n")
+    assert done.returncode == 0
+    assert message in done.stderr

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 import re
+import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -167,6 +168,8 @@ def _checked(cells: dict[int, str]) -> DeviceNames:
             raise DataFileError(f"line {line}: the name {name!r} {problem}")
         elif lines.setdefault(name, line) != line:
             warnings.append(f"line {line} repeats {name!r} of line {lines[name]}: both get the same account")
+        elif not unicodedata.is_normalized("NFC", name):
+            warnings.append(f"line {line}, {name!a}, has a separate accent: the device must spell it the same way")
     names = list(lines)
     if not names:
         raise DataFileError("it has no names")

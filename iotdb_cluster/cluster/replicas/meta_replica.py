@@ -25,6 +25,7 @@ from iotdb_cluster.runtime.world import FileSystem, make_durable_directories, re
 logger = logging.getLogger(__name__)
 
 CHECKPOINT_ENTRIES = 1_000  # entries between checkpoints, which bounds the replay at startup
+USERS_PER_ENTRY = 10  # a checkpoint has all users, so with many of them it waits for more entries
 KEPT_ENTRIES = 1_000  # entries before a checkpoint that stay in the log, for members that lag a little
 _ENVELOPE = ChecksumEnvelope("a checkpoint", b"METACKP", 1)
 
@@ -82,7 +83,8 @@ class MetaMachine:
     @property
     def checkpoint_due(self) -> bool:
         """Whether a checkpoint should be written now. Always false while the members are unknown."""
-        due = self.checkpoint_requested or self.index - self.checkpointed >= CHECKPOINT_ENTRIES
+        entries = max(CHECKPOINT_ENTRIES, self.state.auth.user_count // USERS_PER_ENTRY)
+        due = self.checkpoint_requested or self.index - self.checkpointed >= entries
         return due and self.members_known
 
     @property
