@@ -20,12 +20,12 @@ from iotdb_cluster.auth.grouped_privileges import (
 )
 from iotdb_cluster.auth.passwords import no_password
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
-from iotdb_cluster.auth.secrets import StoredSecret
 from iotdb_cluster.auth.table_privileges import GrantScope, TableGrants, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.auth.tag_grants import GRANTED_VALUES_MAX, TAG_GRANTS_MAX, TagGrants
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.secrets import StoredSecret
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.schema.paths import ROOT, PathPattern, split_path
 from iotdb_cluster.schema.series_filter import GRANTS_CACHED_MAX

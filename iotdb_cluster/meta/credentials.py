@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.passwords import account_id, no_password
-from iotdb_cluster.auth.secrets import SECRETS_PER_USER, StoredSecret
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.secrets import SECRETS_PER_USER, StoredSecret
 from iotdb_cluster.meta import commands
 
 

@@ -10,10 +10,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from iotdb_cluster.auth.secrets import is_secret, user_name_problem
 from iotdb_cluster.cli.import_export.files.formats.workbooks import is_workbook, sheet_labels, sheet_names
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.sources import read_text
+from iotdb_cluster.common.secrets import is_secret, user_name_problem
 
 SECRETS_HEADER = ["user", "secret"]
 TITLE_ROWS_MAX = 30  # above the header

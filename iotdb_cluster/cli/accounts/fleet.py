@@ -6,10 +6,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from iotdb_cluster.auth.secrets import SECRETS_PER_USER, fingerprint_of, hash_secret
 from iotdb_cluster.cli.accounts.secrets_file import SecretsFile
 from iotdb_cluster.cli.client.connection import ServerConnection
 from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.secrets import SECRETS_PER_USER, fingerprint_of, hash_secret
 
 BATCH_USERS = 500
 _INVALID = "the server does not accept the secret in the file. Check the host and the file, or remove those lines"

@@ -16,9 +16,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TextIO
 
-from iotdb_cluster.auth.secrets import is_secret
 from iotdb_cluster.cli.accounts.device_lists import SECRETS_HEADER, read_tables
 from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.common.secrets import is_secret
 
 OWNER_ONLY = 0o600
 

@@ -16,7 +16,6 @@ from collections.abc import Callable, Mapping
 from typing import TypeAlias
 
 from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, VerifiedPasswords, account_id, has_password
-from iotdb_cluster.auth.secrets import StoredSecret, matching_secret
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
@@ -30,6 +29,7 @@ from iotdb_cluster.common.limits import (
     LOGINS_CHECKED_AT_ONCE,
     PASSWORD_THREADS,
 )
+from iotdb_cluster.common.secrets import StoredSecret, matching_secret
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue, login_groups
 from iotdb_cluster.rpc.accounts import Credential, UserAccount

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from msgspec import structs
 
 from iotdb_cluster.auth.passwords import SALT_BYTES, has_password
-from iotdb_cluster.auth.secrets import fingerprint_of, generate_secret, hash_secret
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.secrets import fingerprint_of, generate_secret, hash_secret
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.logins import Logins

@@ -6,7 +6,7 @@ import re
 
 from lark.lexer import Token
 
-from iotdb_cluster.auth.secrets import USERS_PER_STATEMENT, is_secret, user_name_problem
+from iotdb_cluster.common.secrets import USERS_PER_STATEMENT, is_secret, user_name_problem
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables import secret_statements as st

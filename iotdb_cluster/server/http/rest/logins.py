@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import base64
 
-from iotdb_cluster.auth.secrets import is_secret
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.secrets import is_secret
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.client_records import login_refusal_reason
 from iotdb_cluster.rpc.handler import Session
