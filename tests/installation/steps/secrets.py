@@ -13,7 +13,7 @@ from tests.installation.steps.registry import Subject, step
 from tests.installation.wire import RequestFailed
 
 
-@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER)
+@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER, needs_upgrade=True)
 async def rotate_secrets(installation: Installation, rng: Random) -> None:
     """Replace each device's secret or password, sometimes during a write. The old one must then store nothing."""
     edge = installation.edge
