@@ -239,6 +239,10 @@ bench-hold: env ## HOLD over a year of 10,000 signals, against DuckDB and a plai
 bench-time-groups: env ## Grafana's and Superset's time groups cost at most 1.2 times date_bin: METERS=100
 	$(PY) -m bench.history.time_groups $(if $(METERS),--meters $(METERS))
 
+bench-stream: env ## 100,000 devices that keep sending, with their views: PARTS="queries views meters installation"; ARGS=--help
+	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
+	$(PY) -m bench.stream --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
+
 bench-rollup: env ## the CPU time that an hourly materialized view adds to a load: WEEKS=52; ARGS=--help
 	$(PY) -m bench.history.rollup --seed $(SEED) $(if $(WEEKS),--weeks $(WEEKS)) $(ARGS)
 

@@ -1,0 +1,37 @@
+"""The benchmark of a fleet that keeps sending runs at a tiny size. Speed is not checked."""
+
+import json
+import subprocess
+import sys
+from importlib.util import find_spec
+
+import pytest
+
+from bench.harness.processes import ROOT
+from bench.stream.fleet import Fleet
+
+TINY = (
+    "--devices 200 --interval-ms 1000 --history-minutes 0.5 --phase-s 1 --meters 100 --days 2 --quiet-s 1 "
+    "--installation-hours 0.01 --installation-minutes 0.1"
+)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("part", "figure"),
+    [("queries", "queries"), ("views", "daily_late"), ("meters", "late_meter"), ("installation", "end")],
+)
+def test_part_runs_and_checks_its_results(part: str, figure: str) -> None:
+    command = [sys.executable, "-m", "bench.stream", "--parts", part, *TINY.split()]
+    if not find_spec("chdb"):
+        command.append("--no-clickhouse")
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert run.returncode == 0, run.stdout + run.stderr
+    assert json.loads(run.stdout.splitlines()[-1])["parts"][part][figure]
+
+
+def test_late_rows_overwrite_nothing() -> None:
+    fleet = Fleet(7, 2, 600_000, 0, 1)
+    batches = [rows for tick in range(30) for rows in (fleet.rows(tick), fleet.late_rows(tick))]
+    keys = [key for rows in batches for key in zip(rows.devices.tolist(), rows.times.tolist(), strict=True)]
+    assert len(keys) == len(set(keys)) > 7 * 30
