@@ -6,6 +6,7 @@ import asyncio
 import logging
 import math
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -19,6 +20,7 @@ logger = logging.getLogger(__name__)
 
 POLL_INTERVAL_S = 5
 RESPONSE_MS_MAX = 1_000
+PREPARE_MS_MAX = 10_000  # senders wait this long for a count
 SETTLED_MS = 60_000  # older messages are counted once; a write that takes longer is missed until the next recount
 RECOUNT_INTERVAL_MS = 600_000
 
@@ -64,9 +66,10 @@ class KeptQuotas:
         self._recent = _Usage()  # the later ones, as of the last query
         self._own = [_Usage()]  # what this node has admitted since the start of that query, and of a running one
         self._writes = 0
-        self._counted_writes: dict[int, int] = {}  # by node
+        self._counted_writes: list[int | None] = []  # of each node that has responded
         self._recounted_ms = -math.inf
         self._is_outdated = True  # messages may have been removed or restored
+        self._removals = self._counted_removals = 0  # how often that was noticed, in all and before the last count
         self._counting = asyncio.Lock()
         self._preparing = asyncio.Lock()
         node.calls.serve(messages.MQTT_KEPT_WRITES, self._serve_writes)
@@ -110,8 +113,12 @@ class KeptQuotas:
         async with self._preparing:
             if self._is_outdated:
                 self._is_outdated = False
-                self._recounted_ms = -math.inf
-                await self._try_update()
+                self._removals += 1
+                try:
+                    async with self._node.deadline(PREPARE_MS_MAX).timeout():
+                        await self._try_update()
+                except TimeoutError:
+                    logger.info("the kept MQTT messages will be counted in the background")
 
     async def announce_removal(self) -> None:
         """Make the nodes count again before they admit another message."""
@@ -137,10 +144,12 @@ class KeptQuotas:
         """Read the messages that may be new, or all of them if a recount is due."""
         node = self._node
         async with self._counting:
-            writes = await node.poll(node.registered, messages.MQTT_KEPT_WRITES, RESPONSE_MS_MAX)
+            deadline = node.patient_deadline(RESPONSE_MS_MAX)
+            responses = await node.calls.call_each(node.registered, messages.MQTT_KEPT_WRITES, None, deadline)
+            writes = [None if isinstance(response, CallerError) else response for response in responses]
             now_ms = node.world.clock.monotonic_ms()
-            recounted_ms = self._recounted_ms
-            is_recount = now_ms - recounted_ms > RECOUNT_INTERVAL_MS
+            removals = self._removals
+            is_recount = removals != self._counted_removals or now_ms - self._recounted_ms > RECOUNT_INTERVAL_MS
             if writes == self._counted_writes and not is_recount:
                 return
 
@@ -153,10 +162,11 @@ class KeptQuotas:
 
             self._settled_time = end
             self._counted_writes = writes
-            if is_recount and not self._is_outdated:
+            self._counted_removals = removals
+            if is_recount:
                 self._recounted_ms = now_ms
 
-    async def _apply(self, rows: list[Any], settled: _Usage) -> None:
+    async def _apply(self, rows: list[Sequence[Any]], settled: _Usage) -> None:
         recent = _Usage()
         async for user, account, is_settled, count, size in paced(rows):
             (settled if is_settled else recent).add(AccountKey(user, account), count, int(size))

@@ -38,6 +38,7 @@ class Fleet:
         self._is_timed = is_timed
         self.move_to(trial)
         if form == "tree":
+            self.sql(f"CREATE DATABASE root.{name}")
             self.add_field("a")
         else:
             self.sql(f"CREATE DATABASE {name}")

@@ -68,6 +68,7 @@ def test_no_grant_reaches_the_messages_and_no_listing_shows_their_table() -> Non
         assert root(f"SELECT topic, sample FROM {KEPT}") == [fleet.message({"b": 1.5})]
 
 
+@pytest.mark.slow
 def test_quotas_hold_across_nodes_and_restarts_and_block_nothing_that_can_be_stored() -> None:
     with Trial(1, nodes=2, replication=2, mqtt_kept_account_bytes_max=20_000, mqtt_kept_bytes_max=30_000) as trial:
         first, second, tree = Fleet(trial, "rule"), Fleet(trial, "lines"), Fleet(trial, "tree")
@@ -95,6 +96,7 @@ def test_quotas_hold_across_nodes_and_restarts_and_block_nothing_that_can_be_sto
         assert first.publish(LARGE, node=2) == ["kept"]
 
 
+@pytest.mark.slow
 def test_messages_survive_restores_and_do_not_prevent_one() -> None:
     with Trial(1, nodes=1, **SETTINGS) as trial:
         fleet = Fleet(trial, "rule")

@@ -208,3 +208,24 @@ def test_discard_selects_by_topic_filter(trial: Trial) -> None:
     for end, count in ("a.b", 1), ("it''s (é)", 1), ("+/d", 1), ("c/#", 2), ("#", 2):
         assert fleet.sql(f"DISCARD MQTT MESSAGES TOPIC '{fleet.name}/{end}'") == [(count,)]
     assert fleet.sql.code("DISCARD MQTT MESSAGES TOPIC 'a/#/b'") == 701
+
+
+@pytest.mark.slow
+def test_messages_wait_for_a_limit_or_for_disabled_creation() -> None:
+    with Trial(1, nodes=1, replication=1, account_future_ms_max=5_000, auto_create_schema=False) as trial:
+        sql = SqlSession(trial, tables=False)
+        for form in FORMATS:
+            fleet = Fleet(trial, form)
+            ahead = trial.nodes[1].context.world.clock.wall_ms() + 10_000 - T0
+            assert fleet.publish({"t": ahead, "a": 1.5, "b": 2.5}) == ["kept"]
+            if form == "tree":
+                sql(f"DELETE DATABASE root.{fleet.name}")
+            assert fleet.publish({"b": 0.5}, user="root") == ["kept"]
+            if form == "tree":
+                sql(f"CREATE DATABASE root.{fleet.name}")
+                fleet.add_field("a")
+            fleet.add_field("b")
+            assert fleet.replay() == (1, 1, 0)
+            trial.simulation.run_until(6_000)
+            assert fleet.replay() == (1, 0, 0)
+            assert set(fleet.rows()) == {(None, 0.5), (1.5, 2.5)}
