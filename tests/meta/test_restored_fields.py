@@ -66,11 +66,12 @@ RESTORED = {
     "DefaultPolicy": "database name ttl_ms",
     "LineSource": "database policy measurement",
     "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times "
-    "line_source keeps_backslashes imported_from rollup query",
+    "line_source keeps_backslashes imported_from rollup query earlier_labels",
+    "EarlierLabel": "name spelling column_id",
     "SavedQuery": "text zone owner sources revision",
     "QuerySource": "written_database written_name database table_id columns used_ids",
     "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
-    "stale_since_ms expired_by_path missed suspect",
+    "stale_since_ms expired_by_path missed suspect max_age",
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes size_bytes",
@@ -96,9 +97,21 @@ FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, comment="l/s")
 TAG = TableColumn("site", ClientType.STRING, Category.TAG)
 OWN_SITE = (TagTest("site", ("north",), has_user=True),)
 VIEW_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, source="Flow")
+LINE_TAG = TableColumn("site", ClientType.STRING, Category.TAG, spelling="Site")
 LINE_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, spelling="Flow", typed_weeks=(3, 4))
 ROLLUP = Rollup(
-    "SELECT ...", "Europe/Rome", (60, 5), "anna", "plant", 1, (("flow", 1),), 2, 300, 400, ((("a", None), 500),)
+    "SELECT ...",
+    "Europe/Rome",
+    (60, 5),
+    "anna",
+    "plant",
+    1,
+    (("flow", 1),),
+    2,
+    300,
+    400,
+    ((("a", None), 500),),
+    max_age=600,
 )
 SAVED_QUERY = SavedQuery("SELECT ...", "Z", "anna", (QuerySource("plant", "pumps", "plant", 1, (("flow", 1),), (1,)),))
 TABLE_CHANGES = (
@@ -107,7 +120,10 @@ TABLE_CHANGES = (
     changes.RecordLineSource("plant", table="pumps", measurement="Pumps", keys=("Flow",), has_truncated_times=True),
     changes.CreateTable("plant", "tree", (VIEW_FIELD,), view=TreeSource("root.plant", restrict=True)),
     changes.CreateLineDatabase("plant", DefaultPolicy("Plant", "raw", 7_000)),
-    changes.DeclareLines("plant", "valves", 0, LineSource("Plant", "raw", "Valves"), (LINE_FIELD,), True, False, "old"),
+    changes.DeclareLines(
+        "plant", "valves", 0, LineSource("Plant", "raw", "Valves"), (LINE_FIELD, LINE_TAG), True, False, "old"
+    ),
+    changes.RenameColumn("plant", table="valves", column="site", new_name="place"),
     changes.DefineRollup("plant", "hourly", (FIELD,), ROLLUP, 9_000, "means", False, False),
     changes.ClearSuspects("plant", 4, ((10, 19),)),
     changes.RecordMissed("plant", 4, ((10, 19),), ()),
