@@ -118,18 +118,20 @@ def test_a_replay_sets_only_empty_attributes(trial: Trial, form: str) -> None:
 
 def test_a_write_during_the_comparison_is_not_overwritten(trial: Trial) -> None:
     fleet = Fleet(trial, "rule")
-    fleet.publish({"b": 1.5})
+    fleet.publish({"a": 0.5, "b": 1.5})
     fleet.add_field("b")
-    compare = ComparedInserts._compare
+    workers = trial.nodes[1].context.world.workers
+    run = workers.run
     writes = []
 
-    async def compare_slowly(*arguments: Any) -> Any:
-        outcome = await compare(*arguments)
-        writes.append(asyncio.ensure_future(fleet.deliver(fleet.message({"b": 9.5}))))
-        await asyncio.sleep(0.5)
+    async def compare_slowly(work: Any, *arguments: Any, **options: Any) -> Any:
+        outcome = await run(work, *arguments, **options)
+        if getattr(work, "__qualname__", "").startswith(ComparedInserts.__name__):
+            writes.append(asyncio.ensure_future(fleet.deliver(fleet.message({"b": 9.5}))))
+            await asyncio.sleep(0.5)
         return outcome
 
-    with patch.object(ComparedInserts, "_compare", compare_slowly):
+    with patch.object(workers, "run", compare_slowly):
         fleet.replay()
     trial.until(writes[0].done)
     assert (writes[0].result(), fleet.rows("b")) == (["stored"], [(9.5,)])
@@ -140,14 +142,14 @@ def test_an_interrupted_replay_is_completed_by_the_next(trial: Trial, form: str)
     fleet = Fleet(trial, form)
     fleet.publish({"b": 1.5}, {"b": 2.5})
     fleet.add_field("b")
-    write_block = ComparedEntries._write_block
+    write = ComparedEntries.write
     failures = [OutcomeUnknown("interrupted")]
 
-    async def fail_once(self: ComparedEntries, part: Any, *arguments: Any) -> Any:
-        return [(part, failures.pop())] if failures else await write_block(self, part, *arguments)
+    async def fail_once(self: ComparedEntries, located: Any, *arguments: Any, **options: Any) -> Any:
+        return [(located[0][0], failures.pop())] if failures else await write(self, located, *arguments, **options)
 
     for fault in (
-        patch.object(ComparedEntries, "_write_block", fail_once),
+        patch.object(ComparedEntries, "write", fail_once),
         patch.object(kept_table.KeptTable, "write", side_effect=OutcomeUnknown("interrupted")),
     ):
         with fault, pytest.raises(CallerError, match="interrupted"):
