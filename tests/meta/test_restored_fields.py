@@ -28,6 +28,7 @@ from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import MetaState, commands, portable
 from iotdb_cluster.meta.command_codec import encode
+from iotdb_cluster.meta.levels import LEVEL
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import (
     Category,
@@ -156,7 +157,7 @@ def new_cluster(administrator: str = "root") -> MetaState:
     state = MetaState()
     settings = {"cluster_name": "c", "replication": 1, "partition_interval_ms": 1_000}
     nodes = [(1, "a", 1, 2, 3)]
-    apply(state, commands.Bootstrap(settings, nodes, "initial", 1, commands.DATA_REPLICAS_FROM, administrator))
+    apply(state, commands.Bootstrap(settings, nodes, "initial", LEVEL, commands.DATA_REPLICAS_FROM, administrator))
     return state
 
 
