@@ -24,9 +24,9 @@ def test_only_the_values_without_a_column_wait(trial: Trial, form: str) -> None:
     text = 'é "x", y=\\'
     assert fleet.publish({"a": 1.5, "b": -2.5, "c": text}, {"t": 1, "a": 3.5}) == ["kept", "stored"]
     assert fleet.rows("a") == [(1.5,), (3.5,)]
+    fleet.delete_rows()
     assert fleet.replay() == (0, 1, 0)
 
-    fleet.delete_rows()
     fleet.add_field("b")
     assert fleet.replay() == (0, 1, 0)
     assert fleet.rows() == [(None, -2.5)]
