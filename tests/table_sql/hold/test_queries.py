@@ -47,8 +47,8 @@ RESULTS = {
     "SELECT kw FROM HOLD(fans, MAX_AGE => INTERVAL '2 hours') WHERE time = '1970-01-02 09:00'": [None],
     "SELECT sum(kw * seconds) / 3600 FROM HOLD(fans) WHERE time < '1970-01-02 08:00' OR time >= '1970-01-04'": [78],
     f"SELECT kw FROM {LINES} WHERE time IN ('1970-01-02 08:00', '1970-01-02 12:00') ORDER BY time": [5.4, 3],
-    f"SELECT kw FROM {LINES} WHERE time = window_start ORDER BY time": [None, 3, 3, 3, 6, 6],
-    f"SELECT avg(kw) FROM {LINES} WHERE time = window_start": [21 / 5],
+    f"SELECT kw FROM {LINES} WHERE time = window_start ORDER BY time": [None, 3, 3, 3, 6, 6, 6],
+    f"SELECT avg(kw) FROM {LINES} WHERE time = window_start": [27 / 6],
     f"SELECT kw_end - kw_start FROM {LINES} WHERE {SECOND_DAY} ORDER BY time": [3, -3],
     "SELECT sum(seconds * h_seconds) / 3600 FROM HOLD(jobs, PREFIX => 'h_')": [5 * 84],
     "SELECT avg(kw) FROM HOLD(fans, '1 day', ORIGIN => '2020-01-01 07:00') WHERE window_end = '1970-01-03 07:00'": [
@@ -68,6 +68,8 @@ RESULTS = {
         6,
         -6,
     ],
+    "SELECT kw FROM HOLD(fans) WHERE time = now()": [6],
+    "SELECT h.seconds FROM jobs j LEFT JOIN HOLD(fans) h ON j.ok WHERE h.time >= now() - INTERVAL '1 hour'": [3600],
     "SELECT hold FROM (SELECT 1 AS hold) hold": [1],
 }
 

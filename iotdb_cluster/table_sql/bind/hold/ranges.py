@@ -5,7 +5,8 @@ Both decide where spans are cut, so this is a part of binding, and not a rule th
 
 from __future__ import annotations
 
-from operator import itemgetter
+from collections.abc import Iterator
+from operator import itemgetter, sub
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals
@@ -18,7 +19,7 @@ from iotdb_cluster.table_sql.expressions.tree import ColumnRef
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.held_spans import HeldSpans, SpanPart, window_around
-from iotdb_cluster.table_sql.plan.nodes import Filter, PlanNode, TableRead
+from iotdb_cluster.table_sql.plan.nodes import Filter, Join, PlanNode, TableRead, defined_columns
 from iotdb_cluster.table_sql.plan.passages import reached_nodes, tested_inputs
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
@@ -31,9 +32,8 @@ def complete_held_scans(workspace: Workspace, plan: QueryPlan) -> None:
     conditions: dict[ScanPlan, list[Condition]] = {scan: [] for scan in plan.scans()}
     for node in plan.top_down():
         for tested, condition in tested_inputs(node):
-            for below, arrived in reached_nodes(tested, condition):
-                if isinstance(below, TableRead):
-                    conditions[below.scan].append(arrived)
+            for scan, arrived in _reached_scans(tested, condition):
+                conditions[scan].append(arrived)
 
     used = plan.used_columns()
     for scan, own in conditions.items():
@@ -41,8 +41,21 @@ def complete_held_scans(workspace: Workspace, plan: QueryPlan) -> None:
             tracks = (track for name, (_, track) in form.columns.items() if track and name in used)
             form.tracks = tuple(dict.fromkeys(tracks))
             _select_times(scan, form, own)
+            # Spans end at now, but that instant has a value.
+            scan.narrow(INT64_MIN, plan.now if form.is_sampled else derive(sub, plan.now, 1))
             warn_about_spans(workspace, plan, scan, form, own)
     plan.replace_nodes(_without_applied_conditions)
+
+
+def _reached_scans(node: PlanNode, condition: Condition) -> Iterator[tuple[ScanPlan, Condition]]:
+    """Yield the scans that a condition reaches, also through an outer join whose unmatched rows it discards."""
+    for below, arrived in reached_nodes(node, condition):
+        if isinstance(below, TableRead):
+            yield below.scan, arrived
+        elif isinstance(below, Join):
+            for side, is_padded in ((below.left, below.kind.keeps_right), (below.right, below.kind.keeps_left)):
+                if is_padded and not arrived.present_columns.isdisjoint(defined_columns(side)):
+                    yield from _reached_scans(side, arrived)
 
 
 def _select_times(scan: ScanPlan, form: HeldSpans, conditions: list[Condition]) -> None:

@@ -21,7 +21,6 @@ from iotdb_cluster.table_sql.expressions.temporal.zones import fixed_offset
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, DURATION, INTERVAL, NUMBERS, TIMESTAMP
 from iotdb_cluster.table_sql.expressions.values import column_value
-from iotdb_cluster.table_sql.expressions.variables import derive
 from iotdb_cluster.table_sql.parse.parser import WindowTable, named_arguments
 from iotdb_cluster.table_sql.plan.held_spans import TIME_MAX, HeldSpans, Method, SpanColumn, SpanPart, Track, time_limit
 from iotdb_cluster.table_sql.plan.nodes import TableRead
@@ -57,7 +56,7 @@ def hold_table(node: WindowTable, compiler: SqlCompiler, table: Callable[[exp.Ex
     bins = _windows(compiler, arguments, scan)
     form = scan.form = HeldSpans(bins, _max_age(compiler, arguments.get("max_age")), workspace.calendar.per_second)
     limit = time_limit(bins)
-    scan.narrow(-limit, derive(lambda now: min(now - 1, limit), workspace.now))
+    scan.narrow(-limit, limit)
 
     linear = _linear_fields(compiler, arguments.get("linear"), scan)
     form.columns[scan.time] = SpanColumn(SpanPart.START)

@@ -38,7 +38,7 @@ from iotdb_cluster.tables.scans.interface import DeviceList, RowScan, TableReade
 WINDOWS_MAX = 10_000_000  # for each device, as in gap filling
 GROUP_DEVICES_MAX = tunable(16_384, tests=(1, 2))
 PERIOD_CELLS_MAX = tunable(1 << 17, tests=(12, 200))  # devices times windows times tracks
-TILE_VALUES_MAX = tunable(1 << 16, tests=(1, 5))  # rows times tracks; the arrays of a tile stay in the CPU's cache
+TILE_VALUES_MAX = tunable(1 << 16, tests=(1, 5))  # rows times tracks
 INLINE_VALUES_MAX = 20_000  # spans times tracks that are cut on the event loop
 INLINE_TRACKS_MAX = 8
 VALUE_BYTES = 96  # while a tile is cut, for each span and track
