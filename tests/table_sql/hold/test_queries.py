@@ -148,7 +148,7 @@ def test_a_cached_plan_and_a_saved_query_follow_the_clock(db):
 
 def test_parameters_give_the_arguments_and_the_range(db):
     text = "SELECT sum(kw * seconds) / 3600 FROM HOLD(fans, $1, $2) WHERE window_start = $3"
-    for age, day, kwh in (("1 day", 2, 60), ("1 day", 3, 102), ("1 hour", 3, 6)):
+    for age, day, kwh in (("1 day", 2, 60), ("1 day", 3, 102), ("2 days", 4, 72), ("1 hour", 3, 6)):
         assert db.postgres_query(text, [(0, "1 day"), (0, age), (0, f"1970-01-0{day}")])[1] == [(kwh,)]
 
 

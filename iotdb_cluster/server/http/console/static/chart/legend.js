@@ -11,13 +11,13 @@ const OVERDUE_INTERVALS = 3;
 const OVERDUE_MS_MIN = 60_000;
 
 /** Returns the cell with the age of a line's newest value, marked if several of its usual intervals have passed. */
-function ageCell({ series, values, isLasting }, { times, step, newest, plan, bars }) {
+function ageCell({ series, values }, { times, step, newest, plan, bars }) {
   const drawn = times.filter((_, index) => hasValue(values[index]));
   const isMean = plan?.isMean && !bars && drawn.length > 0;
   const time = isMean ? Math.min(Date.now(), drawn.at(-1) + step / 2) : newest?.get(series.id)?.time;
   if (time === undefined) return make("td", { class: "age" });
   const interval = drawn.length > 1 ? (drawn.at(-1) - drawn[0]) / (drawn.length - 1) : step;
-  const isOverdue = !isLasting && Date.now() - time > Math.max(OVERDUE_MS_MIN, OVERDUE_INTERVALS * interval);
+  const isOverdue = Date.now() - time > Math.max(OVERDUE_MS_MIN, OVERDUE_INTERVALS * interval);
   return make("td", { class: `age ${isOverdue ? "warn" : "soft"}`, title: formatTime(time) }, age(time));
 }
 
