@@ -12,6 +12,7 @@ from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import REPORTED_MS
 from iotdb_cluster.common.nodetool import ConnectedClient, RefusedClient
+from iotdb_cluster.common.password_masking import without_secrets
 
 ClientInterface: TypeAlias = Literal["Session API", "HTTP", "MQTT", "PostgreSQL"]
 RefusalReason: TypeAlias = Literal["password", "tls_required", "tls_handshake", "limit", "other"]
@@ -30,8 +31,8 @@ def login_refusal_reason(error: CallerError) -> RefusalReason:
 
 
 def _printable(text: str, chars_max: int = NAME_CHARS_MAX) -> str:
-    """Shorten and escape a client's text, which will appear in terminals and in JSON."""
-    text = text[:chars_max]
+    """Shorten, mask and escape a client's text, which will appear in terminals and in JSON."""
+    text = without_secrets(text[:chars_max])[:chars_max]
     return text if text.isprintable() else repr(text)[1:-1][:chars_max]
 
 

@@ -28,3 +28,11 @@ def test_attempts_add_up_until_a_day_passes_without_one() -> None:
         assert len(refusal.client_id) == NAME_CHARS_MAX
         times_ms.append(times_ms[-1] + REPORTED_MS)
         assert records.refusals() == []
+
+
+def test_a_secret_in_the_wrong_field_is_not_listed() -> None:
+    records = ClientRecords(lambda: 0)
+    secret = "isk1_" + "a" * 27
+    records.add_refusal("MQTT", "host:1", "other", f"no user {secret}", secret, secret)
+    (refusal,) = records.refusals()
+    assert (refusal.user, refusal.client_id, refusal.message) == ("isk1_***", "isk1_***", "no user isk1_***")
