@@ -28,6 +28,7 @@ from iotdb_cluster.tables.line_protocol.targets import (
     LineTarget,
     add_suffix,
     case_conflict,
+    has_other_case,
     resolve_measurement,
     shared_table,
     table_name,
@@ -118,25 +119,26 @@ class LineCatalog:
         state = self._node.meta.state
         table_named = partial(state.tables.get, database)
         scope = GrantScope(database, table_name(source, table_named))
-        table = table_named(scope.table) or shared_table(source, default_policy, table_named)
+        table = table_named(scope.table)
+        if table is None and (shared := shared_table(source, default_policy, table_named)) is not None:
+            is_apart = has_other_case(shared, source.database, source.measurement) and self._may_create(scope)
+            table = None if is_apart else shared
         if table is not None and table.line_source is not None:
             return GrantScope(database, table.name), table.line_source, table.shares_claim
         if not state.features.limited_senders or self._access.permits(TablePrivilege.INSERT, scope):
             return scope, source, False
 
         # A sender that can have a table for each policy relies on their rows being kept apart.
-        plain = source.measurement.lower()
-        separate = GrantScope(database, add_suffix(plain, source.policy))
-        if self._may_create(separate):
-            if table is None:
-                return scope, source, False
-            if source.policy != default_policy and table.name == plain and table_named(separate.table) is None:
-                return separate, source, False
+        separate = GrantScope(database, add_suffix(source.measurement.lower(), default_policy))
+        if (table is None or source.policy != default_policy) and self._may_create(separate):
+            return scope, source, False
         return scope, source, True
 
     def _may_create(self, scope: GrantScope) -> bool:
-        may_write = TablePrivilege.INSERT in self._access.limited_privileges(scope)
-        return may_write and creation_error(self._node, self._access, scope, False, "line") is None
+        access = self._access
+        is_limited = TablePrivilege.INSERT in access.limited_privileges(scope)
+        may_write = is_limited or access.permits(TablePrivilege.INSERT, scope)
+        return may_write and creation_error(self._node, access, scope, False, "line") is None
 
     def granted_devices(self, table: Table) -> GrantedDevices:
         return self._access.granted_devices(TablePrivilege.INSERT, table)

@@ -44,6 +44,7 @@ from iotdb_cluster.tables.line_protocol.series_keys import (
     split_lines,
     text_of,
 )
+from iotdb_cluster.tables.line_protocol.targets import has_other_case
 
 SERIES_KEYS_BYTES_MAX = 64 * MIB  # about 200,000 keys of 50 bytes; the cache is emptied when it is full, ...
 SERIES_KEYS_MS_MAX = 600_000  # ... and after this time, to release the keys of removed devices and tables
@@ -135,6 +136,8 @@ class KnownLines:
         except (CallerError, UnicodeDecodeError):
             return None  # reported with line numbers when the lines are parsed and fitted
         if table is None or not target.is_claimed or table.name != name.lower():
+            return None
+        if has_other_case(table, request.bucket.partition("/")[0], name):  # the cache serves all senders
             return None
         entry = LineConverter(table), state.tables.database(table.database)
         self._tables.put(key, entry, _TABLE_BYTES + _COLUMN_BYTES * len(table.columns))

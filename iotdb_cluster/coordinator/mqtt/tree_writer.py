@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat, UnstoredValues
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.coordinator.write.service import Errors, WriteService
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.tables.mqtt.repairs import FailedRow, ValueRetry, is_settled
@@ -45,6 +46,8 @@ class TreeMessageWriter:
 
 
 def _error_of(failed: FailedRow) -> CallerError | None:
+    if not INT64_MIN <= failed.row.time <= INT64_MAX:  # a missing privilege is reported before an invalid time
+        return failed.error
     waiting = failed.only(repairable=True)
     if (cause := waiting.error) is None or not is_settled(failed.error):
         return failed.error

@@ -76,9 +76,15 @@ def fit(
     return ColumnMapping(columns)
 
 
-def tag_columns(lines: Lines, target: LineTarget) -> dict[LineKey, str]:
-    """Return the name of the column that `fit` would choose for each tag, unless it would add one with a suffix."""
-    return _Fitter(lines, target, None, ()).tag_columns()
+def match_tags(lines: Lines, target: LineTarget, rejections: Rejections) -> dict[LineKey, str]:
+    """Return the name of the column that `fit` would choose for each tag, unless it would add one with a suffix.
+
+    Rejects the lines with two values for a renamed tag, whose device is unknown.
+    """
+    fitter = _Fitter(lines, target, None, ())
+    if target.renamed_labels:
+        fitter.reject_tags_named_twice(rejections)
+    return fitter.tag_columns()
 
 
 def _layouts(lines: Lines) -> Iterator[tuple[list[int], Array]]:
@@ -175,7 +181,7 @@ class _Fitter:
     def fit(self, rejections: Rejections) -> ColumnMapping:
         lines = self._lines
         if self._target.renamed_labels:
-            self._reject_tags_named_twice(rejections)
+            self.reject_tags_named_twice(rejections)
         if (columns := self._existing_columns()) is not None:
             self._reject_misfits(columns, rejections)
             return ColumnMapping(columns)
@@ -246,7 +252,7 @@ class _Fitter:
         column = renamed.get(key.name) or renamed.get(key.name.lower())
         return [] if column is None else [self._columns[column.name]]
 
-    def _reject_tags_named_twice(self, rejections: Rejections) -> None:
+    def reject_tags_named_twice(self, rejections: Rejections) -> None:
         """Reject the lines that give a tag different values under two of its names."""
         lines = self._lines
         keys_by_column: dict[str, list[int]] = {}
@@ -272,7 +278,12 @@ class _Fitter:
             return []
         if column.spelling is None:  # a recorded spelling enables the fast path, so it is left out only if it binds
             return [] if key.name == name or self._target.shares_claim else [column]
-        return [column] if column.typed_weeks == () or column.category is Category.TAG else []
+        if column.category is Category.TAG:
+            return [column]
+
+        # `V` may be another quantity than `v`, so it gets a column of its own where that rejects no line.
+        is_apart = add_suffix(name, 2) in self._columns or (key.name != name and self._cannot_add is None)
+        return [column] if column.typed_weeks == () and not is_apart else []
 
     def _existing(self, key: LineKey) -> TableColumn | None:
         return next((column for column in self._variants(key) if _accepts(column, key)), None)

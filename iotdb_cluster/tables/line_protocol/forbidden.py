@@ -9,7 +9,7 @@ import numpy as np
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.dialects.write_outcomes import future_time_error
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.line_protocol.fitting import table_rows, tag_columns
+from iotdb_cluster.tables.line_protocol.fitting import match_tags, table_rows
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
 from iotdb_cluster.tables.line_protocol.targets import LineTarget
 
@@ -27,7 +27,7 @@ def reject_forbidden(lines: Lines, target: LineTarget, rejections: Rejections) -
 def _reject_other_devices(lines: Lines, target: LineTarget, rejections: Rejections) -> None:
     """Check the lines in a table that has only the tags that the grants test."""
     tested = target.sender.tested_tags(target.columns)
-    columns = {key: tested[name] for key, name in tag_columns(lines, target).items() if name in tested}
+    columns = {key: tested[name] for key, name in match_tags(lines, target, rejections).items() if name in tested}
     cells = np.array([key in columns for key in lines.keys], np.bool_).take(lines.columns)
     tags = replace(lines, rows=lines.rows[cells], columns=lines.columns[cells], values=lines.values[cells])
 

@@ -109,3 +109,14 @@ def shared_table(source: LineSource, default_policy: str, table_named: Callable[
             if has_same_names and source.policy in (claim.policy, default_policy):
                 return table
     return None
+
+
+def has_other_case(table: Table, database: str, measurement: str) -> bool:
+    """Return whether these names are neither in lower case nor spelled as in a table's shared claim.
+
+    Their lines go to that table only if the sender cannot create another one.
+    """
+    if not table.shares_claim or (claim := table.line_source) is None:
+        return False
+    pairs = (database, claim.database), (measurement, claim.measurement)
+    return any(name not in (claimed, name.lower()) for name, claimed in pairs)

@@ -93,9 +93,8 @@ def _admit_row(
         is_same_message = earlier.source is row.source
         is_other_topic = earlier.source.topic != row.source.topic and earlier.source.rule is row.source.rule
         if is_same_message or is_other_topic:
-            if converted.errors[row.message] is None:
-                describe = _item_conflict if is_same_message else _topic_conflict
-                converted.reject(row.message, semantic_error(describe(name, earlier, row)))
+            describe = _item_conflict if is_same_message else _topic_conflict
+            converted.reject_row(row, converted.faults.get(row.message) or semantic_error(describe(name, earlier, row)))
             return False
         replacement = replacement or row.source.replacement or _replacement(name, earlier, row)
     written.setdefault(key, {}).update(own)

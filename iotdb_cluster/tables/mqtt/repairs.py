@@ -59,8 +59,13 @@ class FailedRow(NamedTuple):
         return most_severe(self.errors.values())
 
     def rest(self) -> KeptRow:
-        """Return the row without its stored values."""
-        return structs.replace(self.row, values={name: self.row.values[name] for name in self.errors})
+        """Return the row without its stored values.
+
+        A line with tags keeps `v` if `V` has failed, because `V` alone would be matched with the column of `v`.
+        """
+        folded = set(map(str.lower, self.errors if self.row.labels else ()))
+        names = [name for name in self.row.values if name in self.errors or name.lower() in folded]
+        return structs.replace(self.row, values={name: self.row.values[name] for name in names})
 
     def only(self, *, repairable: bool) -> FailedRow:
         errors = {name: error for name, error in self.errors.items() if is_repairable(error) is repairable}

@@ -128,6 +128,13 @@ class MessageRows:
         self.errors[message] = self.errors[message] or error.with_traceback(None)
         self.faults.setdefault(message, error)
 
+    def reject_row(self, row: MessageRow, error: CallerError) -> None:
+        """Drop a row with its repairable values, which a replay could otherwise add to another row."""
+        part = self.unstored.pop((row.message, row.record), None)
+        if part is not None and self.errors[row.message] is part.cause:
+            self.errors[row.message] = None
+        self.reject(row.message, error)
+
     def fail(self, row: MessageRow, error: CallerError) -> None:
         """Record that the write of a row has failed."""
         self.failed.add((row.message, row.record))
@@ -136,8 +143,7 @@ class MessageRows:
 
     def _leave_out(self, row: MessageRow, positions: Collection[int], error: CallerError) -> None:
         if not is_repairable(error):
-            self.unstored.pop((row.message, row.record), None)
-            self.reject(row.message, error)
+            self.reject_row(row, error)
         elif positions:
             self.errors[row.message] = self.errors[row.message] or error.with_traceback(None)
             part = self.unstored.setdefault((row.message, row.record), UnstoredPart(row, set(), error))
@@ -362,7 +368,7 @@ def assign_times(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -
         if remainders.setdefault((row.device, time), remainder) == remainder:
             timed.append((row, time, remainder))
         else:
-            converted.reject(row.message, semantic_error(_COLLISION))
+            converted.reject_row(row, semantic_error(_COLLISION))
     if 2 < len(timed) == len(remainders):  # no row overwrites another, so they can be reordered into fewer blocks
         ranks: dict[object, int] = {}
         timed.sort(key=lambda item: ranks.setdefault(item[0].layout, len(ranks)))

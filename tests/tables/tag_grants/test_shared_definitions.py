@@ -91,7 +91,28 @@ def test_a_sender_that_may_create_tables_keeps_its_policies_apart(
     root(OWN_UNIT)
     root("GRANT CREATE ON DATABASE plant TO ROLE staff")
     assert send_value(trial, acme, ("plant/hourly", USUAL[1]), 7) + send_value(trial, acme, USUAL, 8) == []
-    assert (values(root, "rooms__hourly"), values(root, "rooms WHERE v > 6")) == ([7], [8])
+    assert (values(root, "rooms WHERE v > 6"), values(root, "rooms__autogen")) == ([7], [8])
+
+
+@pytest.mark.parametrize("form", UNUSUAL[1:3])
+def test_a_sender_that_may_create_tables_keeps_another_case_apart(
+    trial: Trial, root: SqlSession, acme: SqlSession, form: tuple[str, str]
+) -> None:
+    root(OWN_UNIT)
+    for value, (sql, used) in enumerate([(acme, USUAL), (acme, form), (root, form)], 7):
+        assert send_value(trial, sql, used, value) == []
+    assert (values(root, "rooms WHERE v > 6"), values(root, "rooms__2")) == ([7, 8], [9])
+
+
+@pytest.mark.parametrize("setup", ["GRANT CREATE ON rooms TO ROLE staff", "ALTER TABLE rooms ADD COLUMN v__2 DOUBLE"])
+def test_a_field_that_can_have_its_own_column_does_not_overwrite_one_in_another_case(
+    trial: Trial, root: SqlSession, acme: SqlSession, setup: str
+) -> None:
+    root(OWN_UNIT)
+    root(setup)
+    for fields in "v=7", "V=230":
+        assert trial.run(rejected_lines(acme, f"rooms,unit=acme {fields} 5000000")) == []
+    assert root("SELECT v, v__2 FROM rooms WHERE time = 5") == [(7, 230)]
 
 
 def test_one_senders_type_rejects_no_other_line(
