@@ -9,7 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.lines.catalog import LineCatalog
@@ -48,36 +48,37 @@ class LineWriter:
 
     async def write(self, session: Session, bucket: str, body: bytes, unit_ns: int) -> None:
         """Write a line protocol body whose timestamps are in units of `unit_ns`; see `ClientHandler.insert_lines`."""
-        request = await self.begin(session, bucket, len(body), unit_ns)
-        await self.attempt(request, body)
+        request = await self.attempt(session, bucket, body, unit_ns)
         if request.rejections:
             raise await report_rejections(request)
 
     async def begin(self, session: Session, bucket: str, body_bytes: int, unit_ns: int) -> LineRequest:
         """Return a request that has not written anything yet."""
-        await self._known_lines()  # before the request reads the clock
         await self._writer.widenings.catch_up()
         catalog = LineCatalog(self._node, self._privileges, session)
         return LineRequest(self._node, catalog, self._writer, session, bucket, unit_ns, partial(self._run, body_bytes))
 
-    async def attempt(self, request: LineRequest, body: bytes) -> None:
-        """Write a body, and leave the rejected lines in its request. Raises CallerError if it must be repeated."""
+    async def attempt(self, session: Session, bucket: str, body: bytes, unit_ns: int) -> LineRequest:
+        """Write a body, and return its request with the rejected lines. Raises CallerError if it must be repeated."""
         node = self._node
-        fast_path = await self._known_lines()
+        if self._fast_path is None:
+            module = await node.world.workers.run(importlib.import_module, _KNOWN_LINES, pool=Pool.SHORT)
+            self._fast_path = self._fast_path or module.KnownLines(node, self._writes)
+        request = await self.begin(session, bucket, len(body), unit_ns)
         offset, line = 0, 1
         while offset < len(body):
-            offset, line = await self._write_segment(fast_path, request, body, offset, line)
+            offset, line = await self._write_segment(self._fast_path, request, body, offset, line)
             if request.unconfirmed is not None:
                 raise request.unconfirmed
         if request.may_lack_times and node.world.clock.wall_ns() // 1_000_000 == request.now_ns // 1_000_000:
             await asyncio.sleep(0.001)  # the sender's next lines without timestamps must get a later time
+        return request
 
-    async def _known_lines(self) -> KnownLines:
+    def clock(self, request: LineRequest) -> LineTimeRules:
+        """Return the rules by which `attempt` has read the times of a request."""
         if self._fast_path is None:
-            module = await self._node.world.workers.run(importlib.import_module, _KNOWN_LINES, pool=Pool.SHORT)
-            created: KnownLines = self._fast_path or module.KnownLines(self._node, self._writes)
-            self._fast_path = created
-        return self._fast_path
+            raise InvariantViolation("no line has been read yet")
+        return self._fast_path.clock(request)
 
     async def _run(self, body_bytes: int, step: Callable[..., T], /, *arguments: object) -> T:
         if fits_inline(body_bytes / INLINE_BODY_BYTES_MAX):

@@ -13,7 +13,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat, UnstoredValues
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.lines.request import LineRequest
-from iotdb_cluster.coordinator.lines.writer import LineWriter, report_rejections
+from iotdb_cluster.coordinator.lines.writer import LineWriter, parse_segment, report_rejections
 from iotdb_cluster.coordinator.write.service import Errors
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.turns import paced
@@ -34,14 +34,12 @@ class LineMessageWriter:
 
     async def write(self, session: Session, database: str, payload: bytes) -> None:
         """Write a message. Raises `UnstoredValues` or another CallerError unless all its values are stored."""
-        request = await self._lines.begin(session, f"{database}/", len(payload), UNIT_BY_MAGNITUDE)
-        request.parsed = []
-        await self._lines.attempt(request, payload)
+        request = await self._lines.attempt(session, f"{database}/", payload, UNIT_BY_MAGNITUDE)
         if not request.rejections:
             return
         waiting: list[KeptRow] = []
         cause = None
-        numbers, rows, errors = await request.parse(self._take_repairable, request)
+        numbers, rows, errors = await request.parse(self._take_repairable, request, payload)
         if any(errors):
             failed = await self._retry(request, rows, errors)
             waiting, cause = await request.parse(self._waiting_rows, request, numbers, failed)
@@ -57,13 +55,16 @@ class LineMessageWriter:
         request = await self._lines.begin(session, f"{database}/", size, UNIT_BY_MAGNITUDE)
         return await self._retry(request, rows, await _write_rows(request, rows))
 
-    def _take_repairable(self, request: LineRequest) -> tuple[list[int], list[KeptRow], Errors]:
+    def _take_repairable(self, request: LineRequest, payload: bytes) -> tuple[list[int], list[KeptRow], Errors]:
         """Return the numbers, rows and errors of the stored and the repairable lines. The others remain rejected."""
         groups = request.rejections.groups()
         if not any(is_repairable(error) for error, _ in groups):
             return [], [], []
-        rows = rows_of_lines(request.parsed or ())
-        request.parsed = None
+        rows: dict[int, KeptRow] = {}
+        offset, line = 0, 1
+        while offset < len(payload):
+            by_table, offset, line = parse_segment(Rejections(), self._lines.clock(request), payload, offset, line)
+            rows |= rows_of_lines(lines for parts in by_table for lines in parts)
 
         errors: dict[int, CallerError] = {}
         request.rejections = Rejections()

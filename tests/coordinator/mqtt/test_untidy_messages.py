@@ -56,7 +56,8 @@ def test_a_row_of_a_known_device_waits_if_it_is_beyond_a_limit(trial: Trial, for
     node = trial.nodes[1].context
     now = node.world.clock.wall_ms() - T0
     with patch.object(node.settings, "account_future_ms_max", 1_000):
-        assert fleet.publish({"t": now, "a": 1.5}, {"t": now + 60_000, "a": 2.5}) == ["stored", "kept"]
+        assert fleet.publish({"t": now, "a": 1.5}) == ["stored"]
+        assert fleet.publish({"t": now + 60_000, "a": 2.5}) == ["kept"]
     assert fleet.replay() == (1, 0, 0)
     assert fleet.rows("a") == [(1.5,), (2.5,)]
 
