@@ -41,6 +41,7 @@ PORTS = {"meta": nodes.META_PORT, "client": nodes.CLIENT_PORT, "web": 18080, "mq
 CENTER_NODE = 51
 POWER_CUT_SHARE = 0.7  # of the crashes
 FORGET_FAILURES_MS = 30_000  # of maintenance work that is no longer attempted
+SUMMARY_ZONES = ("UTC", "Asia/Kathmandu", "Asia/Dubai")  # the last two have a midnight within the history
 SETTINGS = {"web_plain_passwords": True, "ttl_grace_ms": GRACE_S * 1000, "disk_free_min_bytes": DISK_RESERVE_BYTES}
 
 
@@ -79,7 +80,10 @@ class SimulatedNodes:
 
     def _create(self, number: int, seeds: list[int], **joining: Any) -> None:
         name = node_name(number)
-        settings = nodes.node_settings(name, map(node_name, seeds), mqtt_listen_host=name, **self._settings, **joining)
+        zone = Random(f"zone:{self._simulation.seed}:{number}").choice(SUMMARY_ZONES)
+        settings = nodes.node_settings(
+            name, map(node_name, seeds), mqtt_listen_host=name, summary_time_zone=zone, **self._settings, **joining
+        )
 
         async def main(world: World) -> None:
             linked = replace(world, open_channel=partial(LineChannel, self._line, world)) if self._line else world

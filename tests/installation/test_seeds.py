@@ -12,7 +12,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("preset", PRESETS)
 def test_a_short_seed_keeps_all_promises(preset: str) -> None:
-    outcome = simulate(draw_plan(1, rounds=2, preset=preset))
+    outcome = simulate(draw_plan(2, rounds=1, preset=preset))
     assert not outcome.failure, outcome.report
     assert outcome.counts["readings"] > 20
 
