@@ -204,6 +204,9 @@ bench-catch-up: env ## a follower that was down while MB=2048 MiB were written c
 bench-peers: env ## the same requests to VictoriaMetrics, InfluxDB and QuestDB, if installed; SMALL=1; QUESTDB_JAR=file
 	$(PY) -m bench.requests.peers $(if $(SMALL),--small)
 
+bench-occasional: env ## MQTT devices that publish every ten seconds, on three nodes, compared with etcd: SEED=1; ARGS=--help
+	$(PY) -m bench.senders.occasional --seed $(SEED) $(ARGS)
+
 bench-senders: env ## small writes of many senders, compared with InfluxDB: SENDERS=200 SEED=1; ONLY="lines rest"; PREVIOUS=<checkout> for the lone sender
 	$(PY) -m bench.senders --seed $(SEED) $(if $(SENDERS),--senders $(SENDERS)) $(if $(ONLY),--only $(ONLY)) $(if $(PREVIOUS),--previous $(PREVIOUS))
 

@@ -115,6 +115,24 @@ def _is_up(interface: str) -> bool:
 
 
 @contextmanager
+def etcd(members: int) -> Iterator[Server]:
+    """Run a cluster of etcd. Its ports accept connections at once, and answer when it has a leader."""
+    with ExitStack() as probes:  # all are open together, so that the ports differ
+        sockets = [probes.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2 * members)]
+        ports = [probe.getsockname()[1] for probe in sockets]
+    urls = [f"http://127.0.0.1:{port}" for port in ports]
+    cluster = ",".join(f"member{number}={url}" for number, url in enumerate(urls[members:]))
+    with tempfile.TemporaryDirectory(prefix="etcd-") as directory, ExitStack() as stack:
+        pids = []
+        for number in range(members):
+            command = ["etcd", f"--name=member{number}", f"--initial-cluster={cluster}"]
+            command += [f"--{flag}-client-urls={urls[number]}" for flag in ("listen", "advertise")]
+            command += [f"--{flag}-peer-urls={urls[members + number]}" for flag in ("listen", "initial-advertise")]
+            pids.append(stack.enter_context(running_process(command, {}, directory, ports[number])))
+        yield Server(ports[:members], pids, [])
+
+
+@contextmanager
 def influxdb() -> Iterator[Server]:
     with tempfile.TemporaryDirectory(prefix="influxdb-") as directory:
         port, configuration = free_port(), Path(directory, "influxdb.conf")

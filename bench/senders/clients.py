@@ -86,6 +86,11 @@ def _values(response: Any) -> Any:
     return response["values"]
 
 
+def execute(port: int, statement: str, api: str = "table/v1") -> None:
+    if (response := _post(port, f"/rest/{api}/nonQuery", {"sql": statement}))["code"] != 200:
+        raise RequestFailed(str(response))
+
+
 def influx_totals(port: int, database: str, table: str) -> Totals:
     ((_, count, total),) = influxql(port, database, f"SELECT count(f0), sum(f0) FROM {table}")["series"][0]["values"]
     return count, total
@@ -119,8 +124,11 @@ class Sender:
     async def send(self, rows: list[Row]) -> None:
         await self._post(f"/write?db={self.database}", "text/plain", "".join(map(Row.line, rows)))
 
+    def login_header(self) -> str:
+        return f"Authorization: {AUTHORIZATION}\r\n"
+
     async def _post(self, path: str, kind: str, body: str) -> bytes:
-        headers = f"Host: 127.0.0.1\r\nAuthorization: {AUTHORIZATION}\r\nContent-Type: {kind}\r\n"
+        headers = f"Host: 127.0.0.1\r\n{self.login_header()}Content-Type: {kind}\r\n"
         self.writer.write(f"POST {path} HTTP/1.1\r\n{headers}Content-Length: {len(body)}\r\n\r\n{body}".encode())
         head = await self.reader.readuntil(b"\r\n\r\n")
         length = re.search(rb"(?i)content-length: (\d+)", head)
@@ -155,10 +163,11 @@ class MqttLineSender(Sender):
     """Publishes with QoS 1 in MQTT 3.1.1."""
 
     uses_mqtt = True
+    user = password = "root"
 
     async def connect(self, port: int) -> None:
         await super().connect(port)
-        login = _strings("MQTT") + b"\x04\xc2\0\0" + _strings(f"{self.database}{self.number}", "root", "root")
+        login = _strings("MQTT") + b"\x04\xc2\0\0" + _strings(f"{self.database}{self.number}", self.user, self.password)
         await self._exchange(0x10, login, b"\x20\x02\0\0")
 
     def payload(self, rows: list[Row]) -> str:
@@ -205,9 +214,7 @@ class MqttRuleSender(MqttLineSender):
 
 def create_rule(port: int, database: str, workload: Workload) -> None:
     options = "tags='kind, id, host, part'" + ("" if workload.times == "none" else ", time='ts'")
-    sql = f"CREATE MQTT RULE {database} TOPIC '{database}' INTO {database}.readings WITH ({options})"
-    if (response := _post(port, "/rest/table/v1/nonQuery", {"sql": sql}))["code"] != 200:
-        raise RequestFailed(str(response))
+    execute(port, f"CREATE MQTT RULE {database} TOPIC '{database}' INTO {database}.readings WITH ({options})")
 
 
 def rule_totals(port: int, database: str, table: str) -> Totals:
