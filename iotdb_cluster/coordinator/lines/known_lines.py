@@ -31,6 +31,7 @@ from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.coordinator.write.ttl import oldest_accepted
 from iotdb_cluster.rpc.ingest.caches import ComputedCache
+from iotdb_cluster.runtime.held_writes import held_ns
 from iotdb_cluster.runtime.turns import next_turn, paced_batches
 from iotdb_cluster.tables.catalog import Database
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
@@ -114,7 +115,10 @@ class KnownLines:
                 if granted is not ALL_DEVICES:
                     split.limits[cached_table] = granted
         if 0 < len(split.tables) <= TABLES_PER_STEP and not split.others and len(segment) <= SHARED_TEXT_BYTES_MAX:
-            key, load = (request.unit_ns, frozenset(split.tables)), WriteSize(len(segment), len(split.tables))
+            # Requests that are converted together get one time of arrival, but held ones have arrived far apart.
+            arrival_ns = request.now_ns if held_ns() and not all(map(_have_times, groups.values())) else None
+            key = request.unit_ns, frozenset(split.tables), arrival_ns
+            load = WriteSize(len(segment), len(split.tables))
             (is_written,) = await self._batcher.submit([(key, split, load)], deadline)
         if not (is_written or await self._write_separately(split)):
             return None
@@ -242,6 +246,11 @@ class KnownLines:
                         request.record(np.array(lines[cached_table].indexes) + first_line, by_segment[number])
                     else:
                         request.has_stored = True
+
+
+def _have_times(lines: SplitLines) -> bool:
+    """Return whether each line certainly ends with a timestamp."""
+    return all(tail.rpartition(b" ")[2].isdigit() for tail in lines.tails)
 
 
 def _write_batches(

@@ -23,6 +23,7 @@ from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.held_writes import held_ns
 from iotdb_cluster.runtime.offload import INLINE_CONVERTED_MAX, run_by_cost
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.tables.catalog import LineSource, Table
@@ -74,7 +75,8 @@ class LineRequest:
         self._node, self.catalog, self._writer, self._session = node, catalog, writer, session
         self.bucket, self.unit_ns, self.parse = bucket, unit_ns, parse
         self._database, _, self._policy = bucket.partition("/")
-        self.rejections, self.now_ns = Rejections(), node.world.clock.wall_ns()
+        self.rejections = Rejections()
+        self.now_ns = node.world.clock.wall_ns() - held_ns()
         self.has_stored = self.may_lack_times = False
         self.unconfirmed: CallerError | None = None
         self.parsed: list[Lines] | None = None

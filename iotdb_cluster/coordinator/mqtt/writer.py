@@ -24,6 +24,7 @@ from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.meta.mqtt_rules import RULES_MAX
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.held_writes import HELD_NS_MAX, held_ns
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
@@ -60,7 +61,7 @@ class RuleWriter:
         self._privileges = privileges
         self._tables = tables
         self._writes = writes
-        self._arrivals = ArrivalTimes(lambda: node.world.clock.wall_ns() // self._unit_ns)
+        self._arrivals = ArrivalTimes(lambda: node.world.clock.wall_ns() // self._unit_ns, HELD_NS_MAX // self._unit_ns)
         self._recent = RecentRows()
         self._creating = asyncio.Lock()  # a fleet that starts at once must not propose a column for each device
 
@@ -75,6 +76,7 @@ class RuleWriter:
             if message.rule.ignored and message.rule.ignores(message.topic):
                 message.is_ignored = True
             else:
+                message.held_ns = held_ns()
                 wanted.append(message)
         errors = await self._write_tables(TableAccess(self._node, session), wanted)
         if len(wanted) == len(messages):

@@ -17,6 +17,7 @@ from typing import Generic, NamedTuple, TypeVar
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.runtime.group_commit import GroupCommit
+from iotdb_cluster.runtime.held_writes import held_ns
 
 GATHER_ROUNDS = 1  # clients send their next call soon after the response
 K = TypeVar("K", bound=Hashable)
@@ -102,6 +103,8 @@ class WriteBatcher(Generic[K, T, R]):
             blocks += load.blocks
         if start is StartPolicy.NOW or size > self._load_max.bytes or blocks > self._load_max.blocks:
             return await self.write_now(writes, deadline)
+        if held_ns():  # the writes that it has waited for arrive in this turn
+            start = StartPolicy.TURN
         joined = self._rounds.start_alone() if start is StartPolicy.ROUND else None
         try:
             if joined is not None:

@@ -30,6 +30,7 @@ from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.server.mqtt import packets
 from iotdb_cluster.server.mqtt.ingest import Errors
+from iotdb_cluster.server.mqtt.pacing import Pace
 from iotdb_cluster.server.mqtt.packets import Packet, PacketType, ProtocolError, Publish, Reason, Version
 from iotdb_cluster.server.mqtt.pings import EarlyPings
 from iotdb_cluster.server.mqtt.replays import ReplayPeriod
@@ -74,6 +75,7 @@ class MqttConnection(asyncio.Protocol):
         self._buffer = bytearray()
         self._received_bytes = 0
         self._pings = EarlyPings()
+        self._pace = Pace(server.ticks)
         self._backlog_bytes = 0  # this connection's share of the server's backlog
         self._loop = asyncio.get_running_loop()
         self._waiter: asyncio.Future[None] | None = None  # set while the task waits for a packet
@@ -111,6 +113,7 @@ class MqttConnection(asyncio.Protocol):
     def finish(self) -> None:
         """End the connection after the messages that the client has already sent."""
         self._is_finishing = True
+        self._pace.release()
         self._loop.call_later(FINISH_QUIET_S, self._stop_unless_paused)
 
     def _stop_unless_paused(self) -> None:
@@ -125,6 +128,7 @@ class MqttConnection(asyncio.Protocol):
         self._server.limit.logged_in.touch(self)
         if self._waiter is None:
             self._add_backlog(len(data))
+            self._pace.release()
         self._wake()
         if len(self._buffer) > self._body_bytes_max + HEADER_BYTES_MAX:
             self._pause()
@@ -173,6 +177,7 @@ class MqttConnection(asyncio.Protocol):
         """End the connection after the packets that have arrived: QoS 0 messages among them are not sent again."""
         self._reading = False
         self._closing_reason = self._closing_reason or reason
+        self._pace.release()  # the client may continue on another connection
         self._wake()
 
     def _end_session(self) -> None:
@@ -421,7 +426,7 @@ class MqttConnection(asyncio.Protocol):
         except ProtocolError:
             await self._store(client, messages)  # they came before the invalid packet
             raise
-        return await self._store(client, messages)
+        return await self._store(client, messages, may_hold=self._reading and not (self._buffer or self._is_finishing))
 
     async def _store_now(self, client: _Client, messages: list[Publish], open_ids: set[int]) -> bool:
         """Store the collected messages and empty both collections. Return whether all of them are acknowledged."""
@@ -447,14 +452,20 @@ class MqttConnection(asyncio.Protocol):
         else:
             self._send(packets.acknowledge_subscription(packet, self._version))
 
-    async def _store(self, client: _Client, messages: Sequence[Publish]) -> bool:
+    async def _store(self, client: _Client, messages: Sequence[Publish], *, may_hold: bool = False) -> bool:
         """Write and acknowledge messages. Return False if the cluster cannot take any more for now."""
         if not messages:
             await next_turn()  # a flood of other packets must not starve the other connections
             return True
+
+        # No await may precede the hold, or it would miss the events that release it.
+        is_single = may_hold and len(messages) == 1 and self._backlog_bytes <= SMALL_REQUEST_BYTES
+        held_ns = await self._pace.hold() if self._pace.begin_write(self._loop.time(), is_single=is_single) else 0
         known = await self._find_copies(client, messages) if client.state.unreleased or client.replay_period else {}
         new = [message for index, message in enumerate(messages) if index not in known] if known else messages
-        results = iter(await self._write(client, new))
+        results = iter(await self._write(client, new, held_ns))
+        self._pace.end_write(self._loop.time())
+
         responses, available = [], True
         for index, message in enumerate(messages):
             error = None if index in known else next(results)
@@ -487,15 +498,16 @@ class MqttConnection(asyncio.Protocol):
             known |= dict.fromkeys(await self._server.records.find_replays(client.session, others), Reason.SUCCESS)
         return known
 
-    async def _write(self, client: _Client, messages: Sequence[Publish]) -> Errors:
+    async def _write(self, client: _Client, messages: Sequence[Publish], held_ns: int) -> Errors:
         """Decode and store published messages under a write permit, because decoding multiplies their size."""
         server, owner = self._server, self._quota_owner
         is_small = self._backlog_bytes <= SMALL_REQUEST_BYTES and len(messages) <= SMALL_WRITE_MESSAGES
         pool = server.small_writes if is_small else server.other_writes
+        ingest = server.ingest.after_hold(held_ns) if held_ns else server.ingest
         if not pool.try_acquire(owner):
             await pool.wait(owner)
         try:
-            errors = await server.ingest.store(client.session, client.id, messages, is_bridge=client.is_bridge)
+            errors = await ingest.store(client.session, client.id, messages, is_bridge=client.is_bridge)
         finally:
             pool.release(owner)
         server.batches_written += 1

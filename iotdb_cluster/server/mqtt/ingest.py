@@ -21,6 +21,8 @@ from iotdb_cluster.rpc.client_records import RefusalReason
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES
+from iotdb_cluster.runtime.held_writes import run_held
+from iotdb_cluster.server.mqtt.pacing import Clock
 from iotdb_cluster.server.mqtt.packets import BRIDGE_STATE_PREFIX, Publish
 from iotdb_cluster.server.mqtt.payloads import read_points
 
@@ -179,6 +181,17 @@ class Ingest:
         self._node = node
         self._on_node = on_node
         self._failures: dict[tuple[str, Status], int] = {}
+
+    def clock(self) -> Clock | None:
+        """Return the node's clock, or None while the node does not serve."""
+        clients = self._node.clients
+        return None if clients is None else clients.world.clock
+
+    def after_hold(self, held_ns: int) -> Ingest:
+        """Return an `Ingest` for messages that the port has held back for this long."""
+        ingest = Ingest(self._node, lambda write: self._on_node(run_held(write, held_ns)))
+        ingest._failures = self._failures
+        return ingest
 
     async def login(self, user: str, password: str, address: str, encrypted: bool) -> Session:
         """Authenticate a client and return its session. Raises CallerError."""

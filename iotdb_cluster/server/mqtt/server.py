@@ -13,6 +13,7 @@ from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.server.mqtt.cluster_records import ClusterRecords
 from iotdb_cluster.server.mqtt.ingest import Ingest
+from iotdb_cluster.server.mqtt.pacing import Ticks
 from iotdb_cluster.server.mqtt.sessions import MqttSessions
 
 CONNECTIONS_PER_LOGIN = 10  # a full port admits a tenth more, for devices that replace their connections
@@ -58,6 +59,7 @@ class MqttServer(Generic[C]):
         self._configured_max = self.connections_max = connections_max
         self._allowance = allowance
         self.sessions = MqttSessions[C]()
+        self.ticks = Ticks(ingest.clock)
         self.tasks: dict[asyncio.Task[None], C] = {}
         self.batches_written = 0
         self.log = log = LimitLog("MQTT")

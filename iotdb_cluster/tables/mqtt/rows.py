@@ -360,7 +360,7 @@ def assign_times(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -
     last_arrival = 0
     for row in converted.rows:
         if row.time_ns is None:
-            time = arrivals.assign(row.device)
+            time = arrivals.assign(row.device, row.source.held_ns // unit_ns)
             remainder = 0
             last_arrival = max(last_arrival, time)
         else:

@@ -61,25 +61,27 @@ def _iso_time_ns(text: str, zone: tzinfo, now_ns: int) -> int:
 class ArrivalTimes:
     """Gives the rows of a device increasing times, so that rows that arrive together do not overwrite each other.
 
-    A device is forgotten once the clock has passed its latest time. Any thread may call `assign`.
+    A device is forgotten once the clock has passed its latest time by `age_max`. Any thread may call `assign`.
     """
 
-    def __init__(self, now: Callable[[], int]) -> None:
+    def __init__(self, now: Callable[[], int], age_max: int = 0) -> None:
         self._now = now
+        self._age_max = age_max
         self._latest: dict[str, int] = {}
         self._size_max = ARRIVALS_KEPT_MIN
         self._previous_now = 0
         self._lock = threading.Lock()
 
-    def assign(self, device: str) -> int:
-        """Return the current time, or the first later one that the device has not had."""
+    def assign(self, device: str, age: int = 0) -> int:
+        """Return the current time minus `age`, or the first later one that the device has not had."""
         with self._lock:
             now = self._now()
             if now < self._previous_now - CLOCK_STEP_MIN:  # times must follow a clock that was corrected
                 self._latest.clear()
             self._previous_now = now
             if len(self._latest) > self._size_max:
-                self._latest = {name: time for name, time in self._latest.items() if time >= now}
+                self._latest = {name: time for name, time in self._latest.items() if time >= now - self._age_max}
                 self._size_max = max(ARRIVALS_KEPT_MIN, 2 * len(self._latest))
-            time = self._latest[device] = max(now, self._latest.get(device, now - 1) + 1)
+            arrival = now - age
+            time = self._latest[device] = max(arrival, self._latest.get(device, arrival - 1) + 1)
             return time

@@ -36,7 +36,8 @@ def with_unstored_values(
         if row.time_ns is not None:
             times[key] = divmod(row.time_ns, unit_ns)
         elif key not in times:
-            times[key] = arrivals.assign(row.device or _provisional_device(row, labels)), 0
+            device = row.device or _provisional_device(row, labels)
+            times[key] = arrivals.assign(device, row.source.held_ns // unit_ns), 0
             last_arrival = max(last_arrival, times[key][0])
         time, remainder = times[key]
         rest = KeptRow(time, labels=labels, remainder=remainder, record=row.record, positions=tuple(sorted(positions)))

@@ -304,7 +304,7 @@ async def test_a_login_without_a_quorum_is_unavailable_not_unauthorized() -> Non
         raise CallerError(Status.CONSISTENCY_FAILURE, "no quorum")
 
     refusals = []
-    ingest = SimpleNamespace(login=login, record_refusal=lambda *details: refusals.append(details[1:4]))
+    ingest = SimpleNamespace(login=login, clock=None, record_refusal=lambda *details: refusals.append(details[1:4]))
     server = MqttServer(ingest, None, 1_000, 10, unlimited_account(), 10_000, lambda _: 10)
     async with await asyncio.get_running_loop().create_server(lambda: MqttConnection(server), "127.0.0.1") as listener:
         reader, writer = await asyncio.open_connection(*listener.sockets[0].getsockname())
