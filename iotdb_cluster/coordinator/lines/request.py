@@ -59,7 +59,6 @@ class LineRequest:
     """Writes the lines of one request. A line's `accepted` flag is cleared once it is stored or rejected.
 
     `unconfirmed` is the first error after which the sender must repeat the request; it stops all writing.
-    If `parsed` is set, it collects the valid lines that the fast path has left.
     """
 
     def __init__(
@@ -79,7 +78,6 @@ class LineRequest:
         self.now_ns = node.world.clock.wall_ns() - held_ns()
         self.has_stored = self.may_lack_times = False
         self.unconfirmed: CallerError | None = None
-        self.parsed: list[Lines] | None = None
 
     @property
     def user(self) -> str:
@@ -109,8 +107,6 @@ class LineRequest:
         return stored
 
     async def write(self, by_table: list[list[Lines]]) -> None:
-        if self.parsed is not None:
-            self.parsed += [replace(lines, accepted=lines.accepted.copy()) for parts in by_table for lines in parts]
         pending, self.may_lack_times = iter(by_table), True
         if len(by_table) == 1:
             await self._write_tables(pending)
