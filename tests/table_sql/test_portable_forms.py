@@ -24,6 +24,7 @@ def db():
             "a ASOF (TOLERANCE INTERVAL '1 second') JOIN b ON a.time + INTERVAL '2 seconds' >= b.time",
             [(1, 10), (4, 20)],
         ),
+        ("HOLD(a, MAX_AGE => ('9 hours')) ASOF JOIN b ON span_end > b.time WHERE n < 6", [(1, 10), (4, 20)]),
         ("a, b WHERE n & 4 <> 0 AND price | 1 = 11", [(4, 10), (6, 10)]),
     ],
 )
@@ -35,6 +36,14 @@ def test_asof_joins_and_bit_operators(db, port, source, rows):
 def test_asof_is_still_a_name_on_the_postgres_port(db):
     text = "SELECT count(*) asof FROM a asof JOIN b ON asof.time >= b.time"
     assert db.postgres_query(text)[1] == [(3,)]
+    assert not db.warnings
+    assert db.postgres_query("SELECT n FROM a asof WHERE n = (SELECT max(a.n) FROM a)")[1] == [(6,)]
+
+
+def test_asof_as_an_unused_alias_gets_a_warning(db):
+    text = "WITH h AS (SELECT time AS t FROM a) SELECT count(*) FROM h ASOF JOIN b ON t >= b.time"
+    assert db.postgres_query(text)[1] == [(3,)]
+    assert ["ordinary join" in warning for warning in db.warnings] == [True]
 
 
 @pytest.mark.parametrize(

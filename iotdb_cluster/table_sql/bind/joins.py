@@ -42,6 +42,7 @@ def join(left: Relation, right: Relation, node: exp.Join, outer: SqlCompiler) ->
     compiler = replace(outer, scope=ColumnScope(both.fields, outer.scope), clause="a join condition")
     if node.method == "ASOF":
         return replace(both, node=_asof(left, right, node, kind, compiler))
+    _check_asof_alias(left, node, outer)
     fields = both.fields
     if node.args.get("on"):
         tests = [(test, compiler.condition(test)) for test in operands(node.args["on"], exp.And)]
@@ -50,6 +51,16 @@ def join(left: Relation, right: Relation, node: exp.Join, outer: SqlCompiler) ->
         fields, equalities = _using(left, right, node, kind.value, compiler)
         conditions = [Condition(equality.sql, equality.facts) for equality in equalities]
     return Relation(Join(left.node, right.node, kind, conditions), fields, both.order)
+
+
+def _check_asof_alias(left: Relation, node: exp.Join, compiler: SqlCompiler) -> None:
+    """Warn if the word ASOF before a join has become an alias that the query never uses."""
+    is_named_asof = any(field.qualifier[-1:] == ("asof",) for field in left.fields[-1:])
+    if is_named_asof and all(column.table.lower() != "asof" for column in node.root().find_all(exp.Column)):
+        compiler.workspace.warnings.add(
+            "ASOF was read as the name of the left table, so this is an ordinary join. For an ASOF join, put an alias "
+            "before it, as in FROM meters m ASOF JOIN prices p."
+        )
 
 
 def _using(

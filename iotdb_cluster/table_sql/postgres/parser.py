@@ -179,12 +179,27 @@ class PostgresParser(QueryParser):
         return super()._parse_table(*args, **options)
 
     def _parse_table_alias(self, *args: Any, **options: Any) -> exp.TableAlias | None:
-        """Parse an alias. ASOF is not reserved, so it is one unless the query still uses the table's own name."""
-        if self._is_word("ASOF"):
-            qualifiers = {name.text for name, dot in pairwise(self._tokens) if dot.token_type is TokenType.DOT}
-            if self._prev.text in qualifiers and self._curr.text not in qualifiers:
-                return None
+        if self._is_word("ASOF") and self._starts_asof_join():
+            return None
         return super()._parse_table_alias(*args, **options)
+
+    def _starts_asof_join(self) -> bool:
+        """Return whether the ASOF after a table cannot be meant as its alias, which PostgreSQL would take it for."""
+        following = [token.text.upper() for token in self._tokens[self._index + 1 : self._index + 3]]
+        if self._next.token_type not in (TokenType.JOIN, TokenType.LEFT, TokenType.INNER):
+            return following == ["(", "TOLERANCE"]
+        qualifiers = {name.text for name, dot in pairwise(self._tokens) if dot.token_type is TokenType.DOT}
+        return self._curr.text not in qualifiers and (self._prev.text in qualifiers or self._follows_hold())
+
+    def _follows_hold(self) -> bool:
+        """Return whether the previous token ends a call of HOLD."""
+        depth = 0
+        for index in range(self._index - 1, 0, -1):
+            kind = self._tokens[index].token_type
+            depth += (kind is TokenType.R_PAREN) - (kind is TokenType.L_PAREN)
+            if not depth:
+                return kind is TokenType.L_PAREN and self._tokens[index - 1].text.upper() == "HOLD"
+        return False
 
     def _parse_join(self, *args: Any, **options: Any) -> exp.Join | None:
         if not self._is_word("ASOF") or self._next.token_type is TokenType.L_PAREN:
