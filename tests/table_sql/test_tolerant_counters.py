@@ -63,7 +63,21 @@ def test_steps_equal_the_model_and_windows_add_up_to_the_consumption(port, pushd
                 expected[meter, at // rows] += step or 0
         text = f"SELECT meter, date_trunc('{unit}', time), coalesce(sum({call}), 0) FROM m GROUP BY 1, 2 ORDER BY 1, 2"
         assert run(text) == list(expected.values())
-        assert db.requests[-1].fragment.neighbors if pushdown else not db.warnings
+        assert not pushdown or db.requests[-1].fragment.neighbors
+        assert ["counted as a reset" in warning for warning in db.warnings] == [True]  # the noise has larger dips
+
+
+@pytest.mark.parametrize("source", ["m", "HOLD(m)"])
+@pytest.mark.parametrize(
+    ("options", "total"), [("tolerance => 1", 504), ("rollover => 1000", 504), ("tolerance => 2", 4)]
+)
+@BOTH_PORTS
+def test_a_dip_beyond_the_tolerance_gets_a_warning(port, source, options, total):
+    db = meters("INT32", [500, 0, -(2**31), 498, 504])
+    db.now = 9 * HOUR
+    text = f"SELECT sum(counter_diff(kwh, {options})) FROM {source}"
+    assert getattr(db, port)(text)[1] == [(pytest.approx(total),)]
+    assert len(db.warnings) == (total != 4)
 
 
 def test_a_cached_plan_takes_each_tolerance():

@@ -739,8 +739,7 @@ def _counter_diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments:
 
     step = column_of(function)
     workspace.counter_steps[step.name] = CounterStep(values[0], is_tolerant=bool(options))
-    if not options:
-        compiler.select_state.doubtful_resets[step.name] = partial(column_of, IS_DOUBTFUL_RESET)
+    compiler.select_state.doubtful_resets[step.name] = partial(column_of, IS_DOUBTFUL_RESET)
     return step
 
 

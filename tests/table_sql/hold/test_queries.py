@@ -107,18 +107,54 @@ def test_error(db, run, text):
         run(db, text)
 
 
+CHANGES = "(SELECT *, lag(kw) OVER (ORDER BY time) AS earlier FROM HOLD(fans)) c"
+LOOKUP = "fans f JOIN HOLD(fans) h ON h.time < f.time AND h.span_end >= f.time"
+NOON = "'1970-01-02 12:00'"
 WARNINGS = {
+    f"SELECT count(kw) FROM {DAYS}": "each span of HOLD once",
+    f"WITH s AS MATERIALIZED (SELECT * FROM {DAYS}) SELECT count(*) FROM s UNION SELECT 1 FROM s": "of HOLD once",
+    f"SELECT sum(kw) OVER (ORDER BY time) FROM {DAYS}": "each span of HOLD once",
+    f"SELECT sum(kw * seconds) OVER (ORDER BY time), avg(kw) OVER (), max(kw) OVER () FROM {DAYS}": None,
+    f"SELECT count(*) FROM {CHANGES} WHERE kw > earlier": None,
+    f"SELECT sum(CASE WHEN kw <> earlier THEN 1 ELSE 0 END) OVER (ORDER BY time) FROM {CHANGES}": None,
+    f"SELECT count(*), max(s) FROM (SELECT sum(seconds) AS s FROM {DAYS} GROUP BY window_start) d": None,
+    f"SELECT max(seconds) FROM {DAYS} WHERE {SECOND_DAY}": "not that of a state",
+    f"SELECT avg(counter_diff(kwh)) FROM {DAYS}": "not that of a state",
+    f"SELECT max(counter_diff(kwh) / seconds), max(span_end), count(DISTINCT fan), last(kw, time) FROM {DAYS}": None,
+    f"SELECT sum(seconds) FILTER (WHERE time >= {NOON}) FROM {DAYS}": "only at constant times",
+    f"SELECT sum(seconds) FROM {CHANGES} WHERE time >= {NOON}": "only at constant times",
+    f"SELECT sum(seconds) FROM {DAYS} WHERE span_end <= {NOON}": "only at constant times",
+    f"SELECT sum(seconds) FROM {DAYS} WHERE time < {NOON} OR fan = 'g'": "only at constant times",
+    f"SELECT sum(seconds * f.kw) FROM {DAYS} h ASOF JOIN fans f ON h.time >= f.time": "only at constant times",
+    f"SELECT avg(h.kw) FROM {LOOKUP}": "only at constant times",
+    f"SELECT count(*), sum(f.kwh * h.kw) FROM {LOOKUP}": None,
+    f"SELECT sum(seconds) FROM (SELECT * FROM {DAYS}) s WHERE time BETWEEN {NOON} AND now()": None,
+    f"SELECT max(kw) FILTER (WHERE time = window_start) FROM {DAYS}": None,
+    f"SELECT sum(a.kw * a.seconds) FROM {DAYS} a JOIN {DAYS} b USING (window_start)": "do not overlap",
+    f"SELECT sum(kw * seconds) FROM {DAYS} WHERE time = window_start": "is an instant",
+    f"SELECT counter_diff(kwh) FROM {DAYS} WHERE time = window_start": "is an instant",
+    f"SELECT avg(kw), count(*) FROM {DAYS} WHERE time = window_start": None,
+    f"SELECT max(kw) FROM (SELECT * FROM {LINES}) s": "x_start and x_end",
+    f"SELECT max(kw_end), max(kwh) FROM (SELECT * FROM {LINES}) s": None,
+    f"SELECT max(kw) FROM {LINES}": None,
+    "SELECT sum(counter_diff(kwh)) FROM HOLD(fans, MAX_AGE => '12 hours')": "more than MAX_AGE apart",
+    "SELECT avg(kw) FROM HOLD(fans)": "until now",
+    "SELECT avg(kw) FROM HOLD(fans, MAX_AGE => '12 hours')": None,
+    f"SELECT avg(kw) FROM {DAYS} WHERE extract(hour FROM window_start) < 12": "smaller SIZE",
+    "SELECT avg(kw) FROM HOLD(fans, '1 week') GROUP BY date_trunc('month', window_start)": "smaller SIZE",
+    f"SELECT avg(kw) FROM {LINES} WHERE extract(hour FROM window_start) = 12": None,
+    f"SELECT avg(kw) FROM {DAYS} WHERE extract(isodow FROM window_start) < 6": None,
     f"SELECT sum(kw) FROM {DAYS}": "each span of HOLD once",
     f"SELECT stddev(x) FROM (SELECT kw AS x FROM {DAYS}) s": "each span of HOLD once",
-    f"SELECT sum(kw * seconds) / sum(seconds) FROM {DAYS}": "unknown as 0",
+    f"SELECT sum(kw * seconds) / sum(seconds) FROM {DAYS} WHERE {SECOND_DAY}": "unknown as 0",
     f"SELECT avg(kw) FROM {DAYS} WHERE extract(hour FROM time) = 17": "in which it starts",
     "SELECT avg(kw) FROM HOLD(fans) GROUP BY date_trunc('day', time)": "in which it starts",
     "SELECT avg(kw) FROM HOLD(fans) WHERE time > (SELECT min(time) FROM jobs)": "only at constant times",
     f"SELECT sum(counter_diff(kw)) FROM {DAYS}": "counted as a reset",
     f"SELECT sum(counter_diff(kw, tolerance => kw / 10)) FROM {DAYS}": None,
-    f"SELECT sum(kw * seconds) / sum(seconds) FROM {DAYS} WHERE kw IS NOT NULL": None,
+    f"SELECT sum(kw * seconds) / sum(seconds) FROM {DAYS} WHERE kw IS NOT NULL AND {SECOND_DAY}": None,
     f"SELECT stddev(kw) FROM {DAYS} WHERE time = window_start": None,
-    f"SELECT avg(kw), max(kw), count(kw), sum(counter_diff(kwh)) FROM {DAYS} GROUP BY date_trunc('month', time)": None,
+    f"SELECT avg(kw), max(kw), sum(counter_diff(kwh)) FROM {DAYS} GROUP BY date_trunc('month', time)": None,
 }
 
 

@@ -72,6 +72,8 @@ def aggregate_over_spans(
         return function, call
     value, *others = call.values
     weight = weight_of(workspace, value.sql)
+    if weight is not None:
+        workspace.warnings.span_calls.append((function, call))
     if weight is None or weight == Weight.INCLUDED:
         return function, call
     if function.is_per_device:
@@ -120,7 +122,7 @@ def _held_field(workspace: Workspace, name: str) -> tuple[ScanPlan, HeldSpans, T
 def growth_in_span(workspace: Workspace, call: SqlCall, reset_tests: dict[str, Callable[[], SqlValue]]) -> SqlValue:
     """Return a span's share of a counter's step from one reading to the next. Raises CallerError.
 
-    A call without options adds its test for doubtful resets to `reset_tests`.
+    The call adds its test for doubtful resets to `reset_tests`.
     """
     counter, time, *options = call.values
     held = _held_field(workspace, counter.name)
@@ -143,7 +145,6 @@ def growth_in_span(workspace: Workspace, call: SqlCall, reset_tests: dict[str, C
     if not form.columns.keys().isdisjoint(set(joined(options).columns) - {later.name}):
         raise semantic_error("over HOLD, the options of counter_diff can read tags, attributes and the counter itself")
     call = replace(call, values=[later, time, *options])
-    if not options:
-        reset_tests[share.name] = lambda: computed_value(is_doubtful_reset(call, later.sql, earlier.sql), BOOLEAN)
+    reset_tests[share.name] = lambda: computed_value(is_doubtful_reset(call, later.sql, earlier.sql), BOOLEAN)
     step = counter_growth(call, later.sql, earlier.sql)
     return computed_value(Sql("{} * {}", step, share), DOUBLE)

@@ -10,7 +10,7 @@ from operator import itemgetter, sub
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals
-from iotdb_cluster.table_sql.bind.hold.warnings import warn_about_spans
+from iotdb_cluster.table_sql.bind.hold.warnings import HeldScan, warn_about_spans
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.nodes import Compare
 from iotdb_cluster.table_sql.expressions.range_tests import RangeTests, boundary_times, carried, satisfying_times
@@ -36,6 +36,7 @@ def complete_held_scans(workspace: Workspace, plan: QueryPlan) -> None:
                 conditions[scan].append(arrived)
 
     used = plan.used_columns()
+    held = []
     for scan, own in conditions.items():
         if isinstance(form := scan.form, HeldSpans):
             tracks = (track for name, (_, track) in form.columns.items() if track and name in used)
@@ -43,7 +44,9 @@ def complete_held_scans(workspace: Workspace, plan: QueryPlan) -> None:
             _select_times(scan, form, own)
             # Spans end at now, but that instant has a value.
             scan.narrow(INT64_MIN, plan.now if form.is_sampled else derive(sub, plan.now, 1))
-            warn_about_spans(workspace, plan, scan, form, own)
+            cutting = [each for each in own if scan.time in each.facts.ranges or _tests_of(scan.time, [each])]
+            held.append(HeldScan(scan, form, own, cutting))
+    warn_about_spans(workspace, plan, held)
     plan.replace_nodes(_without_applied_conditions)
 
 

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from sqlglot import exp
 
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction, SqlCall
 from iotdb_cluster.table_sql.expressions.tree import Sql
 
 
@@ -23,6 +24,7 @@ class WarningNotes:
     zoneless_series: set[str] = field(default_factory=set)  # columns of instants that PostgreSQL takes as local times
     neighbor_times: set[str] = field(default_factory=set)  # columns with the time of an earlier or later row
     sums: set[str] = field(default_factory=set)  # the columns of the aggregates from which a `sum` is composed
+    span_calls: list[tuple[SqlAggregateFunction, SqlCall]] = field(default_factory=list)  # over HOLD, as written
 
     def add(self, text: str) -> None:
         if text not in self.texts:

@@ -36,7 +36,8 @@ ROLLOVER_SHARE_MIN = 0.9  # a counter that falls from a smaller share of its rol
 DIP_SHARE_MIN = 0.9  # a counter that keeps more of its value was probably not reset
 DOUBTFUL_RESET_WARNING = (
     "A counter fell slightly or to exactly 0, which counted as a reset. If it was a dip or a passing zero, the "
-    "counter's whole value was added: use sum(counter_diff(x, tolerance => ...)); see docs/counters.md."
+    "counter's whole value was added: use sum(counter_diff(x, tolerance => ...)) with a tolerance above the dip; "
+    "see docs/counters.md."
 )
 _GROUPED_INCREASE = (
     "increase sees only the readings of each group, so the growth between two windows is lost, and a group that "
@@ -103,6 +104,11 @@ def _growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
     return bind(step("v", "p", exact), v=value, p=previous)
 
 
+def _allowed_dip(kind: Type) -> str:
+    """Return SQL for the tolerance t between the readings p and v. In binary, 25001 - 25000.999 exceeds 0.001."""
+    return f"coalesce(t, 0) + CAST(greatest(v, p) AS DOUBLE) * {_ROUNDING.get(kind, 0)}"
+
+
 def _tolerant_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
     """Return SQL for a step that can be a dip or a rollover. The last two arguments are the tolerance and rollover.
 
@@ -113,8 +119,7 @@ def _tolerant_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
     exact = "DOUBLE" if kind in FLOATS else "HUGEINT"
     change = f"CAST(v AS {exact}) - p"
     turn = f"CAST(r AS {exact})"
-    # In binary, 25001 - 25000.999 exceeds 0.001.
-    allowed = f"coalesce(t, 0) + CAST(greatest(v, p) AS DOUBLE) * {_ROUNDING.get(kind, 0)}"
+    allowed = _allowed_dip(kind)
     step = (
         f"CASE WHEN v > p AND v <= r AND r - v + p <= {allowed} THEN {change} - {turn}"  # a dip back over the rollover
         f" WHEN v >= p THEN {change}"
@@ -130,8 +135,12 @@ def counter_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
     return (_tolerant_growth if len(call.values) > 2 else _growth)(call, value, previous)
 
 
-def is_doubtful_reset(_call: SqlCall, value: Sql, previous: Sql) -> Sql:
+def is_doubtful_reset(call: SqlCall, value: Sql, previous: Sql) -> Sql:
     test = partial(Sql, f"({{v}} < {{p}} AND ({{v}} = 0 OR {{v}} > CAST({{p}} AS DOUBLE) * {DIP_SHARE_MIN}))")
+    if len(call.values) > 2:
+        # Only readings above 0 get here, so their difference cannot overflow.
+        beyond = Sql("{} AND p - v > {}", test("v", "p"), _allowed_dip(call.values[0].type))
+        return bind(beyond, v=value, p=previous, t=call.sql[-2])
     return test(value, previous) if value.name and previous.name else bind(test("v", "p"), v=value, p=previous)
 
 
