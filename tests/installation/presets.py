@@ -31,6 +31,7 @@ CHOICES: Choices = {
     "holds_deletes": (False, False, True),
     "round_trip_ms": (2, 2, 20, 200),
     "has_small_groups": (False, False, False, True),
+    "has_tiny_views": (False,),
     "changed_thresholds": (0.0, 0.05, 0.05, 0.1, 0.2, 0.6),
 }
 
@@ -65,6 +66,11 @@ PRESETS = {
         "mistype_ttl mistype_side_ttl outlast_grace step_all_clocks step_one_clock",
         "crash blackout flush backfill",
         {"center_nodes": (1,)},
+    ),
+    "views": Preset(
+        "overwrite backfill update delete_range delete_by_value delete_device set_attribute restore_cluster",
+        "recompute_view replace_views shorten_ttl widen crash move_slot resize back_up",
+        {"has_tiny_views": (True,), "center_nodes": (1,)},
     ),
     "restores": Preset(
         "restore_copy drop_and_restore_table restore_cluster shorten_ttl",

@@ -148,6 +148,8 @@ class SimulatedNodes:
 
 def _thresholds(plan: Plan) -> dict[str, float]:
     drawn = draw_thresholds(plan.seed, plan.choice("changed_thresholds"))
+    if plan.choice("has_tiny_views"):
+        drawn = preset("tiny_views") | drawn
     return drawn | (preset("small_groups") if plan.choice("has_small_groups") else {})
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.views.reads import RollupReads
+from iotdb_cluster.coordinator.views.recomputation import RangeRecomputer
 from iotdb_cluster.coordinator.views.slices import SliceWriter
 from iotdb_cluster.coordinator.views.trackers import TrackerClient
 from iotdb_cluster.coordinator.write.service import WriteService
@@ -97,12 +98,28 @@ def test_claim_whose_response_is_lost_drops_all_states(
     assert stream.send()[:2] == [9, 3]
 
 
-@pytest.mark.parametrize("condition", ["", "WHERE time >= {}"])
-def test_value_that_another_slice_has_written_is_corrected(trial: Trial, sql: SqlSession, condition: str) -> None:
+def test_value_that_another_slice_has_written_is_corrected(trial: Trial, sql: SqlSession) -> None:
     stream = Stream(trial, sql)
     insert(sql, [(stream.at(5), "m00", 7)])
-    sql(f"REFRESH MATERIALIZED VIEW hourly {condition.format(stream.start)}")
+    assert refreshed(sql)[0][2] == 8
     insert(sql, [(stream.at(5), "m00", 1)])
+    assert stream.send(0) == [2] * 40
+
+
+def test_value_that_another_statement_has_written_is_corrected(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stream, recompute = Stream(trial, sql), RangeRecomputer.recompute
+
+    async def see_passing_value(*arguments: Any) -> Any:
+        await sql.rows("UPDATE meters SET kw = 7 WHERE kw = 1")
+        outcome = await recompute(*arguments)
+        assert outcome.written_rows == 40
+        await sql.rows("UPDATE meters SET kw = 1 WHERE kw = 7")
+        return outcome
+
+    monkeypatch.setattr(RangeRecomputer, "recompute", see_passing_value)
+    sql(f"REFRESH MATERIALIZED VIEW hourly WHERE time = {stream.start}")
     assert stream.send(0) == [2] * 40
 
 

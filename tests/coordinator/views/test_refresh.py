@@ -159,10 +159,11 @@ def test_refresh_through_rest_outlasts_the_query_timeout(
 def test_row_written_during_a_refresh_is_not_missed(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
     stored_rows = RollupReads.stored_rows
 
-    async def write_first(*arguments: Any) -> Any:
-        monkeypatch.undo()
-        await sql.rows("INSERT INTO meters (time, meter, kw) VALUES (2, 'a', 3)")
-        return await stored_rows(*arguments)
+    async def write_first(reads: RollupReads, low: int, *arguments: Any) -> Any:
+        if low == 0:  # the current window comes first
+            monkeypatch.undo()
+            await sql.rows("INSERT INTO meters (time, meter, kw) VALUES (2, 'a', 3)")
+        return await stored_rows(reads, low, *arguments)
 
     monkeypatch.setattr(RollupReads, "stored_rows", write_first)
     insert(sql, [(1, "a", 1)])
