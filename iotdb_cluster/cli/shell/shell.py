@@ -197,6 +197,8 @@ class Shell:
         message, warnings = split_warnings(result)
         if self._style == "table":
             self.print_lines(SUCCESS_MESSAGE, *([message] if message and message != PLAIN_SUCCESS else []))
+        elif "Warning: " in message:  # other formats omit the message, but a GRANT or a rename has its warning there
+            print(message, file=sys.stderr, flush=True)
         self._warn(warnings)
         return True
 

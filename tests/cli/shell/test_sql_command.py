@@ -266,3 +266,10 @@ def test_multiline_statements_are_not_split(statement: str) -> None:
 @pytest.mark.parametrize(("typed", "word"), [("show datab", "databases"), ("CREATE C", "CQ"), ("... HAV", "HAVING")])
 def test_shell_completes_keywords_of_current_dialect(typed: str, word: str) -> None:
     assert word in [completion.text for completion in complete_word(typed, V1_0)]
+
+
+@pytest.mark.parametrize("style", ["csv", "json", "vertical"])
+def test_every_format_shows_the_warning_of_a_statement(iotdb: Run, style: str) -> None:
+    script = f"CREATE ROLE role_{style}; GRANT INSERT ON DATABASE absent WHERE unit = 'a' TO ROLE role_{style}"
+    warning = "Warning: the database absent does not exist yet.\n"
+    assert iotdb("sql", "--tables", "--format", style, "-e", script) == (0, "", warning)
