@@ -19,6 +19,7 @@ class PayloadFormat(IntEnum):
     RULE = 0
     LINES = 1
     TREE = 2
+    UNREAD = 3  # it did not match its rule, and its rows have only times of arrival
 
 
 class KeptRow(msgspec.Struct, frozen=True, array_like=True):

@@ -56,7 +56,9 @@ def creation_error(
             return None
         # With ALTER, a limited sender could drop the columns of all devices.
         advised = TablePrivilege.CREATE if access.limited_privileges(scope) else TablePrivilege.ALTER
-        return CreationDenied(f"the {subject} has a new column. {denial_message(advised, scope)}")
+        return CreationDenied(
+            f"the {subject} has a new column. {denial_message(advised, scope)}, or add it with ALTER TABLE"
+        )
     has_database = node.meta.state.tables.database(scope.database) is not None
     if not creates:
         return unknown_table(*scope) if has_database else unknown_database(scope.database)

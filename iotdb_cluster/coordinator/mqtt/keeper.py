@@ -27,7 +27,7 @@ INLINE_BYTES_MAX = 64 * KIB  # more is encoded on a worker thread
 CONTENT_BYTES_MAX = ENTRY_BYTES_MAX - 256 * KIB  # leaves room for the other columns
 ROW_BYTES = 100  # counted for each message, besides its texts
 WARNING_SHARE = 0.5  # of a quota
-TOPICS_SHOWN_MAX = 10
+CAUSES_SHOWN_MAX = 5
 LISTING_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node must send its report to `iotdb doctor` in time
 _REMEDY = "repair the cause and run REPLAY MQTT MESSAGES, or run DISCARD MQTT MESSAGES; see docs/mqtt-replay.md"
 
@@ -98,18 +98,11 @@ class MessageKeeper:
         findings = []
         try:
             async with self._node.deadline(LISTING_MS_MAX).timeout():
-                topics = await self._table.topics(TOPICS_SHOWN_MAX + 1)
+                findings = await self._causes()
         except (CallerError, TimeoutError):  # the last count is still worth reporting
-            topics = []
             if self.quotas.messages:
                 summary = f"{count_of(self.quotas.messages, 'MQTT messages')} waiting"
                 findings.append(Finding(True, summary, f"see SHOW MQTT REJECTIONS, then {_REMEDY}"))
-        for waiting in topics[:TOPICS_SHOWN_MAX]:
-            reason = waiting.error if waiting.error.isprintable() else repr(waiting.error)
-            summary = f"{count_of(waiting.messages, 'MQTT messages')} waiting on the topic {waiting.topic!r}"
-            findings.append(Finding(True, f"{summary}; last from {waiting.sender}: {reason}", _REMEDY))
-        if len(topics) > TOPICS_SHOWN_MAX:
-            findings.append(Finding(True, "MQTT messages wait on more topics", "SHOW MQTT REJECTIONS lists them"))
 
         sender = self.quotas.largest_sender
         for owner, share, key in (
@@ -120,6 +113,27 @@ class MessageKeeper:
                 text = f"the kept MQTT messages of {owner} use {share:.0%} of {key}; beyond it, readings can be lost"
                 findings.append(Finding(True, text, f"raise that key, or {_REMEDY}"))
         return findings
+
+    async def _causes(self) -> list[Finding]:
+        """Return a finding for each of the most frequent errors. One mistake usually affects the topics of a fleet."""
+        columns = "error, count(*), min(topic), count(DISTINCT topic), min(user_name), count(DISTINCT user_name)"
+        causes = await self._table.select(
+            columns, "true", f"GROUP BY error ORDER BY 2 DESC, 1 LIMIT {CAUSES_SHOWN_MAX + 1}"
+        )
+        findings = []
+        for error, messages, topic, topics, user, users in causes[:CAUSES_SHOWN_MAX]:
+            reason = error if error.isprintable() else repr(error)
+            sources = f"on the topic {_first_of(repr(topic), topics)}, from {_first_of(user, users)}"
+            findings.append(
+                Finding(True, f"{count_of(messages, 'MQTT messages')} waiting {sources}: {reason}", _REMEDY)
+            )
+        if len(causes) > CAUSES_SHOWN_MAX:
+            findings.append(Finding(True, "more MQTT messages wait with other errors", "see SHOW MQTT REJECTIONS"))
+        return findings
+
+
+def _first_of(name: str, count: int) -> str:
+    return name if count == 1 else f"{name} and {count - 1:,} more"
 
 
 def _has_any_grant(auth: AuthState, user: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from msgspec import structs
@@ -15,6 +15,8 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeptRow, PayloadFormat
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.quoting import quote_string
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptMessage, KeptTable, MessageKey, encode_content
 from iotdb_cluster.coordinator.mqtt.line_writer import LineMessageWriter
 from iotdb_cluster.coordinator.mqtt.quotas import KeptQuotas
@@ -27,15 +29,19 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.rpc.handler import ResultSet, Session
 from iotdb_cluster.rpc.published_messages import shown_error
+from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.turns import next_turn, paced
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.mqtt.mismatches import read_again
 from iotdb_cluster.tables.mqtt.repairs import is_settled, replay_rounds, row_key
+from iotdb_cluster.tables.mqtt.rows import ReadContext
 
 CONCURRENT_SENDERS_MAX = 32
 WRITE_VALUES_MAX = 1_000  # per write, unless a single row or a message under a rule has more
+_NO_RULE = "no rule stores the topic any more: create one, or discard the message"
 
 
 class MessageWriters(NamedTuple):
@@ -94,10 +100,34 @@ class KeptStatements:
         superseded = self._superseded_rows()
         replayed = total = 0
         async for page in self._table.pages(condition):
-            replayed += await self._replay_page(page)
+            replayed += await self._replay_page(await self._readable(page))
             total += len(page)
         counts = replayed, total - replayed, self._superseded_rows() - superseded
-        return rows_result("replayed:INT64 waiting:INT64 superseded_rows:INT64", [counts])
+        result = rows_result("replayed:INT64 waiting:INT64 superseded_rows:INT64", [counts])
+
+        # After a mistyped user or filter, the counts look as if nothing were left to replay.
+        if not total and condition != "true" and self._table.exists:
+            ((others,),) = await self._table.select("count(*)", "true")
+            if others:
+                text = f"no message matches this user or topic; SHOW MQTT REJECTIONS lists {count_of(others, 'others')}"
+                result.header = replace(result.header, warnings=(text,))
+        return result
+
+    async def _readable(self, page: list[KeptMessage]) -> list[KeptMessage]:
+        """Return the messages that have rows under the current rules, and record why the others have none."""
+        node = self._node
+        unit_ns = 1_000_000 // PER_MS[node.settings.timestamp_precision]
+        context = ReadContext(node.world.clock.wall_ns(), zone_info, unit_ns)
+        rules = {
+            message.key: node.meta.state.mqtt_rules.topics.match(message.topic)
+            async for message in paced(page)
+            if message.content.format is PayloadFormat.UNREAD
+        }
+        if not rules:
+            return page
+        readable, errors = await node.world.workers.run(_read_unread, page, rules, context, pool=Pool.LONG)
+        await self._table.write({key: {"error": error} for key, error in errors.items()})
+        return readable
 
     async def _replay_page(self, page: list[KeptMessage]) -> int:
         """Write messages, record what is left of them, and return how many are stored in full."""
@@ -180,7 +210,7 @@ class KeptStatements:
             topic = item.message.topic
             content = item.message.content
             if item.rule is None or item.rule.ignores(topic):
-                item.error = semantic_error("no rule stores the topic any more: create one, or discard the message")
+                item.error = semantic_error(_NO_RULE)
             elif item.rule.list_keys != content.list_keys:
                 item.error = semantic_error(
                     "the rule's option 'list' or 'time' has changed: set it back for the replay"
@@ -200,6 +230,25 @@ class KeptStatements:
         if account_of(auth, user) != message.account:
             raise CallerError(Status.NO_PERMISSION, f"the account {user} that sent it was dropped: discard the message")
         return Session(0, user, "Z", "a replay of MQTT messages", CURRENT_DIALECT)
+
+
+def _read_unread(
+    page: list[KeptMessage], rules: dict[MessageKey, MqttRule | None], context: ReadContext
+) -> tuple[list[KeptMessage], dict[MessageKey, str]]:
+    """Read the messages in `rules`. Return the page without those that fail, and their errors."""
+    readable = []
+    errors = {}
+    for message in page:
+        if message.key not in rules:
+            readable.append(message)
+        elif (rule := rules[message.key]) is None or rule.ignores(message.topic):
+            errors[message.key] = _NO_RULE
+        else:
+            try:
+                readable.append(message._replace(content=read_again(message.content, message.topic, rule, context)))
+            except CallerError as error:
+                errors[message.key] = shown_error(error)
+    return readable, errors
 
 
 def _batches(items: Sequence[_Item]) -> Iterator[list[_Item]]:

@@ -30,6 +30,7 @@ from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import TableStatus
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
+from iotdb_cluster.tables.mqtt.mismatches import keep_mismatches
 from iotdb_cluster.tables.mqtt.overlaps import RecentRows
 from iotdb_cluster.tables.mqtt.repairs import is_repairable
 from iotdb_cluster.tables.mqtt.rows import (
@@ -109,7 +110,11 @@ class RuleWriter:
         workers = self._node.world.workers
         if messages[0].kept is not None:
             await run_by_cost(workers, len(converted.rows) / INLINE_ITEMS_MAX, remove_stored_values, converted)
-        elif converted.unstored:
+            return converted.errors
+        if converted.faults:
+            cost = sum(len(message.payload) for message in messages) / INLINE_BYTES_MAX
+            await run_by_cost(workers, cost, keep_mismatches, messages, converted, self._unit_ns, self._arrivals)
+        if converted.unstored:
             cost = (len(converted.rows) + len(converted.unstored)) / INLINE_ITEMS_MAX
             outcomes = await run_by_cost(
                 workers, cost, with_unstored_values, messages, converted, self._unit_ns, self._arrivals

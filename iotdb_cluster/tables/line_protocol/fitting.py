@@ -315,7 +315,10 @@ class _Fitter:
                 added += column.name not in self._columns
                 if added and self._cannot_add is not None:
                     if self._target.table_id and isinstance(self._cannot_add, CreationDenied):
-                        raise CreationDenied(f"'{column.name}' cannot be added: {self._cannot_add.message}")
+                        raise CreationDenied(
+                            f"the {column.type.name} {column.category.name} '{column.name}' cannot be added: "
+                            f"{self._cannot_add.message}"
+                        )
                     raise self._cannot_add
                 if len(self._columns) + added > TABLE_COLUMNS_MAX:
                     raise limit_exceeded(_TOO_WIDE)

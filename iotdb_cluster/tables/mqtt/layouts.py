@@ -18,7 +18,7 @@ from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.column_origins import FROM_TEXT, MISFITS_ONLY, TEXT_ONLY, has_note, is_added_by_rule
 from iotdb_cluster.tables.layout import device_of_plain_tags, device_of_tags
 from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, add_suffix, first_name, numbered_names
-from iotdb_cluster.tables.mqtt.payloads import BARE_KEY, invalid_payload
+from iotdb_cluster.tables.mqtt.payloads import BARE_KEY, invalid_payload, rule_mismatch
 from iotdb_cluster.tables.mqtt.values import (
     EXACT_INTEGER_MAX,
     NEW_TYPES,
@@ -95,7 +95,7 @@ class RowLayout:
         self.texts = _getter([position for _, position, kind in kept if kind is ValueKind.TEXT])
         positions = {key: position for position, key in enumerate(keys) if kinds[position] is not None}
         if rule.time and rule.time not in positions:
-            raise invalid_payload(_lacks("time", rule.time, keys))
+            raise rule_mismatch(_lacks("time", rule.time, keys))
         self.time_position = positions[rule.time] if rule.time else None
 
         tags = self._match_tags(positions, keys)
@@ -160,7 +160,7 @@ class RowLayout:
         sources = {name: len(keys) + level for name, level in rule.named_levels.items() if name != FIELD_LEVEL}
         sources |= {name: positions[path] for path, name in rule.tags if path in positions}
         if rule.tags and not sources:
-            raise invalid_payload(_lacks("tag", rule.tags[0][0], keys))
+            raise rule_mismatch(_lacks("tag", rule.tags[0][0], keys))
         tags = {}
         renamed = {} if self.table is None else _renamed_tags(rule, self.table)
         for name, position in sources.items():
@@ -307,7 +307,7 @@ def _kept_values(rule: MqttRule, field_level: str, keys: tuple[str, ...], kinds:
     if not kept:
         reason = _lacks("value", ", ".join(rule.fields), keys) if rule.fields else _NO_VALUE
         if hint := _rule_mistake(rule, [key for key, _, _ in present]):
-            raise invalid_payload(f"{reason} ({hint})")
+            raise rule_mismatch(f"{reason} ({hint})")
         raise NoValues(reason)
     if len(kept) > TABLE_COLUMNS_BY_RULES_MAX:
         raise invalid_payload(f"a row has over {TABLE_COLUMNS_BY_RULES_MAX:,} values: select some with 'fields'")

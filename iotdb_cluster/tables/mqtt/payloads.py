@@ -30,6 +30,14 @@ _decode_json = msgspec.json.Decoder().decode
 _encode_json = msgspec.json.Encoder().encode
 
 
+class RuleMismatch(CallerError):
+    """The error of a well-formed record that a rule with other options could read."""
+
+
+def rule_mismatch(reason: str) -> CallerError:
+    return RuleMismatch(Status.ILLEGAL_PARAMETER, reason)
+
+
 def invalid_payload(reason: str) -> CallerError:
     return CallerError(Status.ILLEGAL_PARAMETER, reason)
 

@@ -26,9 +26,9 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.layout import attribute_key, device_of_tags
 from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds
-from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records
+from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records, rule_mismatch
 from iotdb_cluster.tables.mqtt.repairs import is_repairable
-from iotdb_cluster.tables.mqtt.times import ArrivalTimes, read_time_ns
+from iotdb_cluster.tables.mqtt.times import ArrivalTimes, fits_some_unit, read_time_ns
 from iotdb_cluster.tables.mqtt.values import KINDS, exact_kind, to_text
 from iotdb_cluster.tables.senders import ANY_SENDER, Sender
 
@@ -263,7 +263,8 @@ class MessageRows:
             try:
                 self._latest_time = value, read_time_ns(value, rule.time_unit, zone, self._context.now_ns)
             except ValueError as error:
-                raise invalid_payload(f"the time {shown(value)} is invalid: {error}") from None
+                rejection = rule_mismatch if fits_some_unit(value) else invalid_payload
+                raise rejection(f"the time {shown(value)} is invalid: {error}") from None
         return self._latest_time[1]
 
     def _leave_out_misfits(self, row: MessageRow, failing: dict[int, TableColumn]) -> None:
@@ -313,7 +314,7 @@ class MessageRows:
             if (error := self._cannot_add or self._exceeded_limit(layout.rule, column, origin)) is not None:
                 text = error.message
                 if self.table is not None or self._cannot_add is None:  # otherwise the error is about the table
-                    text = f"the column '{column.name}' cannot be added: {text}"
+                    text = f"the {column.type.name} {column.category.name} '{column.name}' cannot be added: {text}"
                 positions = layout.unplaced if layout.has_tags else layout.positions
                 self._leave_out(row, positions, CallerError(error.code, text, detailed_code=error.detailed_code))
                 return

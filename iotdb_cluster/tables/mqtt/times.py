@@ -40,6 +40,12 @@ def read_time_ns(value: Any, unit: str, zone: tzinfo, now_ns: int) -> int:
     return _in_range(value * unit_ns if type(value) is int else Decimal(repr(value)) * unit_ns)
 
 
+def fits_some_unit(value: object) -> bool:
+    """Return whether a value is a number that the option `time_unit` could make a valid time."""
+    text = str(value)
+    return NUMBER.fullmatch(text) is not None and abs(float(text)) < _TIME_NS_MAX
+
+
 def _in_range(time_ns: int | Decimal) -> int:
     if not -_TIME_NS_MAX <= time_ns <= _TIME_NS_MAX:
         raise ValueError("it is out of range, so check time_unit and the device's clock")

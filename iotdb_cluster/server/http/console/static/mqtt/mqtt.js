@@ -83,12 +83,15 @@ export function showMqtt(view) {
   function waitingCells(message) {
     const { topic, waiting } = message;
     const dropped = message.messages - waiting;
+    const rule = rules.find(({ name }) => name === message.rule);
     return [
       ...messageCells(message, waiting),
       [
         button("Replay", () => resolve("REPLAY", topic)),
         " ",
         button(discarding === topic ? "Confirm discard" : "Discard", () => discard(topic)),
+        " ",
+        rule !== undefined && button("Edit rule", () => edit(rule, message)),
         dropped > 0 && make("small", { class: "bad" }, `${countOf(dropped, "other message")} rejected`),
       ],
     ];
