@@ -6,7 +6,6 @@ from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
 from iotdb_cluster.table_sql.expressions.nodes import MeanOfState
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import DOUBLE
-from iotdb_cluster.table_sql.functions.aggregates.sums import WEIGHTED_MEAN
 from iotdb_cluster.table_sql.plan.held_spans import HeldSpans, SpanColumn, SpanPart, Track
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, AggregateStep, TableRead
 from iotdb_cluster.table_sql.plan.query import QueryPlan
@@ -53,7 +52,7 @@ def _total(plan: QueryPlan, node: Aggregate, scan: ScanPlan, form: HeldSpans) ->
 
 def _averaged_track(form: HeldSpans, aggregate: SqlAggregate) -> Track | None:
     """Return the track of which an aggregate is the unfiltered mean, if there is one."""
-    if aggregate.function is not WEIGHTED_MEAN or aggregate.call.filter:
+    if not aggregate.function.is_weighted_mean or aggregate.call.filter:
         return None
     column = form.columns.get(aggregate.call.values[0].name)
     return column.track if column is not None and column.part is SpanPart.VALUE else None

@@ -15,7 +15,6 @@ from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction, SqlC
 from iotdb_cluster.table_sql.expressions.nodes import Compare
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
-from iotdb_cluster.table_sql.functions.aggregates.sums import WEIGHTED_MEAN
 from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.held_spans import HeldSpans, Method, SpanPart, time_limit, window_around
@@ -176,7 +175,7 @@ class _Checks:
         may_count_changes = any(isinstance(node, Window) for node in self._readers)
         for each in (aggregate for node in self._groupings for aggregate in node.calls):
             weight = weight_of(self._workspace, joined(each.call.values))
-            is_weighted = each.function is WEIGHTED_MEAN or weight == Weight.INCLUDED
+            is_weighted = each.function.is_weighted_mean or weight == Weight.INCLUDED
             counts_changes = may_count_changes and (weight is None or each.function.name == "count")
             if _counts_rows(each.function, each.call) and not (is_weighted or counts_changes):
                 yield _UNWEIGHTED

@@ -67,7 +67,7 @@ def _weighted_mean(call: SqlCall) -> Sql:
     return Sql("({} / {})", call.apply("sum", Sql("{} * {}", value, weight)), call.apply("sum", known))
 
 
-WEIGHTED_MEAN = SqlAggregateFunction("avg", (REAL,), DOUBLE, _weighted_mean, variadic=True)  # replaces avg over HOLD
+WEIGHTED_MEAN = SqlAggregateFunction("avg", (REAL,), DOUBLE, _weighted_mean, variadic=True, is_weighted_mean=True)
 
 # fmt: off
 AVG = SqlAggregateFunction(
