@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+from msgspec import structs
+
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import from_ms
@@ -47,6 +49,7 @@ class ViewRefresher:
         self._tracked = TrackedSource(binding.databases, attributes, *self.windows.grid, version)
         self._failed: Intervals = ()  # windows that earlier refreshes could not compute
         self._missed = MissedWindows(node, binding, self.windows, self._reads)
+        self._outstanding: Intervals = ()  # the windows that the last refresh has listed as missed if it failed
         self._searched_suspects: Intervals = ()
         self._followed: object = None  # identifies the last claim whose changes have reached what is kept in memory
 
@@ -129,6 +132,16 @@ class ViewRefresher:
                 by_device.append(DeviceChange.of(change.times, await self._reads.current_groups(change.selectors)))
         return ViewChanges(changes.common, tuple(by_device))
 
+    async def _untracked_windows(self, claim: ViewClaim) -> Intervals:
+        """Return the missed windows in which any group may be stale.
+
+        The claim still names the groups that a failed refresh has left. Without this distinction, one timeout after
+        the deletion of a device would cost a fill of the whole view.
+        """
+        if not (missed := self._missed.computable()):
+            return ()
+        return subtract(missed, intersect([self._outstanding, await self._windows_of(claim.changes.times)]))
+
     async def _consequences(self, changes: ViewChanges) -> ViewChanges:
         """Return what else some changes make stale, because it depends on rows outside its own window."""
         if self._plan.is_window_local or self._plan.hold:  # for HOLD, the claim has been extended
@@ -136,14 +149,16 @@ class ViewRefresher:
         stale = await self._stale_ranges(changes)
         whole = unite([((item.low, item.high),) for item in stale if item.groups.is_all])
         common = await self._reads.dependent_times(intersect([changes.times, whole]))
-        by_device = []
+        # One change for each cause, because there can be thousands of ranges with thousands of selectors each.
+        reached: dict[int, list[Intervals]] = {id(cause): [] for cause in changes.by_device}
         for item in stale:
             if item.groups and not item.groups.is_all:
                 # The range itself is included, because it can have unchanged windows between the changed ones.
                 times = ((item.low, item.high),)
                 dependent = await self._reads.dependent_times(times, GroupScope(item.groups))
-                selectors = set[str]().union(*(cause.selectors for cause in item.causes))
-                by_device.append(DeviceChange.of(unite([times, dependent]), selectors))
+                for cause in item.causes:
+                    reached[id(cause)] += [times, dependent]
+        by_device = (structs.replace(cause, times=unite(reached[id(cause)])) for cause in changes.by_device)
         return ViewChanges(common, tuple(by_device))
 
     async def _follow(self, claim: ViewClaim, relabeled: ViewChanges) -> None:
@@ -169,13 +184,15 @@ class ViewRefresher:
         derived |= await self._lasting.extension(claim, derived)
         await self._follow(claim, derived)
         unfrozen = self._missed.unfrozen()
-        changes = await self._claimed_changes(claim) | ViewChanges(self._missed.computable())
+        untracked = await self._untracked_windows(claim)
+        changes = await self._claimed_changes(claim) | ViewChanges(untracked)
         # These join the claim when the changes that they follow from are released.
         async with self._writer.working():
             derived |= await self._consequences(changes | derived)
         changes |= derived
         stale = await self._stale_ranges(changes)
         outstanding = intersect([unite([((item.low, item.high),) for item in stale]), unfrozen])
+        self._outstanding = subtract(outstanding, untracked)
 
         try:
             await self._refresh_in_order(stale, new, result)

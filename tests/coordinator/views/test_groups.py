@@ -5,9 +5,11 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.jobs.time_shares import fair_share
 from iotdb_cluster.coordinator.views import parts, ranges
 from iotdb_cluster.coordinator.views.reads import RollupReads
+from iotdb_cluster.coordinator.views.trackers import TrackerClient
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.levels import ALL_FEATURES
 from tests.coordinator.views.support import (
@@ -22,6 +24,7 @@ from tests.coordinator.views.support import (
     status,
     stored,
 )
+from tests.coordinator.views.test_open_windows import spy
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -59,6 +62,35 @@ def test_changes_of_one_meter_cost_only_its_rows_along_a_chain(
     refreshed(sql, "daily")
     assert refreshed(sql, "daily") == [(0, "a", 1.5), *((0, meter, 1) for meter in METERS[3:])]
     assert sum(rows for _, rows in queries) == 3
+
+
+def test_failed_refresh_does_not_extend_a_change_to_all_groups(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def time_out(*_: Any) -> None:
+        monkeypatch.undo()
+        raise OutcomeUnknown("the query timed out")
+
+    insert(sql, [(hour * HOUR, meter, 1) for hour in range(3) for meter in METERS])
+    sql(CREATE_HOURLY)
+    rows = refreshed(sql)
+    monkeypatch.setattr(RollupReads, "computed_rows", time_out)
+    sql("DELETE DEVICES FROM meters WHERE meter = 'a'")
+    assert refreshed(sql) == [row for row in rows if row[1] != "a"]
+    assert metric(trial, "computed_rows_total") == len(rows)
+
+
+def test_scattered_readings_of_a_counter_name_their_devices_once(
+    sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hours, derived = (0, 40, 80), []
+    insert(sql, [((hour + 1) * HOUR, "a", hour + 1) for hour in hours])
+    sql(CREATE_HOURLY.replace("avg(kw)", "sum(counter_diff(kw))"))
+    refreshed(sql)
+    spy(monkeypatch, TrackerClient, "release", lambda *arguments: derived.extend(arguments[-1].by_device))
+    insert(sql, [(hour * HOUR, "a", hour) for hour in hours])
+    assert [row[2] for row in refreshed(sql)] == [None, 1, 39, 1, 39, 1]
+    assert len(derived) == 1
 
 
 def test_attribute_finds_the_group_of_a_written_row_but_not_of_a_deleted_one(trial: Trial, sql: SqlSession) -> None:
