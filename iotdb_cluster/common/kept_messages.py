@@ -19,7 +19,7 @@ class PayloadFormat(IntEnum):
     RULE = 0
     LINES = 1
     TREE = 2
-    UNREAD = 3  # it did not match its rule, and its rows have only times of arrival
+    UNREAD = 3  # it had no rule or did not match it, and its rows have only times of arrival
 
 
 class KeptRow(msgspec.Struct, frozen=True, array_like=True):
@@ -73,6 +73,14 @@ class UnstoredValues(CallerError):
         combined = cls(errors[0], content, fault or next((error.fault for error in errors if error.fault), None))
         combined.lacks_series = any(error.lacks_series for error in errors)
         return combined
+
+
+class MissingRule(UnstoredValues):
+    """The error of a JSON message on a topic without a rule. Its `records` get their times when it is kept."""
+
+    def __init__(self, cause: CallerError, payload: bytes, records: int) -> None:
+        super().__init__(cause, KeptContent(PayloadFormat.UNREAD, [], payload=payload))
+        self.records = records
 
 
 class UnstoredMessage(msgspec.Struct, frozen=True):

@@ -10,7 +10,7 @@ from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
-from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage
+from iotdb_cluster.common.kept_messages import KeepOutcome, KeptRow, MissingRule, UnstoredMessage
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, ENTRY_BYTES_MAX, KIB
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
@@ -20,13 +20,17 @@ from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.published_messages import SAMPLE_BYTES_MAX, shown_error
+from iotdb_cluster.runtime.held_writes import HELD_NS_MAX, held_ns
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.runtime.turns import paced
+from iotdb_cluster.tables.mqtt.payloads import ROWS_MAX
+from iotdb_cluster.tables.mqtt.times import ArrivalTimes
 
 INLINE_BYTES_MAX = 64 * KIB  # more is encoded on a worker thread
 CONTENT_BYTES_MAX = ENTRY_BYTES_MAX - 256 * KIB  # leaves room for the other columns
 ROW_BYTES = 100  # counted for each message, besides its texts
 WARNING_SHARE = 0.5  # of a quota
+WITHOUT_RULE_SHARE = 0.75  # a bridge may forward topics that nobody wants, which must leave room for readings
 CAUSES_SHOWN_MAX = 5
 LISTING_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node must send its report to `iotdb doctor` in time
 _REMEDY = "repair the cause and run REPLAY MQTT MESSAGES, or run DISCARD MQTT MESSAGES; see docs/mqtt-replay.md"
@@ -40,6 +44,7 @@ class MessageKeeper:
         self._privileges = privileges
         self._table = table
         self.quotas = KeptQuotas(node, table)
+        self._arrivals = ArrivalTimes(node.world.clock.wall_ms, HELD_NS_MAX // 1_000_000)
 
     async def keep(self, session: Session, messages: Sequence[UnstoredMessage]) -> list[KeepOutcome]:
         """Return the outcome of each message, once those that are kept are durable. Raises CallerError."""
@@ -57,11 +62,14 @@ class MessageKeeper:
     async def _write(self, session: Session, messages: Sequence[UnstoredMessage]) -> list[bool]:
         node = self._node
         sender = AccountKey(session.user, account_of(node.meta.state.auth, session.user) or "")
-        await self.quotas.prepare()
         cost = sum(len(item.payload) for item in messages) / INLINE_BYTES_MAX + len(messages) / INLINE_ITEMS_MAX
+        await self._assign_arrivals(messages)
+        await self.quotas.prepare()
         rows = await run_by_cost(node.world.workers, cost, lambda: [_row(sender, session, item) for item in messages])
+        shares = [WITHOUT_RULE_SHARE if isinstance(item.error, MissingRule) else 1 for item in messages]
         are_kept = [
-            len(row["content"]) <= CONTENT_BYTES_MAX and self.quotas.admit(sender, row["bytes"]) for row in rows
+            len(row["content"]) <= CONTENT_BYTES_MAX and self.quotas.admit(sender, row["bytes"], share)
+            for row, share in zip(rows, shares, strict=True)
         ]
         if kept := {self._table.new_key(): row for row, is_kept in zip(rows, are_kept, strict=True) if is_kept}:
             has_failed = True
@@ -71,6 +79,19 @@ class MessageKeeper:
             finally:
                 self.quotas.record_write(has_failed=has_failed)
         return are_kept
+
+    async def _assign_arrivals(self, messages: Sequence[UnstoredMessage]) -> None:
+        """Give each record of the messages without a rule its own time, because their future rule may read none."""
+        held_ms = held_ns() // 1_000_000
+        records = (
+            message
+            for message in messages
+            if isinstance(message.error, MissingRule)
+            for _ in range(min(message.error.records, ROWS_MAX))
+        )
+        async for message in paced(records):
+            arrival_ms = self._arrivals.assign(message.topic, held_ms)
+            message.error.content.rows.append(KeptRow(self._table.time_of(arrival_ms)))
 
     async def _can_store_anything(self, session: Session) -> bool:
         """Return whether the user may write to the tree or to an existing table, or may be able to create a table."""

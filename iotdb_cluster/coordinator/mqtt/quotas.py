@@ -96,9 +96,9 @@ class KeptQuotas:
     def largest_sender(self) -> AccountKey:
         return max((part.largest for part in self._parts), key=self.share_of)
 
-    def admit(self, sender: AccountKey, size: int) -> bool:
-        """Count a message and return True, unless a quota has been reached. Call `record_write` after its write."""
-        if self.total_share >= 1 or self.share_of(sender) >= 1:
+    def admit(self, sender: AccountKey, size: int, share_max: float) -> bool:
+        """Count a message and return True, unless this share of a quota is used. Call `record_write` afterwards."""
+        if max(self.total_share, self.share_of(sender)) >= share_max:
             return False
         self._own[-1].add(sender, 1, size)
         return True

@@ -41,7 +41,7 @@ from iotdb_cluster.tables.mqtt.rows import ReadContext
 
 CONCURRENT_SENDERS_MAX = 32
 WRITE_VALUES_MAX = 1_000  # per write, unless a single row or a message under a rule has more
-_NO_RULE = "no rule stores the topic any more: create one, or discard the message"
+_NO_RULE = "no rule stores the topic: create one, or discard the message"
 
 
 class MessageWriters(NamedTuple):

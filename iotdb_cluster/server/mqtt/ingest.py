@@ -126,6 +126,8 @@ async def _write_by_rules(clients: ClientService, session: Session, messages: Se
 
 def _joined(errors: Errors) -> CallerError | None:
     """Return one error for the rows of a message, with all their repairable values."""
+    if len(errors) == 1:
+        return errors[0]
     unstored = [error for error in errors if isinstance(error, UnstoredValues)]
     other = most_severe(error for error in errors if not isinstance(error, UnstoredValues))
     return UnstoredValues.of_rows(unstored, other) if unstored and outcome_of(other).is_final else other

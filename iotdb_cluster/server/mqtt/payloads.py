@@ -15,6 +15,7 @@ from typing import Annotated, Any
 import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.kept_messages import MissingRule
 from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.rpc.handler import TextRow
 from iotdb_cluster.rpc.ingest.caches import ComputedCache, decoded_bytes
@@ -63,9 +64,19 @@ def read_points(payload: bytes) -> ParsedPayload:
     except (ValueError, RecursionError) as error:
         points.reject(f"the payload is not JSON or line protocol ({error})")
         return points
-    for item in document if isinstance(document, list) else [document]:
+    items = document if isinstance(document, list) else [document]
+    for item in items:
         _read_object(item, points)
+    if points.error is not None and not any(map(_is_meant_for_tree, items)):
+        points.error = MissingRule(points.error, payload, len(items) if dict in map(type, items) else 1)
     return points
+
+
+def _is_meant_for_tree(item: Any) -> bool:
+    if not isinstance(item, dict):
+        return False
+    device = item.get("device")
+    return (isinstance(device, str) and device.startswith("root.")) or {"measurements", "values"} <= item.keys()
 
 
 def _plain_rows(payload: bytes) -> list[TextRow] | None:

@@ -47,10 +47,10 @@ def read_again(content: KeptContent, topic: str, rule: MqttRule, context: ReadCo
     if rule.time:
         return unstored.content
 
-    rows = unstored.content.rows
-    if len(rows) > len(content.rows):
+    rows = unstored.content.rows  # those of each device have consecutive times from `arrival`
+    if max(row.time for row in rows) - arrival >= len(content.rows):
         raise semantic_error(
             "the rule now gives more rows than the message has times of arrival: set 'time', or remove 'list'"
         )
-    timed = [structs.replace(row, time=reserved.time) for row, reserved in zip(rows, content.rows, strict=False)]
+    timed = [structs.replace(row, time=content.rows[row.time - arrival].time) for row in rows]
     return structs.replace(unstored.content, rows=timed)

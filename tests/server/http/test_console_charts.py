@@ -328,7 +328,7 @@ def test_rejected_mqtt_message_leads_to_a_rule_and_a_chart(page: Any, mqtt_port:
 
     send("plug1", 9)
     page.get_by_role("link", name="MQTT", exact=True).click()
-    page.locator(".topics tr", has_text=MARKUP).get_by_text("Add a rule").click()
+    page.locator(".waiting tr", has_text=MARKUP).get_by_text("Add a rule").click()
     cells = page.locator(".preview td:not(.time)")
     expect_texts(cells, ["plug1", "2026-03-01T05:00:00", f"it's {MARKUP}", "9"])
     page.get_by_label("Part to keep").fill("energy")
@@ -337,7 +337,9 @@ def test_rejected_mqtt_message_leads_to_a_rule_and_a_chart(page: Any, mqtt_port:
     expect_texts(cells, ["plug1", "9"])
     check_both_widths(page, tmp_path / "form")
     page.get_by_role("button", name="Create rule").click()
-    page.get_by_text("None in the last day").wait_for()
+    page.locator(".waiting").get_by_text("Edit rule").wait_for()
+    page.get_by_role("button", name="Replay all").click()
+    page.get_by_text("1 replayed, 0 waiting").wait_for()
     for plug, power in ("plug1", 11), ("plug2", 40), ("plug1", 12):
         send(plug, power)
     page.get_by_role("link", name="devices.tasmota").click()
@@ -386,18 +388,25 @@ def test_console_agrees_with_doctor_and_suggests_a_row_per_item(page: Any, mqtt_
     signals = [{"id": f"Line1.S{number}", "v": number + 0.5} for number in range(400)]  # the sample is cut off
     send("iotgateway", {"timestamp": START_NS // 10**6, "values": signals})
     send("iotgateway/status", "up")
+    with closing(Link(mqtt_port, connect())) as link:
+        assert link.exchange(publish(1, b"{", topic="iotgateway"))
     page.get_by_role("link", name="Cluster").click()
-    page.locator(".verdict.bad li.bad", has_text="rejected on the topic 'iotgateway'").wait_for()
+    page.locator(".verdict.bad li.bad", has_text="waiting on the topic 'iotgateway'").wait_for()
     page.screenshot(path=tmp_path / "verdict.png")
 
     page.get_by_role("link", name="MQTT", exact=True).click()
-    page.locator(".topics tr", has_text="Line1.S0").get_by_text("Add a rule").click()
+    page.locator(".waiting tr", has_text="Line1.S0").get_by_text("Add a rule").click()
     expect_texts(page.locator(".preview tbody tr").nth(1).locator("td:not(.time)"), ["Line1.S1", "1.5"])
     options = "list='values', fields='values', tags='values.id AS id', time='timestamp'"
     assert options in page.locator("form pre").inner_text()
     page.get_by_role("button", name="Create rule").click()
-    page.locator(".topics tr", has_text="iotgateway/status").get_by_text("Ignore").click()
+    page.locator(".waiting tr", has_text="iotgateway/status").get_by_text("Ignore").click()
     page.get_by_role("button", name="Replace rule").click()
+    page.get_by_role("button", name="Replay all").click()
+    page.locator(".waiting tr", has_text="Line1.S0").wait_for(state="hidden")
+    page.get_by_role("button", name="Discard").click()
+    page.get_by_role("button", name="Confirm discard").click()
+    page.get_by_text("Waiting for a replay").wait_for(state="hidden")
     expect_texts(page.locator(".topics tr", has_text="iotgateway"), [])
     send("iotgateway/status", "up")
     page.get_by_text("1 ignored").wait_for()

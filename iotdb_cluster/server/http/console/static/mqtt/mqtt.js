@@ -83,32 +83,30 @@ export function showMqtt(view) {
   function waitingCells(message) {
     const { topic, waiting } = message;
     const dropped = message.messages - waiting;
-    const rule = rules.find(({ name }) => name === message.rule);
     return [
       ...messageCells(message, waiting),
       [
+        ...ruleButtons(message),
+        " ",
         button("Replay", () => resolve("REPLAY", topic)),
         " ",
         button(discarding === topic ? "Confirm discard" : "Discard", () => discard(topic)),
-        " ",
-        rule !== undefined && button("Edit rule", () => edit(rule, message)),
         dropped > 0 && make("small", { class: "bad" }, `${countOf(dropped, "other message")} rejected`),
       ],
     ];
   }
 
-  function rejectionCells(message) {
+  function ruleButtons(message) {
     const rule = rules.find(({ name }) => name === message.rule);
     return [
-      ...messageCells(message, message.messages),
-      [
-        button(rule ? "Edit rule" : "Add a rule", () => edit(rule, message)),
-        " ",
-        rules.length > 0 &&
-          button("Ignore", () => edit(rule ?? closestRule(message.topic, rules), undefined, message.topic)),
-      ],
+      button(rule ? "Edit rule" : "Add a rule", () => edit(rule, message)),
+      " ",
+      rules.length > 0 &&
+        button("Ignore", () => edit(rule ?? closestRule(message.topic, rules), undefined, message.topic)),
     ];
   }
+
+  const rejectionCells = (message) => [...messageCells(message, message.messages), ruleButtons(message)];
 
   function ruleCells(rule) {
     const { database, table_name: table, last_error: error } = rule;
