@@ -72,6 +72,11 @@ PRESETS = {
         "recompute_view replace_views shorten_ttl widen crash move_slot resize back_up",
         {"has_tiny_views": (True,), "center_nodes": (1,)},
     ),
+    "definitions": Preset(
+        "rename_column rename_table widen replace_account grant_late send_new_field",
+        "add_and_drop_column change_grant replace_views rotate_secrets update forge read crash merge",
+        {"center_nodes": (1,)},
+    ),
     "restores": Preset(
         "restore_copy drop_and_restore_table restore_cluster shorten_ttl",
         "delete_range backfill flush resize crash blackout power_cut isolate outage lose_files",
