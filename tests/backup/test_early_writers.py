@@ -70,12 +70,15 @@ def test_no_statement_changes_data_until_the_restore_is_complete(backup: Files) 
         assert sql("SELECT kw FROM m ORDER BY time") == [(1.5,), (2.5,)]
 
 
-def test_a_writer_is_not_rejected_because_its_table_and_grant_are_still_missing(backup: Files) -> None:
+@pytest.mark.parametrize(("user", "statement"), [("gateway", INSERT), ("gateway", "USE plant"), ("root", "USE plant")])
+def test_a_writer_is_not_rejected_because_its_table_and_grant_are_still_missing(
+    backup: Files, user: str, statement: str
+) -> None:
     with target_with(backup) as trial:
         with patch.object(portable, "TABLES", ()):
             interrupt_restore(trial, "create_database")
         with pytest.raises(CallerError) as refusal:
-            SqlSession(trial, user="gateway")(INSERT)
+            SqlSession(trial, user=user)(statement)
         assert outcome_of(refusal.value) is WriteOutcome.RETRYABLE
 
 

@@ -153,6 +153,7 @@ class TableAccess:
 
     def _require_any(self, scope: GrantScope) -> None:
         if not self._is_visible(scope):
+            self._node.meta.state.check_admits_writers()  # a writer selects its database first
             raise CallerError(
                 Status.NO_PERMISSION, f"No permissions for this operation: you have no privilege on {scope}"
             )
@@ -162,6 +163,7 @@ class TableAccess:
         self._require_any(GrantScope(name))
         database = Database(name) if name == INFORMATION_SCHEMA else self._node.meta.state.tables.database(name)
         if database is None:
+            self._node.meta.state.check_admits_writers()
             raise unknown_database(name)
         return database
 

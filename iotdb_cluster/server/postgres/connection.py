@@ -230,7 +230,7 @@ class PostgresConnection:
         try:
             TableAccess(self._node.context, session).database(session.database)
         except CallerError as error:
-            if error.code is Status.NO_PERMISSION:
+            if error.code in (Status.NO_PERMISSION, Status.STORAGE_GROUP_NOT_READY):
                 raise
             reason = f'database "{name}" does not exist: connect to a table database, or to "postgres" to list them'
             raise FatalError(SqlState.UNKNOWN_DATABASE, reason) from None
