@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.cutoffs import Cutoffs
+from iotdb_cluster.common.cutoffs import Cutoffs, shifted_cutoff
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
@@ -25,11 +25,13 @@ class Interruption(NamedTuple):
     """The reasons why changes may have waited for a refresh for longer than usual.
 
     `late_since_ms` is the wall-clock time up to which all changes were attempted, if that is too long ago.
+    The source's rows before `erased_before` had been erased by then, whatever the clock showed.
     """
 
     is_new_leader: bool
     was_stopped: bool
     late_since_ms: int | None
+    erased_before: int
 
 
 def _between(low: int, end: int) -> Intervals:
@@ -91,7 +93,9 @@ class MissedWindows:
         changed = unite([pending, *(tracker.claimed for tracker in trackers)])
         lost: list[Intervals] = []
         if interruption.late_since_ms is not None:
-            starts = (self._hidden(time_ms).latest for time_ms in (interruption.late_since_ms, now_ms))
+            erased = shifted_cutoff(interruption.erased_before, self._binding.rollup.lookback)
+            already_frozen = max(self._hidden(interruption.late_since_ms).latest, erased)
+            starts = (already_frozen, self._hidden(now_ms).latest)
             lost.append(intersect([changed, _between(*map(self._windows.first_start_from, starts))]))
         cutoff = self._hidden(now_ms).earliest if interruption.is_new_leader else INT64_MIN
         if pending and (interruption.was_stopped or is_stuck(node, view, self._windows)):

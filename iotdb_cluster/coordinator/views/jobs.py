@@ -22,6 +22,7 @@ from iotdb_cluster.cluster.transport import (
 )
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob, is_permanent
 from iotdb_cluster.coordinator.jobs.time_shares import fair_share
@@ -64,6 +65,7 @@ class ViewProgress:
     view: Table
     current_ms: int
     attempted_ms: int | None = None
+    erased_before: int = INT64_MIN  # the view's stored cutoff at the last attempt that was not late
     was_stopped: bool = False
     due_ms: float = 0
     finished: int = 0
@@ -162,6 +164,8 @@ class RollupJobs:
         progress.was_stopped = False
         if result.is_complete:
             progress.attempted_ms = current_ms
+            if self._clock.wall_ms() - current_ms < CURRENT_LAG_MS_MAX and progress.view.rollup:
+                progress.erased_before = progress.view.rollup.expired.earliest
             now_ms = self._clock.monotonic_ms()
             progress.due_ms = now_ms + self._pause_ms(refresher, now_ms - began_ms)
         for downstream in self.progress.values():
@@ -190,7 +194,9 @@ class RollupJobs:
     def _interruption(self, progress: ViewProgress) -> Interruption:
         since_ms = progress.current_ms if progress.attempted_ms is None else progress.attempted_ms
         is_late = self._clock.wall_ms() - since_ms >= CURRENT_LAG_MS_MAX
-        return Interruption(progress.attempted_ms is None, progress.was_stopped, since_ms if is_late else None)
+        return Interruption(
+            progress.attempted_ms is None, progress.was_stopped, since_ms if is_late else None, progress.erased_before
+        )
 
     def _upstream(self, progress: ViewProgress) -> ViewProgress | None:
         """Return the progress of a view's source, if that is a materialized view too."""

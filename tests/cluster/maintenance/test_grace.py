@@ -417,6 +417,23 @@ def test_view_keeps_the_windows_that_freeze_while_its_own_ttl_is_mistyped(plant:
     assert status(plant.sql)["state"] == "CURRENT"
 
 
+def test_return_from_a_step_back_reports_no_gap_in_erased_windows(plant: Plant) -> None:
+    plant.sql(DAILY)
+    plant.sql("REFRESH MATERIALIZED VIEW v")
+    plant.sql("ALTER TABLE m SET PROPERTIES TTL=10d")
+    plant.send_command(1, "erase-expired")
+    plant.wait()
+
+    advance_clocks(plant, -YEARS_5)
+    plant.wait(3_000)
+    with pytest.raises(CallerError, match="STUCK"):
+        plant.sql("REFRESH MATERIALIZED VIEW v")
+    advance_clocks(plant, YEARS_5)
+    plant.wait(3_000)
+    plant.sql("REFRESH MATERIALIZED VIEW v")
+    assert plant.state().tables.get("plant", "v").rollup.missed == ()
+
+
 def test_gap_whose_rows_are_only_hidden_asks_for_a_correction_of_the_clock(plant: Plant) -> None:
     plant.sql(DAILY)
     plant.sql("REFRESH MATERIALIZED VIEW v")
