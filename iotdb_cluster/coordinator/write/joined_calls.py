@@ -31,7 +31,6 @@ JOINED_LOAD_MAX = WriteSize(256 * KIB, 1_000)  # limit for all calls of one join
 CALL_BYTES_MAX = 64 * KIB  # a larger call gains little from being joined
 CALL_BLOCKS_MAX = 100
 DEVICE_ROWS_MAX = 16  # on average; a joined block repeats the name of the device in every row
-_UNPRIVILEGED_USER = ""  # unlike None, it cannot write tables
 
 
 class WriteDestination(NamedTuple):
@@ -79,8 +78,6 @@ class DestinationPredictor:
             databases |= block_databases
             # A user's missing series are authorized per device, so the columns of one call could get another refused.
             shards.append(key if options.user is None else (key, block.shape))
-        if options.cached_types and options.user is not None:  # nothing is created, so users need not be kept apart
-            options = options._replace(user=_UNPRIVILEGED_USER)
         return (
             WriteDestination(options, frozenset(shards)),
             JoinableCall(batch, shards, now_ms, sender),
