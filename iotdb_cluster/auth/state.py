@@ -20,7 +20,7 @@ from iotdb_cluster.auth.grouped_privileges import (
 )
 from iotdb_cluster.auth.passwords import no_password
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
-from iotdb_cluster.auth.table_privileges import GrantScope, TableGrants, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TableGrants, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.auth.tag_grants import GRANTED_VALUES_MAX, TAG_GRANTS_MAX, TagGrants
 from iotdb_cluster.common.cache import cached
@@ -411,13 +411,13 @@ class AuthState:
         holders = [("", (False, name))] * (not is_role) + [(role, (True, role)) for role in roles]
         return [(role, self._table_grants[key]) for role, key in holders if key in self._table_grants]
 
-    def permits_table(self, user: str, privilege: TablePrivilege, scope: GrantScope, *, to_grant: bool = False) -> bool:
+    def permits_table(self, user: str, privilege: TablePrivilege, scope: ObjectName, *, to_grant: bool = False) -> bool:
         """Return whether the user has the privilege for all devices; with `to_grant`, also its grant option."""
         return user == self.administrator or any(
             grants.allows(privilege, scope, to_grant=to_grant) for _, grants in self.table_grants(user)
         )
 
-    def sees_table(self, user: str, scope: GrantScope) -> bool:
+    def sees_table(self, user: str, scope: ObjectName) -> bool:
         """Return whether the user has a grant without a condition on this table, or on or in this database."""
         return user == self.administrator or any(grants.touches(scope) for _, grants in self.table_grants(user))
 
@@ -427,7 +427,7 @@ class AuthState:
         is_role: bool,
         grant: bool,
         privileges: Sequence[TablePrivilege],
-        scope: GrantScope,
+        scope: ObjectName,
         option: bool,
     ) -> None:
         """Grant or revoke table privileges. `option` adds the grant option, or revokes only the grant option."""
@@ -443,7 +443,7 @@ class AuthState:
         """Return (is_role, name) of the users and roles with table privileges of their own."""
         return list({**self._table_grants, **self._tag_grants})
 
-    def is_granted_to_anyone(self, privilege: TablePrivilege, scope: GrantScope) -> bool:
+    def is_granted_to_anyone(self, privilege: TablePrivilege, scope: ObjectName) -> bool:
         """Return whether some user or role has a grant without a condition that covers a scope."""
         return any(grants.allows(privilege, scope) for grants in self._table_grants.values())
 
@@ -483,7 +483,7 @@ class AuthState:
         is_role: bool,
         grant: bool,
         privileges: Sequence[TablePrivilege],
-        scope: GrantScope,
+        scope: ObjectName,
         condition: TagCondition,
         option: bool,
     ) -> None:
@@ -506,7 +506,7 @@ class AuthState:
         else:
             self._tag_grants.pop((is_role, name), None)
 
-    def rename_granted_tags(self, table: GrantScope, table_id: int, new_names: Mapping[str, str]) -> None:
+    def rename_granted_tags(self, table: ObjectName, table_id: int, new_names: Mapping[str, str]) -> None:
         """Keep all grants on the same devices of a table whose tags got new names."""
         self._tag_grants = {
             holder: grants.after_rename(table, table_id, new_names) for holder, grants in self._tag_grants.items()

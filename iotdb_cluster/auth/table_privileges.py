@@ -20,7 +20,7 @@ class TablePrivilege(StrEnum):
     DELETE = "DELETE"
 
 
-class GrantScope(NamedTuple):
+class ObjectName(NamedTuple):
     """The target of a grant: a table, a database (`table` is empty) or all databases (both are). It need not exist."""
 
     database: str = ""
@@ -29,7 +29,7 @@ class GrantScope(NamedTuple):
     def __str__(self) -> str:
         return f"{self.database or '*'}.{self.table or '*'}"
 
-    def covers(self, other: GrantScope) -> bool:
+    def covers(self, other: ObjectName) -> bool:
         return self.database in ("", other.database) and self.table in ("", other.table)
 
 
@@ -43,31 +43,31 @@ class TableGrants:
     def __bool__(self) -> bool:
         return bool(self._scopes)
 
-    def allows(self, privilege: TablePrivilege, scope: GrantScope, *, to_grant: bool = False) -> bool:
+    def allows(self, privilege: TablePrivilege, scope: ObjectName, *, to_grant: bool = False) -> bool:
         for key in (scope, (scope.database, ""), ("", "")):
             option = self._scopes.get(key, {}).get(privilege)
             if option or (option is not None and not to_grant):
                 return True
         return False
 
-    def touches(self, scope: GrantScope) -> bool:
+    def touches(self, scope: ObjectName) -> bool:
         """Return whether any privilege is granted on this scope, on one that covers it, or on one within it."""
         if any(key in self._scopes for key in (scope, (scope.database, ""), ("", ""))):
             return True
         # The copy is for catalog queries, which call this on a worker thread.
         return not scope.table and any(database == scope.database for database, _ in list(self._scopes))
 
-    def grant(self, privileges: Iterable[TablePrivilege], scope: GrantScope, option: bool) -> None:
+    def grant(self, privileges: Iterable[TablePrivilege], scope: ObjectName, option: bool) -> None:
         for privilege in privileges:
             if scope not in self._scopes:
                 self.size_bytes += text_bytes(scope)
             granted = self._scopes.setdefault((scope.database, scope.table), {})
             granted[privilege] = option or granted.get(privilege, False)
 
-    def revoke(self, privileges: Iterable[TablePrivilege], scope: GrantScope, only_option: bool) -> None:
+    def revoke(self, privileges: Iterable[TablePrivilege], scope: ObjectName, only_option: bool) -> None:
         """Revoke the privileges, or only their grant option, on the scope and on everything within it."""
         revoked = set(privileges)
-        for key in [key for key in self._scopes if scope.covers(GrantScope(*key))]:
+        for key in [key for key in self._scopes if scope.covers(ObjectName(*key))]:
             granted = self._scopes[key]
             for privilege in revoked & granted.keys():
                 if only_option:
@@ -78,10 +78,10 @@ class TableGrants:
                 del self._scopes[key]
                 self.size_bytes -= text_bytes(key)
 
-    def rows(self) -> Iterator[tuple[GrantScope, TablePrivilege, bool]]:
+    def rows(self) -> Iterator[tuple[ObjectName, TablePrivilege, bool]]:
         """Yield (scope, privilege, grant option) in a fixed order."""
         for key, granted in sorted(self._scopes.items()):
-            yield from ((GrantScope(*key), name, granted[name]) for name in TablePrivilege if name in granted)
+            yield from ((ObjectName(*key), name, granted[name]) for name in TablePrivilege if name in granted)
 
     def dump(self) -> list[Any]:
         return [[*scope, privilege.value, option] for scope, privilege, option in self.rows()]
@@ -90,5 +90,5 @@ class TableGrants:
     def load(cls, dumped: Iterable[Any]) -> TableGrants:
         grants = cls()
         for database, table, privilege, option in dumped:
-            grants.grant([TablePrivilege(privilege)], GrantScope(database, table), option)
+            grants.grant([TablePrivilege(privilege)], ObjectName(database, table), option)
         return grants

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from iotdb_cluster.auth.grant_sizes import text_bytes
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition, split, tags_of, with_tags
 
 ROW_PRIVILEGES = (TablePrivilege.SELECT, TablePrivilege.INSERT, TablePrivilege.DELETE)  # these can have a condition
@@ -30,7 +30,7 @@ class TagGrant(NamedTuple):
     the names that the tested tags have there now.
     """
 
-    scope: GrantScope
+    scope: ObjectName
     privilege: TablePrivilege
     condition: TagCondition
     renamed: tuple[tuple[int, tuple[str, ...]], ...] = ()
@@ -85,7 +85,7 @@ class TagGrants:
         scopes = sum(text_bytes(grant.scope) for grant in self.options)
         return scopes + sum(text_bytes((test.tag, *test.values)) for test in tests)
 
-    def on(self, privilege: TablePrivilege, scope: GrantScope) -> Iterator[TagGrant]:
+    def on(self, privilege: TablePrivilege, scope: ObjectName) -> Iterator[TagGrant]:
         """Yield the grants of a privilege on this scope, and on those that cover it."""
         for database, table in scope, (scope.database, ""), ("", ""):
             yield from self._by_scope.get((database, table, privilege), ())
@@ -95,13 +95,13 @@ class TagGrants:
         return any(granted in ("", database) for granted, _, _ in self._by_scope)
 
     def granted(
-        self, privileges: Iterable[TablePrivilege], scope: GrantScope, condition: TagCondition, option: bool
+        self, privileges: Iterable[TablePrivilege], scope: ObjectName, condition: TagCondition, option: bool
     ) -> TagGrants:
         added = [(TagGrant(scope, privilege, condition), option) for privilege in privileges]
         return TagGrants([*self.options.items(), *added])
 
     def revoked(
-        self, privileges: Collection[TablePrivilege], scope: GrantScope, condition: TagCondition, only_option: bool
+        self, privileges: Collection[TablePrivilege], scope: ObjectName, condition: TagCondition, only_option: bool
     ) -> TagGrants:
         """Remove the privileges, or only their grant option, within a scope and a condition, which may be empty."""
         kept = []
@@ -114,7 +114,7 @@ class TagGrants:
                 kept.append((grant._replace(condition=within), False))
         return TagGrants(kept)
 
-    def after_rename(self, table: GrantScope, table_id: int, new_names: Mapping[str, str]) -> TagGrants:
+    def after_rename(self, table: ObjectName, table_id: int, new_names: Mapping[str, str]) -> TagGrants:
         if not self.touches(table.database):
             return self
         return TagGrants(

@@ -92,10 +92,10 @@ class BackupCommands:
             yield INCOMPLETE
         for restore in state.partial_restores.pending:
             remedy = "to resume it, run it again; to free its space, run it with --abort"
-            yield Finding(True, f"the restore of {restore.subject.name} is running or was interrupted", remedy)
+            yield Finding.problem(f"the restore of {restore.subject.name} is running or was interrupted", remedy)
         for location in self.damaged_repositories:
             remedy = "take a backup, and run `iotdb nodetool verify` again"
-            yield Finding(True, f"the backup repository {location} is damaged", remedy)
+            yield Finding.problem(f"the backup repository {location} is damaged", remedy)
 
     async def _start(
         self, work: Callable[[_JobRequestT, Job], Awaitable[Struct]], request: _JobRequestT

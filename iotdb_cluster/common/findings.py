@@ -22,6 +22,14 @@ class Finding(NamedTuple):
     what: str
     do: str
 
+    @classmethod
+    def problem(cls, what: str, do: str) -> Finding:
+        return cls(True, what, do)
+
+    @classmethod
+    def advice(cls, what: str, do: str) -> Finding:
+        return cls(False, what, do)
+
     @property
     def sentence(self) -> str:
         """The finding as a warning for the log, `nodetool status` and the released list of a node's warnings."""
@@ -31,7 +39,7 @@ class Finding(NamedTuple):
     def from_sentence(cls, sentence: str) -> Finding:
         """Return the problem that another node has sent as a warning."""
         what, _, do = sentence.partition(": ")
-        return cls(True, what, do)
+        return cls.problem(what, do)
 
     def at(self, node: str) -> LocatedFinding:
         return LocatedFinding(self.wrong, node, self.what, self.do)

@@ -9,7 +9,7 @@ from typing import TypeVar
 
 import msgspec
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status
@@ -93,7 +93,7 @@ class TableStatements:
             raise no_database_selected()
         if max(codes, default=0) > max(Category):
             raise semantic_error(f"unknown column category {max(codes)}")
-        table = GrantScope(session.database, tablet.device.lower())
+        table = ObjectName(session.database, tablet.device.lower())
         rows = TableRows(
             table, tablet.shape, tuple(map(Category, codes)), tablet.times, tablet.columns, formats_text=True
         )

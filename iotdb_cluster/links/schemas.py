@@ -41,8 +41,7 @@ def misdirected_tables(tables: Sequence[Table], link: Link) -> dict[int, Finding
     names = table_names(tables, link.tables)
     sent_names = {record.name for record in link.tables if record.center_version}
     return {
-        table.id: Finding(
-            False,
+        table.id: Finding.advice(
             f"the link '{link.name}' sends '{table.name}' under its first name, '{names[table.id]}', "
             f"so its rows do not reach the center's '{table.name}'",
             "to send all tables under their present names, drop the link and create it again",

@@ -2,7 +2,7 @@
 
 All releases must derive the same state from a log, and that state includes error messages. So these rules are fixed:
 
-* A flag is stored as 0 or 1, and a `Domain` or `GrantScope` as two separate fields. Unknown fields are ignored.
+* A flag is stored as 0 or 1, and a `Domain` or `ObjectName` as two separate fields. Unknown fields are ignored.
 * A field with a default may be absent. It may also be null, unless its default is None.
 * A missing or ill-typed field fails the command only when the handler reads it. The order of a handler's reads and
   checks therefore decides which error is recorded.
@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import FieldInfo
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
@@ -41,7 +41,7 @@ def encode(command: Command, request: RequestId) -> bytes:
     for field in _fields(type(command)):
         if field.type is bool and field.encode_name in head:
             head[field.encode_name] = int(getattr(command, field.name))
-        elif field.type in (Domain | None, GrantScope) and head.pop(field.encode_name, None):
+        elif field.type in (Domain | None, ObjectName) and head.pop(field.encode_name, None):
             head |= getattr(command, field.name)._asdict()
     if isinstance(command, StageTable):
         head["table"] = without_unset_fields(msgspec.to_builtins(command.table))
@@ -89,8 +89,8 @@ def _failing_property(error: Exception) -> property:
 def _field_value(head: Mapping[str, Any], field: FieldInfo) -> object:
     if field.type == Domain | None:
         return Domain(checked(head, "host", str), checked(head, "zone", str)) if "host" in head else None
-    if field.type is GrantScope:
-        return GrantScope(checked(head, "database", str), checked(head, "table", str))
+    if field.type is ObjectName:
+        return ObjectName(checked(head, "database", str), checked(head, "table", str))
     name, kind = field.encode_name, field.type
     if field.default is None:
         return _typed_value(head, name, get_args(kind)[0]) if name in head else None

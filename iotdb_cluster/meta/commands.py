@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.common.link_records import (
     ColumnBindings,
@@ -824,7 +824,7 @@ class ChangeTablePrivileges(_Command, tag="change_table_privileges"):
     is_role: bool
     grant: bool
     privileges: Sequence[TablePrivilege]
-    scope: GrantScope
+    scope: ObjectName
     option: bool
 
 
@@ -838,7 +838,7 @@ class ChangeTagGrants(_Command, tag="change_tag_grants"):
     is_role: bool
     grant: bool
     privileges: Sequence[TablePrivilege]
-    scope: GrantScope
+    scope: ObjectName
     option: bool
     condition: TagCondition
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import GrantedTags
@@ -17,7 +17,7 @@ def follow_renamed_tags(auth: AuthState, catalog: TableCatalog, earlier_tables: 
         current = catalog.get(earlier.database, earlier.name) or earlier
         pairs = zip(earlier.tags, current.tags, strict=False)  # a table only gains tags, at the end
         if new_names := {old.name: new.name for old, new in pairs if old.name != new.name}:
-            auth.rename_granted_tags(GrantScope(current.database, current.name), current.id, new_names)
+            auth.rename_granted_tags(ObjectName(current.database, current.name), current.id, new_names)
 
 
 def bind_granted_tags(auth: AuthState, catalog: TableCatalog, database: str, bindings: Iterable[GrantedTags]) -> None:

@@ -40,8 +40,8 @@ TEST_FILE = "doctor.tmp"  # the log removes files of this kind when it is opened
 TOPICS_SHOWN_MAX = 10
 _WITHOUT_RULE = "create a rule for the topic on the console's MQTT page, or correct the cause; see docs/mqtt.md"
 # Advice, because the mode is set on purpose, and scripts check the exit code of `iotdb doctor` during maintenance.
-_READ_ONLY = Finding(False, "the cluster is read-only and refuses all writes", "to end that, run SET SYSTEM TO RUNNING")
-_SEARCH_UNFINISHED = Finding(False, "its search for points dated in the future is still running", "check again later")
+_READ_ONLY = Finding.advice("the cluster is read-only and refuses all writes", "to end that, run SET SYSTEM TO RUNNING")
+_SEARCH_UNFINISHED = Finding.advice("its search for points dated in the future is still running", "check again later")
 _BLOCK = bytes(4 * KIB)
 
 
@@ -113,7 +113,10 @@ class Checkup:
             settings=comparable_values(settings),
             warnings=[warning.sentence for warning in await self._warnings()],
             findings=[
-                *(Finding(True, f"cannot reach node {other}: {what}", do) for other, (_, what, do) in problems.items()),
+                *(
+                    Finding.problem(f"cannot reach node {other}: {what}", do)
+                    for other, (_, what, do) in problems.items()
+                ),
                 *([_READ_ONLY] if node.meta.state.read_only and node.meta.leads else []),
                 *self._rejected.findings(),
                 *self._clients.findings(),
@@ -192,8 +195,8 @@ def _mqtt_findings(node: NodeContext, published: PublishedMessages) -> Iterator[
         yield Finding(age_ms < PROBLEM_MS and not rejected.precedes(rule), description, remedy)
     if len(topics) > len(shown):
         others = published.dropped - sum(rejected.messages for rejected in shown)
-        yield Finding(
-            False, f"{count_of(others, 'more MQTT messages')} rejected", "SHOW MQTT REJECTIONS lists the topics"
+        yield Finding.advice(
+            f"{count_of(others, 'more MQTT messages')} rejected", "SHOW MQTT REJECTIONS lists the topics"
         )
 
 
@@ -206,15 +209,15 @@ def _rule_findings(node: NodeContext, published: PublishedMessages) -> Iterator[
         if counts.ignored and not counts.stored:
             description = f"the MQTT rule '{counts.name}' has ignored {count_of(counts.ignored, 'messages')}"
             remedy = "check its options 'fields' and 'ignore' with PREVIEW MQTT RULE"
-            yield Finding(False, f"{description} and stored none", remedy)
+            yield Finding.advice(f"{description} and stored none", remedy)
         if counts.diverted:
             description = f"{count_of(counts.diverted, 'messages')} of the MQTT rule '{counts.name}' used columns"
             remedy = "query those columns too, or choose the types: docs/mqtt-rules.md, Columns and types"
-            yield Finding(False, f"{description} with a suffix; for example, {counts.last_diversion}", remedy)
+            yield Finding.advice(f"{description} with a suffix; for example, {counts.last_diversion}", remedy)
         if counts.replaced:
             description = f"{count_of(counts.replaced, 'messages')} of the MQTT rule '{counts.name}' replaced values"
             remedy = "unless they are corrections, add a tag or send finer times; SHOW MQTT RULES has an example"
-            yield Finding(False, f"{description} with the same time and tags", remedy)
+            yield Finding.advice(f"{description} with the same time and tags", remedy)
 
 
 def _creation_gaps(state: MetaState) -> list[nodetool.CreationGap]:

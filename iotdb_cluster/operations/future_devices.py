@@ -77,9 +77,9 @@ class FutureDevices:
         for count, examples in self._matches[:FINDINGS_MAX]:
             devices = ("at least " if count == DEVICES_MAX else "") + count_of(count, "devices")
             shown = ", ".join(map(names.of, examples)) + (" and others" if count > len(examples) else "")
-            yield Finding(False, f"{devices} with points dated in the future: {shown}", _REMEDY)
+            yield Finding.advice(f"{devices} with points dated in the future: {shown}", _REMEDY)
         if others := sum(matches.device_count for matches in self._matches[FINDINGS_MAX:]):
-            yield Finding(False, f"{count_of(others, 'more devices')} with points dated in the future", _REMEDY)
+            yield Finding.advice(f"{count_of(others, 'more devices')} with points dated in the future", _REMEDY)
 
     async def _search(self) -> None:
         node = self._node

@@ -43,14 +43,14 @@ def _connection_findings(now_ms: int, report: LinkReport) -> Iterator[Finding]:
     behind_ms = now_ms - (status.complete_until_ms or link.created_ms)
     is_late = behind_ms > tolerated_lag_ms(link.options.interval_ms)
     if link.pause is not None:
-        yield Finding(True, f"{subject} is paused", link.pause)
+        yield Finding.problem(f"{subject} is paused", link.pause)
     elif status.error is not None:
         what = f"{subject} is {rounded_duration(behind_ms)} behind, and cannot send"
         yield Finding(is_late or status.state is LinkState.FAILING, what, _printable(status.error))
     elif is_late and status.state in (LinkState.CATCHING_UP, LinkState.CONNECTING):
         what = f"{subject} is {rounded_duration(behind_ms)} behind, and is catching up"
         remedy = "link fewer tables, or only aggregates" if link.options.max_rate is None else "raise its max_rate"
-        yield Finding(False, what, f"SHOW LINKS has the unsent times; if they do not shrink, {remedy}")
+        yield Finding.advice(what, f"SHOW LINKS has the unsent times; if they do not shrink, {remedy}")
 
 
 def _table_findings(report: LinkReport) -> Iterator[Finding]:
@@ -60,26 +60,28 @@ def _table_findings(report: LinkReport) -> Iterator[Finding]:
     name = sql_name(link.name)
     if stopped := [table for table in tables if table.error is not None]:
         what = f"{subject} cannot send {_listed([table.name for table in stopped])}"
-        yield Finding(True, what, _printable(stopped[0].error or ""))
+        yield Finding.problem(what, _printable(stopped[0].error or ""))
     if held := [table.name for table in tables if table.held_rows]:
         what = f"the center of {subject} holds the deletion of {count_of(report.held_rows, 'rows')} of {_listed(held)}"
         decision = "run ALTER SITE with ACCEPT DELETES or REJECT DELETES there"
-        yield Finding(
-            True, what, "; ".join(sorted({item.hold_advice or decision for item in tables if item.held_rows}))
+        yield Finding.problem(
+            what, "; ".join(sorted({item.hold_advice or decision for item in tables if item.held_rows}))
         )
     if gaps := [table.name for table in tables if table.table in dict(link.gaps)]:
         what = f"rows of {_listed(gaps)} expired before {subject} could send them"
-        yield Finding(True, what, f"SHOW LINKS has the times; to clear this warning, run ALTER LINK {name} ACCEPT GAPS")
+        yield Finding.problem(
+            what, f"SHOW LINKS has the times; to clear this warning, run ALTER LINK {name} ACCEPT GAPS"
+        )
     if delayed := [table.name for table in tables if table.table in report.expiry_delays_ms]:
         delay = rounded_duration(max(report.expiry_delays_ms.values()))
         what = f"rows of {_listed(delayed)} expired up to {delay} ago, and are kept until {subject} sends them"
-        yield Finding(False, what, "let the link catch up; they are erased after 30 days, or when disk space is short")
+        yield Finding.advice(what, "let the link catch up; they are erased after 30 days, or when disk space is short")
     if surplus := [table.name for table in tables if table.surplus_rows]:
         what = f"the center of {subject} has rows or values in {_listed(surplus)} that this edge lacks"
-        yield Finding(True, what, f"find out which end is right, correct the other, and run VERIFY LINK {name}")
+        yield Finding.problem(what, f"find out which end is right, correct the other, and run VERIFY LINK {name}")
     if dropped := [table.name for table in tables if table.state is LinkState.DROPPED]:
         what = f"{subject} no longer sends {_listed(dropped)}, which this edge has dropped"
-        yield Finding(False, what, "the center keeps the rows: delete them there if they are not needed")
+        yield Finding.advice(what, "the center keeps the rows: delete them there if they are not needed")
 
 
 def _site_findings(now_ms: int, status: SiteStatus) -> Iterator[Finding]:
@@ -87,10 +89,10 @@ def _site_findings(now_ms: int, status: SiteStatus) -> Iterator[Finding]:
     for problem in status.problems:
         yield problem._replace(what=f"{subject}: {_printable(problem.what)}")
     if status.state is SiteState.WAITING:
-        yield Finding(False, f"{subject} has never connected", "run CREATE LINK at its edge, or see SHOW LINKS there")
+        yield Finding.advice(f"{subject} has never connected", "run CREATE LINK at its edge, or see SHOW LINKS there")
     elif status.state is SiteState.CATCHING_UP:
         behind = rounded_duration(now_ms - (status.complete_until_ms or status.site.created_ms))
-        yield Finding(False, f"{subject} is {behind} behind", "SHOW LINKS at its edge has the unsent times")
+        yield Finding.advice(f"{subject} is {behind} behind", "SHOW LINKS at its edge has the unsent times")
 
 
 async def check_links(node: NodeContext) -> nodetool.LinkCheckup:

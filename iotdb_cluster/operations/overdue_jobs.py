@@ -23,7 +23,7 @@ def overdue_job_findings(node: NodeContext) -> Iterator[Finding]:
         duration = rounded_duration(delay.duration_ms)
         if delay.error:
             remedy = f"correct that cause, and the job continues by itself; {_MANUAL}"
-            yield Finding(True, f"{summary}: it has kept failing for {duration}: {delay.error}", remedy)
+            yield Finding.problem(f"{summary}: it has kept failing for {duration}: {delay.error}", remedy)
         else:
             remedy = f"check the node's disks and load, and restart it if they are normal; {_MANUAL}"
-            yield Finding(True, f"{summary}: it has made no progress for {duration}", remedy)
+            yield Finding.problem(f"{summary}: it has made no progress for {duration}", remedy)

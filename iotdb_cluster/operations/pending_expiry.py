@@ -85,8 +85,7 @@ class PendingExpiry:
                 lead = rounded_duration(self._node.meta.state.grace.steps[-1].lead_ms)
                 reason, remedy = f"a clock that moved {lead} ahead, or a stop of that length,", "correct the clock"
             left = rounded_duration(min(item.left_ms for item in items))
-            yield Finding(
-                True,
+            yield Finding.problem(
                 f"{reason} hides rows of {', '.join(shown[:NAMES_SHOWN_MAX])}{more}, which will be erased in {left}",
                 f"if that is a mistake, {remedy}; to erase them now, run iotdb nodetool erase-expired",
             )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from iotdb_cluster.cluster.multiraft import Channel
-from iotdb_cluster.cluster.replicas import Links, NodeContext, wait_until_current
+from iotdb_cluster.cluster.replicas import NodeContext, PeerLinks, wait_until_current
 from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import META_GROUP, NodeState
@@ -23,7 +23,7 @@ class Readiness:
     that a majority of the group still responds to pings.
     """
 
-    def __init__(self, node: NodeContext, links: Links) -> None:
+    def __init__(self, node: NodeContext, links: PeerLinks) -> None:
         self._node = node
         self._links = links
         self._patient_until_ms: float | None = 0.0  # None while the checks succeed

@@ -43,7 +43,7 @@ class SecurityWarnings:
         user = self._node.meta.state.auth.administrator
         what = f"other machines can connect to this node, and the password of {user} is still {DEFAULT_PASSWORD!r}"
         do = f"ALTER USER {user} SET PASSWORD '...', or listen only on the loopback interface (rpc_address=127.0.0.1)"
-        return [Finding(True, what, do)]
+        return [Finding.problem(what, do)]
 
     def certificate_warnings(self) -> list[Finding]:
         """Return a warning for each of this node's certificates that expires soon, and for each failed renewal."""

@@ -63,11 +63,11 @@ def _node_findings(row: nodetool.MemberCheckup, running: Mapping[int, str]) -> I
     report = row.report
     if not report:
         action = "start it, or see docs/operations.md, A node is dead; if it runs an older release, upgrade it"
-        yield Finding(True, f"does not respond: {row.failure}", action)
+        yield Finding.problem(f"does not respond: {row.failure}", action)
         return
     for other in filter(running.__contains__, report.unreached):
         action = "allow that node's meta and data ports, and the port after each, in the firewall"
-        yield Finding(True, f"has no connection to {running[other]}, which is running", action)
+        yield Finding.problem(f"has no connection to {running[other]}, which is running", action)
     yield from map(Finding.from_sentence, report.warnings)
     yield from report.findings
     yield from _disk_findings(report)
@@ -77,9 +77,9 @@ def _disk_findings(report: nodetool.CheckupReport) -> Iterator[Finding]:
     free, reserve, sync_ms = report.disk_free_bytes, report.disk_reserve_bytes, report.sync_ms
     if free < 2 * reserve:
         description = f"{free / GIB:.1f} GiB of disk space is free; below {reserve / GIB:.1f} inserts are refused"
-        yield Finding(True, description, "free disk space, set a TTL, or add a node")
+        yield Finding.problem(description, "free disk space, set a TTL, or add a node")
     if sync_ms is None:
-        yield Finding(True, "a test write to its log directory failed", "check the disk and the node's log")
+        yield Finding.problem("a test write to its log directory failed", "check the disk and the node's log")
     elif sync_ms > SYNC_MS_GOOD:
         description = f"a small synced write takes {sync_ms:.0f} ms, and every insert waits for one"
         yield Finding(sync_ms > SYNC_MS_MAX, description, "put wal_dir on a dedicated local SSD")
@@ -105,15 +105,15 @@ def _machine_findings(processes: Mapping[str, Mapping[str, float]]) -> Iterator[
     total, free = machine.get("memory_bytes", 0), machine.get("memory_free_bytes", 0)
     if free < FREE_MEMORY_FRACTION_MIN * total:
         description = f"{free / MIB:.0f} of {total / MIB:.0f} MiB of memory are available on its machine"
-        yield Finding(True, description, "lower node_memory_mb, or stop other programs on that machine")
+        yield Finding.problem(description, "lower node_memory_mb, or stop other programs on that machine")
     if machine.get("backlog_max", BACKLOG_RECOMMENDED) < BACKLOG_RECOMMENDED:
         description = "bursts of connections may be refused"
-        yield Finding(False, description, f"sysctl -w net.core.somaxconn={BACKLOG_RECOMMENDED}")
+        yield Finding.advice(description, f"sysctl -w net.core.somaxconn={BACKLOG_RECOMMENDED}")
     if any(process.get("ports_at_risk") for process in processes.values()):
         metas, datas, clients = zip(*(parse_host_ports(process)[1] for process in processes), strict=True)
         ports = f"{min(metas)}-{max(metas) + 1},{min(datas)}-{max(datas) + 1},{clients[0]}"
         description = "another program's outgoing connection may hold one of its ports when it restarts"
-        yield Finding(False, description, f"sysctl -w net.ipv4.ip_local_reserved_ports={ports} and the nodetool ports")
+        yield Finding.advice(description, f"sysctl -w net.ipv4.ip_local_reserved_ports={ports} and the nodetool ports")
 
 
 def group_findings(groups: nodetool.Groups) -> Iterator[LocatedFinding]:
@@ -154,7 +154,7 @@ def placement_findings(placement: nodetool.Placement) -> Iterator[Finding]:
     unzoned = [str(row.id) for row in placement.nodes if not row.zone]
     if 0 < len(unzoned) < len(placement.nodes):
         description = f"some nodes have no zone, and count as one zone together ({_format_names(unzoned)})"
-        yield Finding(False, description, "set node_zone on them, restart them, then run iotdb nodetool rebalance")
+        yield Finding.advice(description, "set node_zone on them, restart them, then run iotdb nodetool rebalance")
 
 
 def _remedy(placement: nodetool.Placement, scope: str, avoidable: bool) -> str:
@@ -184,7 +184,7 @@ def _creation_gap_finding(gap: nodetool.CreationGap) -> Finding:
     if queries:
         description += f", and these continuous queries wait if they need it: {', '.join(queries)}"
     grants = "; ".join(f"GRANT {grant} TO USER {user}" for grant in gap.missing)
-    return Finding(False, description, f"create the series in advance, or run: {grants}")
+    return Finding.advice(description, f"create the series in advance, or run: {grants}")
 
 
 def _release(row: nodetool.MemberCheckup, version: str) -> str:
@@ -197,23 +197,23 @@ def _difference_findings(reports: _Reports) -> Iterator[Finding]:
     versions = _nodes_by_value({row.node: _release(row, report.version) for row, report in reports})
     if len(versions) > 1:
         action = "upgrade the other nodes one at a time: docs/operations.md, Upgrading"
-        yield Finding(False, f"releases differ: {_format_values(versions)}", action)
+        yield Finding.advice(f"releases differ: {_format_values(versions)}", action)
     rules = _nodes_by_value({row.node: report.zone_rules for row, report in reports if report.zone_rules})
     if len(rules) > 1:
         description = f"time zone rules differ, so local times can depend on the queried node: {_format_values(rules)}"
         action = "install the same version of the Python package tzdata on all nodes, and restart them one at a time"
-        yield Finding(True, description, action)
+        yield Finding.problem(description, action)
     zones = _nodes_by_value({row.node: report.local_zone for row, report in reports if report.local_zone})
     if len(zones) > 1:
         description = f"the zone 'localtime' depends on the queried node: {_format_values(zones)}"
-        yield Finding(False, description, "give all machines the same time zone, or name a region in queries")
+        yield Finding.advice(description, "give all machines the same time zone, or name a region in queries")
     keys = sorted({key for _, report in reports for key in report.settings})
     for key in keys:
         # During an upgrade, older nodes do not report new keys.
         values = _nodes_by_value({row.node: report.settings[key] for row, report in reports if key in report.settings})
         if len(values) > 1:
             action = "use the same property files everywhere; LOAD CONFIGURATION or a restart applies them"
-            yield Finding(False, f"{key} differs: {_format_values(values)}", action)
+            yield Finding.advice(f"{key} differs: {_format_values(values)}", action)
 
 
 def _nodes_by_value(values: Mapping[str, str]) -> dict[str, list[str]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition, for_user, tags_of
 from iotdb_cluster.auth.tag_grants import TagGrants
 from iotdb_cluster.common.cache import Cache
@@ -17,7 +17,7 @@ RESOLVED_BYTES_MAX = 32 * MIB  # about 14,000 accounts of single devices
 _resolved = Cache[Hashable, tuple[Table, GrantedDevices]]("granted_devices", bytes_max=RESOLVED_BYTES_MAX, grows=True)
 
 
-def names_scope(held: Sequence[TagGrants], privilege: TablePrivilege, scope: GrantScope) -> bool:
+def names_scope(held: Sequence[TagGrants], privilege: TablePrivilege, scope: ObjectName) -> bool:
     """Return whether a grant applies to a table of this name, provided that it has the tags."""
     return any(any(grants.on(privilege, scope)) for grants in held)
 
@@ -29,7 +29,7 @@ def missing_tags(table: Table, condition: TagCondition) -> list[str]:
 def covering_conditions(held: Sequence[TagGrants], privilege: TablePrivilege, table: Table) -> Iterator[TagCondition]:
     """Yield the conditions of the grants on a table that has all their tags. A saved query has no devices to test."""
     for grants in held if table.query is None else ():
-        for grant in grants.on(privilege, GrantScope(table.database, table.name)):
+        for grant in grants.on(privilege, ObjectName(table.database, table.name)):
             if not missing_tags(table, condition := grant.condition_in(table.id)):
                 yield condition
 

@@ -70,6 +70,6 @@ class NewDevices:
             name = names.get(count.database_path, count.database_path)
             text = f"user {count.account} added {count_of(count.devices, 'devices')} to {name} within a day"
             if count.refused_ms is None:
-                yield Finding(False, text, _REMEDY)
+                yield Finding.advice(text, _REMEDY)
             else:
                 yield Finding(now_ms - count.refused_ms < PROBLEM_MS, f"{text}, and more were rejected", _REMEDY)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import Devices, Shape, Tablet, client_shape, device_numbers
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, pick
 from iotdb_cluster.common.errors import CallerError
@@ -32,7 +32,7 @@ class TableRows:
     With `remainders`, the nanoseconds cut off `times`, a row fails if it would overwrite a value of another timestamp.
     """
 
-    table: GrantScope
+    table: ObjectName
     shape: Shape
     categories: tuple[Category, ...]
     times: Int64Array

@@ -7,7 +7,7 @@ from typing import ClassVar, NamedTuple, TypeAlias
 
 import msgspec
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.postgres.queries import BoundParameter
@@ -83,7 +83,7 @@ class Define(TableStatement, frozen=True):
 class CreateView(TableStatement, frozen=True):
     """A CREATE VIEW with a query. `columns` has the name and comment of each column, if the statement lists them."""
 
-    table: GrantScope
+    table: ObjectName
     columns: tuple[tuple[str, str | None], ...]
     query: str
     comment: str | None
@@ -93,7 +93,7 @@ class CreateView(TableStatement, frozen=True):
 
 
 class CreateMaterializedView(TableStatement, frozen=True):
-    table: GrantScope
+    table: ObjectName
     query: str
     ttl_ms: int | None
     comment: str | None
@@ -103,24 +103,24 @@ class CreateMaterializedView(TableStatement, frozen=True):
 
 
 class RefreshMaterializedView(TableStatement, frozen=True):
-    table: GrantScope
+    table: ObjectName
 
 
 class RecomputeMaterializedView(TableStatement, frozen=True):
     """A REFRESH of the windows whose start meets a condition, whether they are frozen or not."""
 
-    table: GrantScope
+    table: ObjectName
     condition: Condition
 
 
 class FreezeWindows(TableStatement, frozen=True):
-    table: GrantScope
+    table: ObjectName
     if_exists: bool
     before: int
 
 
 class AcceptGaps(TableStatement, frozen=True):
-    table: GrantScope
+    table: ObjectName
     if_exists: bool
 
 
@@ -161,7 +161,7 @@ Cell: TypeAlias = tuple[CellKind, str]  # the text is without quotes
 class TableInsertStatement(TableStatement, frozen=True):
     """An INSERT of either literal `rows` or a `query`. `columns` is None for all columns."""
 
-    table: GrantScope
+    table: ObjectName
     columns: tuple[str, ...] | None
     rows: list[list[Cell]] = []
     query: str | None = None
@@ -171,32 +171,32 @@ class TableInsertStatement(TableStatement, frozen=True):
 class Update(TableStatement, frozen=True):
     """An UPDATE of fields or of attributes. `assignments` are (column, SQL expression) pairs."""
 
-    table: GrantScope
+    table: ObjectName
     assignments: tuple[tuple[str, str], ...]
     where: str | None
 
 
 class ForgetCorrections(TableStatement, frozen=True):
-    table: GrantScope
+    table: ObjectName
 
 
 class Delete(TableStatement, frozen=True):
-    table: GrantScope
+    table: ObjectName
     where: str | None
 
 
 class DeleteDevices(_WithRows, frozen=True):
-    table: GrantScope
+    table: ObjectName
     where: str | None
 
 
 class CountTableDevices(_WithRows, frozen=True):
-    table: GrantScope
+    table: ObjectName
     where: str | None
 
 
 class ShowTableDevices(_WithRows, frozen=True):
-    table: GrantScope
+    table: ObjectName
     where: str | None
     offset: int = 0
     limit: int | None = None
@@ -233,14 +233,14 @@ class ShowTables(_WithRows, frozen=True):
 
 
 class Describe(_WithRows, frozen=True):
-    table: GrantScope
+    table: ObjectName
     details: bool
 
 
 class ShowCreate(_WithRows, frozen=True):
     """SHOW CREATE for a table or view, or for a database if the scope has no table."""
 
-    scope: GrantScope
+    scope: ObjectName
     kind: RelationKind | None = None
 
 
@@ -299,7 +299,7 @@ class Grant(TableStatement, frozen=True):
     is_role: bool
     name: str
     privileges: tuple[TablePrivilege, ...]
-    scope: GrantScope
+    scope: ObjectName
     global_names: tuple[str, ...]
     option: bool
     condition: TagCondition = ()

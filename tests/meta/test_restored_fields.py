@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from iotdb_cluster.auth import AuthState, GroupedPrivilege, Privilege
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagTest
 from iotdb_cluster.common.link_records import (
     ColumnBindings,
@@ -79,7 +79,7 @@ RESTORED = {
     "TagGrants": "options _by_scope",
     "TagGrant": "scope privilege condition renamed",
     "TagTest": "tag values has_user",
-    "GrantScope": "database table",
+    "ObjectName": "database table",
     "DatabaseRegistry": "_by_path _nodes",
     "DatabaseRecord": "path ttl_ms",
     "AuthState": "_users _roles _role_patterns _table_grants _tag_grants",
@@ -184,10 +184,10 @@ def populated() -> MetaState:
         commands.CreateContinuousQuery(name="b", user="root", start_offset=10, end_offset=0, **QUERY),
         commands.CreateMqttRule(MQTT_RULE, False, False),
         *(commands.ChangeTables.of(change) for change in TABLE_CHANGES),
-        commands.ChangeTablePrivileges("anna", False, True, [TablePrivilege.SELECT], GrantScope("plant"), True),
+        commands.ChangeTablePrivileges("anna", False, True, [TablePrivilege.SELECT], ObjectName("plant"), True),
         *(
             commands.ChangeTagGrants(
-                "anna", False, True, [TablePrivilege.INSERT], GrantScope("plant", table), True, OWN_SITE
+                "anna", False, True, [TablePrivilege.INSERT], ObjectName("plant", table), True, OWN_SITE
             )
             for table in ("", "pumps")
         ),

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import numpy as np
 import pytest
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, CreationDenied
@@ -219,4 +219,4 @@ def test_a_request_in_progress_does_not_get_the_grants_of_a_recreated_user() -> 
         access = TableAccess(cluster.nodes[1].context, anna.session)
         for statement in ("DROP USER anna", "CREATE USER anna 'other'", "GRANT INSERT ON ANY TO USER anna"):
             root(statement)
-        assert not access.permits(TablePrivilege.INSERT, GrantScope("plant", "m"))
+        assert not access.permits(TablePrivilege.INSERT, ObjectName("plant", "m"))

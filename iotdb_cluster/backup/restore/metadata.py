@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
@@ -25,8 +25,7 @@ from iotdb_cluster.tables.catalog import Table
 
 COMMAND_MS = 60_000
 BATCH_BYTES = 256 * KIB  # a log entry is closed once its items reach this size
-INCOMPLETE = Finding(
-    True,
+INCOMPLETE = Finding.problem(
     "a restore is running or was interrupted, so writes may be refused, queries may miss data, "
     "expired points are not deleted and continuous queries are paused",
     "to resume it, run the restore again; to abandon it, drop all databases",
@@ -64,7 +63,7 @@ class MetadataRestore:
         await self._meta.settle(self._deadline())  # all nodes now refuse writes
         for kind, name in portable.with_surplus_grants(self._items, self._meta.state.export()):
             revoke = commands.ChangeTablePrivileges(
-                name, kind == "role", grant=False, privileges=tuple(TablePrivilege), scope=GrantScope(), option=False
+                name, kind == "role", grant=False, privileges=tuple(TablePrivilege), scope=ObjectName(), option=False
             )
             await self._meta.propose(revoke, self._deadline())
         await self._install((*portable.ACCOUNTS, *portable.TABLES))

@@ -102,7 +102,7 @@ class Credentials:
             ]
             if tls.renewal_failure:
                 what = f"the changed files of {tls.setting} were not loaded, and the previous certificate stays in use"
-                warnings.append(Finding(True, what, f"correct them before the node restarts ({tls.renewal_failure})"))
+                warnings.append(Finding.problem(what, f"correct them before the node restarts ({tls.renewal_failure})"))
         return warnings
 
 
@@ -125,4 +125,4 @@ def _expiry_warning(file: TlsFile, certificate: Certificate, now_s: float) -> Fi
         when = f"expires in {count_of(round(left_s / DAY_S), 'days')}, on {time}"
     name = f" {certificate.name.replace(': ', ' ')!r}" if certificate.name else ""  # a colon starts the remedy
     remedy = "replace it; the node loads the new file by itself"
-    return Finding(True, f"the certificate{name} in {file.path} ({file.setting}) {when}", remedy)
+    return Finding.problem(f"the certificate{name} in {file.path} ({file.setting}) {when}", remedy)

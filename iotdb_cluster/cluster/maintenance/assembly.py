@@ -23,9 +23,9 @@ from iotdb_cluster.cluster.replicas import (
     Gossip,
     Health,
     Leadership,
-    Links,
     MetaMachine,
     NodeContext,
+    PeerLinks,
     ReplicaComparison,
     Replicas,
     SnapshotReceiver,
@@ -57,7 +57,7 @@ class Maintenance:
         node.exit_stack.callback(self.points.close)
         SchemaServing(node)
         LinkChangeServing(node)
-        links = self.links = Links(node)
+        links = self.links = PeerLinks(node)
         comparison = self.comparison = ReplicaComparison(node, links)
         CensusServing(node, comparison)
         self.cleanup = MetadataCleanup(node)

@@ -169,7 +169,7 @@ class Compaction:
         description = (
             f"{math.ceil(size / MIB):,} MiB of data files await conversion, and are slower to query until then"
         )
-        return [Finding(False, description, "wait; if the amount does not fall, free disk space")]
+        return [Finding.advice(description, "wait; if the amount does not fall, free disk space")]
 
     def _is_dropped(self, database_id: int) -> bool:
         state = self._node.meta.state

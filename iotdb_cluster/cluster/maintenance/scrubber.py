@@ -72,16 +72,16 @@ class Scrubber:
         if self.is_overdue:
             days = (now_ms - (progress.completed_ms or progress.created_ms)) / DAY_MS
             remedy = "keep the node running, and raise scrub_throughput_mb_per_sec if a pass takes too long"
-            yield Finding(
-                True, f"scrubbing is overdue: its files have not all been verified for {days:.1f} days", remedy
+            yield Finding.problem(
+                f"scrubbing is overdue: its files have not all been verified for {days:.1f} days", remedy
             )
         for _, reason in progress.unrepaired[:FINDINGS_MAX]:
-            yield Finding(
-                True, f"scrubbing cannot repair this: {reason}", "see docs/recovery.md, Damage found by scrubbing"
+            yield Finding.problem(
+                f"scrubbing cannot repair this: {reason}", "see docs/recovery.md, Damage found by scrubbing"
             )
         if progress.last_repair and now_ms - progress.last_repair_ms < self._node.settings.scrub_interval_ms:
             remedy = "check the disk; the damage is repaired, unless it is also reported as corrupt data"
-            yield Finding(False, f"scrubbing found damage: {progress.last_repair}", remedy)
+            yield Finding.advice(f"scrubbing found damage: {progress.last_repair}", remedy)
 
     def _record_repair(self, reason: str) -> None:
         logger.warning("scrubbing found damage: %s", reason)

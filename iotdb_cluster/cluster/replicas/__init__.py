@@ -40,7 +40,7 @@ from iotdb_cluster.cluster.replicas.gossip import Gossip, LowWaterMarks, Vitals
 from iotdb_cluster.cluster.replicas.health import Health
 from iotdb_cluster.cluster.replicas.leadership import Leadership
 from iotdb_cluster.cluster.replicas.lifecycle import Replicas, promise_ms
-from iotdb_cluster.cluster.replicas.links import Links
+from iotdb_cluster.cluster.replicas.links import PeerLinks
 from iotdb_cluster.cluster.replicas.meta_access import SETTLE_MS, MetaAccess
 from iotdb_cluster.cluster.replicas.meta_replica import MetaMachine
 from iotdb_cluster.cluster.replicas.point_counts import caught_up_replica
@@ -68,11 +68,11 @@ __all__ = [
     "Gossip",
     "Health",
     "Leadership",
-    "Links",
     "LowWaterMarks",
     "MetaAccess",
     "MetaMachine",
     "NodeContext",
+    "PeerLinks",
     "ReplicaComparison",
     "Replicas",
     "ReplicasDiffer",

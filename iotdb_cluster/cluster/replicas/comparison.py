@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas.context import NodeContext
-from iotdb_cluster.cluster.replicas.links import Links
+from iotdb_cluster.cluster.replicas.links import PeerLinks
 from iotdb_cluster.cluster.replicas.point_counts import CountPair, PointCounter
 from iotdb_cluster.cluster.transport import (
     CONFIRM_SHARDS,
@@ -81,7 +81,7 @@ class ReplicaComparison:
     A shard can lose points unnoticed only when it is loaded from disk, so it is compared once after that.
     """
 
-    def __init__(self, node: NodeContext, links: Links) -> None:
+    def __init__(self, node: NodeContext, links: PeerLinks) -> None:
         self._node = node
         self._counter = PointCounter(node, links)
         self._locks: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # by group; callers share one comparison
@@ -197,7 +197,7 @@ class ReplicaComparison:
         """Yield findings for the shards that have or had fewer points than elsewhere."""
         differences = [difference for difference in self._differences.values() if not difference.outlier]
         for difference in differences[:FINDINGS_MAX]:
-            yield Finding(True, f"replicas differ: {difference.text}", _REMEDY)
+            yield Finding.problem(f"replicas differ: {difference.text}", _REMEDY)
         now_ms = self._node.world.clock.monotonic_ms()
         for machine in self._node.machines.values():
             yield from machine.damage.repair_findings(machine.data.store, now_ms)
@@ -205,7 +205,7 @@ class ReplicaComparison:
     def outliers(self) -> list[OutlierFinding]:
         """Return findings about the nodes, possibly this one, that have more points in a shard than a majority."""
         return [
-            OutlierFinding(item.outlier, shard, Finding(True, f"replicas differ: {item.text}", _OUTLIER_REMEDY))
+            OutlierFinding(item.outlier, shard, Finding.problem(f"replicas differ: {item.text}", _OUTLIER_REMEDY))
             for (_, shard), item in self._differences.items()
             if item.outlier
         ][:FINDINGS_MAX]

@@ -84,10 +84,12 @@ class CopyFailures:
         names = self.stalled()
         yield from map(self._finding, names[:SHOWN_MAX])
         if len(names) > SHOWN_MAX:
-            yield Finding(True, f"{len(names)} transfers are stalled in all", "the node's log names the others")
+            yield Finding.problem(f"{len(names)} transfers are stalled in all", "the node's log names the others")
 
     def _finding(self, name: str) -> Finding:
         transfer = self._failing[name]
         if transfer.lacks_room:
-            return Finding(True, f"{name} is waiting for disk space: {transfer.reason}", _NO_ROOM_REMEDY)
-        return Finding(True, f"{name} keeps failing ({transfer.failures} attempts): {transfer.reason}", _FAILURE_REMEDY)
+            return Finding.problem(f"{name} is waiting for disk space: {transfer.reason}", _NO_ROOM_REMEDY)
+        return Finding.problem(
+            f"{name} keeps failing ({transfer.failures} attempts): {transfer.reason}", _FAILURE_REMEDY
+        )

@@ -53,9 +53,9 @@ class ReplicaDamage:
         """Yield a finding for each recently outvoted shard whose repair has finished."""
         for shard, (text, outvoted_ms) in self._outvoted.items():
             if store.is_readable(shard) and now_ms - outvoted_ms <= REPAIR_SHOWN_MS:
-                yield Finding(False, f"repaired from the other replicas: {text}", "check this node's disk")
+                yield Finding.advice(f"repaired from the other replicas: {text}", "check this node's disk")
 
     def findings(self) -> Iterator[Finding]:
         """Yield a finding for each shard that this replica has salvaged."""
         remedy = "restart without --accept-loss, and copy any missing points from a backup; see docs/recovery.md"
-        return (Finding(False, text, remedy) for text in self.salvaged)
+        return (Finding.advice(text, remedy) for text in self.salvaged)

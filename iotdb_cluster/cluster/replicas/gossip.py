@@ -14,7 +14,7 @@ from typing import TypeAlias
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
 from iotdb_cluster.cluster.replicas.context import NodeContext
-from iotdb_cluster.cluster.replicas.links import Links, RecentDelays
+from iotdb_cluster.cluster.replicas.links import PeerLinks, RecentDelays
 from iotdb_cluster.cluster.replicas.sickness import SLOW_MARGIN_MS
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import GOSSIP, ClientLoad, GossipUpdate, NodeVitals
@@ -41,7 +41,7 @@ LowWaterMarks: TypeAlias = Mapping[str, tuple[int, int]]  # by group id: marks o
 class Vitals:
     """The measurements of this node. `data_stall_ms()` returns for how long its flushes have been stalled."""
 
-    def __init__(self, node: NodeContext, links: Links, data_stall_ms: Callable[[], float]) -> None:
+    def __init__(self, node: NodeContext, links: PeerLinks, data_stall_ms: Callable[[], float]) -> None:
         self._data_stall_ms = data_stall_ms
         self._node = node
         self._links = links
@@ -101,7 +101,7 @@ class Gossip:
     """
 
     _node: NodeContext
-    _links: Links
+    _links: PeerLinks
     _bandwidth: Bandwidth
     _free_bytes: Callable[[], int]
     _low_water_for: Callable[[int], LowWaterMarks]

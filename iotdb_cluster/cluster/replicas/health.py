@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.gossip import Gossip
 from iotdb_cluster.cluster.replicas.leadership import FORGOTTEN_MS, Probation
-from iotdb_cluster.cluster.replicas.links import Links
+from iotdb_cluster.cluster.replicas.links import PeerLinks
 from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, Symptom, diagnose, explains_delay
 from iotdb_cluster.cluster.transport.messages import NodeVitals
 
@@ -36,7 +36,7 @@ class Episode(NamedTuple):
 class Health:
     """The sick members of the cluster. All nodes derive the same view from gossip, within a second or two."""
 
-    def __init__(self, node: NodeContext, links: Links, gossip: Gossip) -> None:
+    def __init__(self, node: NodeContext, links: PeerLinks, gossip: Gossip) -> None:
         self._node = node
         self._links = links
         self._gossip = gossip

@@ -57,7 +57,7 @@ class RecentDelays:
         return bool(self._samples_ms) and is_slow(max(self._samples_ms), min(self._samples_ms))
 
 
-class Links:
+class PeerLinks:
     """Tracks when this node last had contact with each peer, by port and direction.
 
     Times come from `RaftDriver.running_ms`, so a stall of this process does not look like a broken link.

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas.barriers import local_replica, wait_until_applied, wait_until_current
 from iotdb_cluster.cluster.replicas.context import NodeContext
-from iotdb_cluster.cluster.replicas.links import Links
+from iotdb_cluster.cluster.replicas.links import PeerLinks
 from iotdb_cluster.cluster.transport import (
     COUNT_CURRENT_POINTS,
     COUNT_POINTS,
@@ -67,7 +67,7 @@ async def caught_up_replica(
 class PointCounter:
     """Requests counts of points from other replicas, and serves their requests."""
 
-    def __init__(self, node: NodeContext, links: Links) -> None:
+    def __init__(self, node: NodeContext, links: PeerLinks) -> None:
         self._node = node
         self._links = links
         node.calls.serve(COUNT_CURRENT_POINTS, self._handle_count)

@@ -13,14 +13,14 @@ from dataclasses import dataclass
 
 from iotdb_cluster.cluster.multiraft import Channel, RaftGroup
 from iotdb_cluster.cluster.replicas.context import NodeContext
-from iotdb_cluster.cluster.replicas.links import Links
+from iotdb_cluster.cluster.replicas.links import PeerLinks
 from iotdb_cluster.raft import ProgressState
 
 logger = logging.getLogger(__name__)
 
 ROUND_MS = 250
 VOTERS_MIN = 3  # with fewer voters the others cannot elect a leader
-STALL_FACTOR = 6  # times `Links.cut_ms`: how long a log may make no progress at all over links that work
+STALL_FACTOR = 6  # times `PeerLinks.cut_ms`: how long a log may make no progress at all over links that work
 
 
 @dataclass(slots=True)
@@ -40,7 +40,7 @@ class StepDown:
     It also prepares followers for an election if the link to their leader appears to be cut.
     """
 
-    def __init__(self, node: NodeContext, links: Links) -> None:
+    def __init__(self, node: NodeContext, links: PeerLinks) -> None:
         self._node = node
         self._links = links
         self._progress: dict[int, _Progress] = {}

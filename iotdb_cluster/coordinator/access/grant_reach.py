@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from functools import cached_property
 
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition, for_user
 from iotdb_cluster.auth.tag_grants import TagGrant
 from iotdb_cluster.common.cache import Memo
@@ -30,11 +30,11 @@ def as_user(grant: TagGrant, user: str) -> TagGrant:
     return grant._replace(condition=for_user(grant.condition, user))
 
 
-def scope_of(table: Table) -> GrantScope:
-    return GrantScope(table.database, table.name)
+def scope_of(table: Table) -> ObjectName:
+    return ObjectName(table.database, table.name)
 
 
-def common_scope(left: GrantScope, right: GrantScope) -> GrantScope | None:
+def common_scope(left: ObjectName, right: ObjectName) -> ObjectName | None:
     return right if left.covers(right) else left if right.covers(left) else None
 
 
@@ -58,7 +58,7 @@ class GrantReach:
     def _tables(self) -> dict[int, Table]:
         return {table.id: table for table in self._catalog.all_tables()}
 
-    def _readers_of(self, scope: GrantScope) -> list[Table]:
+    def _readers_of(self, scope: ObjectName) -> list[Table]:
         """Return the views that read a table within a scope, directly or through other views."""
         if not self._views:
             return []
@@ -70,7 +70,7 @@ class GrantReach:
             ids = set(added)
         return list(readers.values())
 
-    def scope_reaching(self, grant: TagGrant, other: TagGrant) -> GrantScope | None:
+    def scope_reaching(self, grant: TagGrant, other: TagGrant) -> ObjectName | None:
         """Return a scope in which `grant` may reach rows of `other` with the same privilege, or None."""
         if grant.privilege != other.privilege:
             return None
@@ -86,7 +86,7 @@ class GrantReach:
         return None
 
     def condition_pairs(
-        self, left: TagGrant, right: TagGrant, scope: GrantScope
+        self, left: TagGrant, right: TagGrant, scope: ObjectName
     ) -> Iterator[tuple[TagCondition, TagCondition]]:
         """Yield both conditions with the names that their tags have in the tables of a scope."""
         if (table := self._catalog.get(*scope)) is not None:

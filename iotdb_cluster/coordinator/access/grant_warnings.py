@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from itertools import product
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import split, tags_of
 from iotdb_cluster.auth.tag_grants import TagGrant
 from iotdb_cluster.coordinator.access.grant_reach import GrantReach, as_user, held_grants
@@ -51,7 +51,7 @@ def role_warning(state: MetaState, role: str, user: str) -> str:
     return _unlimited_warning(f"{user} has", _lifted_limit(reach, added, others) or _lifted_limit(reach, others, added))
 
 
-async def view_warning(state: MetaState, view: GrantScope) -> str:
+async def view_warning(state: MetaState, view: ObjectName) -> str:
     """Return a warning if an existing grant shows all of a new view to a user who is limited on its sources."""
     auth = state.auth
     if not (auth.has_tag_grants and auth.is_granted_to_anyone(TablePrivilege.SELECT, view)):

@@ -9,7 +9,7 @@ from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext, ReplicasDiffer
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
@@ -162,7 +162,7 @@ class CorrectionStatements:
             readable = access.require_devices(TablePrivilege.SELECT, table)
         # With INSERT alone, a user can overwrite only rows whose tags and times it knows, and can clear no value.
         if not readable:
-            text = access.denial("SELECT or DELETE", GrantScope(table.database, table.name)).message
+            text = access.denial("SELECT or DELETE", ObjectName(table.database, table.name)).message
             raise CallerError(Status.NO_PERMISSION, f"{text}: an UPDATE of fields needs one of them besides INSERT")
         self._privileges.require_writable()
         granted = writable & readable

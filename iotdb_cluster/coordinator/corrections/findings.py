@@ -27,14 +27,14 @@ def correction_findings(node: NodeContext) -> Iterator[Finding]:
         text = _describe(node.meta.state, table, correction)
         forget = f"ALTER TABLE {table.full_name} FORGET CORRECTIONS"
         if correction.is_running:
-            yield Finding(
-                False, f"still changing rows: {text}", "wait for it; if it does not end, this node's log says why"
+            yield Finding.advice(
+                f"still changing rows: {text}", "wait for it; if it does not end, this node's log says why"
             )
         elif correction.is_restored:
-            yield Finding(True, f"partly restored: {text}", f"check and correct the rows, then run {forget}")
+            yield Finding.problem(f"partly restored: {text}", f"check and correct the rows, then run {forget}")
         else:
-            yield Finding(
-                True, f"interrupted: {text}", f"run it again to change only those rows, or leave them with {forget}"
+            yield Finding.problem(
+                f"interrupted: {text}", f"run it again to change only those rows, or leave them with {forget}"
             )
 
 

@@ -7,7 +7,7 @@ from functools import partial
 
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, CreationDenied
@@ -43,7 +43,7 @@ def check_lengths(*names: str) -> None:
 
 
 def creation_error(
-    node: NodeContext, access: TableAccess, scope: GrantScope, has_table: bool, subject: str
+    node: NodeContext, access: TableAccess, scope: ObjectName, has_table: bool, subject: str
 ) -> CallerError | None:
     """Return the error for a `subject`, such as a line, that needs a new column or table; None if it may add them."""
     creates = node.settings.auto_create_schema
@@ -62,7 +62,7 @@ def creation_error(
     has_database = node.meta.state.tables.database(scope.database) is not None
     if not creates:
         return unknown_table(*scope) if has_database else unknown_database(scope.database)
-    scope = scope if has_database else GrantScope(scope.database)
+    scope = scope if has_database else ObjectName(scope.database)
     if access.permits(TablePrivilege.CREATE, scope):
         return None
     return CreationDenied(f"{denial_message(TablePrivilege.CREATE, scope)}, or create the table, which does not exist")
@@ -116,27 +116,27 @@ class LineCatalog:
 
     def _choose_table(
         self, database: str, source: LineSource, default_policy: str
-    ) -> tuple[GrantScope, LineSource, bool]:
+    ) -> tuple[ObjectName, LineSource, bool]:
         """Return the table for a source, the source that has or gets the claim on it, and whether that is shared."""
         state = self._node.meta.state
         table_named = partial(state.tables.get, database)
-        scope = GrantScope(database, table_name(source, table_named))
+        scope = ObjectName(database, table_name(source, table_named))
         table = table_named(scope.table)
         if table is None and (shared := shared_table(source, default_policy, table_named)) is not None:
             is_apart = has_other_case(shared, source.database, source.measurement) and self._may_create(scope)
             table = None if is_apart else shared
         if table is not None and table.line_source is not None:
-            return GrantScope(database, table.name), table.line_source, table.shares_claim
+            return ObjectName(database, table.name), table.line_source, table.shares_claim
         if not state.features.limited_senders or self._access.permits(TablePrivilege.INSERT, scope):
             return scope, source, False
 
         # A sender that can have a table for each policy relies on their rows being kept apart.
-        separate = GrantScope(database, add_suffix(source.measurement.lower(), default_policy))
+        separate = ObjectName(database, add_suffix(source.measurement.lower(), default_policy))
         if (table is None or source.policy != default_policy) and self._may_create(separate):
             return scope, source, False
         return scope, source, True
 
-    def _may_create(self, scope: GrantScope) -> bool:
+    def _may_create(self, scope: ObjectName) -> bool:
         access = self._access
         is_limited = TablePrivilege.INSERT in access.limited_privileges(scope)
         may_write = is_limited or access.permits(TablePrivilege.INSERT, scope)

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.postgres.quoting import quote_name
@@ -93,7 +93,7 @@ class InfluxStatements:
             database = access.database(name)
             if duration_ms is not None and ttl_ms != database.ttl_ms:
                 raise semantic_error("retention policy conflicts with an existing policy: change the TTL with SQL")
-            may_record = access.permits(TablePrivilege.CREATE, GrantScope(name)) and self._privileges.is_writable
+            may_record = access.permits(TablePrivilege.CREATE, ObjectName(name)) and self._privileges.is_writable
             if not may_record or any(other.database == spelling for other in database.policies):
                 return
         change = changes.CreateLineDatabase(name, DefaultPolicy(spelling, policy or DEFAULT_POLICY, ttl_ms))
@@ -102,7 +102,7 @@ class InfluxStatements:
     async def _drop(self, session: Session, spelling: str) -> None:
         name = spelling.lower()
         database = self._node.meta.state.tables.database(name)
-        may_drop = TableAccess(self._node, session).permits(TablePrivilege.DROP, GrantScope(name))
+        may_drop = TableAccess(self._node, session).permits(TablePrivilege.DROP, ObjectName(name))
         if may_drop and database is not None and (others := set(self._spellings(database)) - {spelling}):
             raise semantic_error(
                 f"'{spelling}' shares a database with '{min(others)}': drop its tables, or the whole database, with SQL"
@@ -111,7 +111,7 @@ class InfluxStatements:
 
     async def _change(self, session: Session, privilege: TablePrivilege, change: changes.AnyChange) -> None:
         async def apply() -> None:
-            TableAccess(self._node, session).require(privilege, GrantScope(change.database))
+            TableAccess(self._node, session).require(privilege, ObjectName(change.database))
             await change_catalog(self._node, change, self._node.write_deadline())
             await self._node.meta.settle(self._node.write_deadline())
 

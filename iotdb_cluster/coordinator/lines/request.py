@@ -11,7 +11,7 @@ from typing import Protocol, TypeVar
 
 import numpy as np
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Array
@@ -177,7 +177,7 @@ class LineRequest:
 
         Lines whose table or column was replaced meanwhile remain accepted, for another attempt.
         """
-        batches = table_rows(lines, GrantScope(table.database, table.name), fitted.columns)
+        batches = table_rows(lines, ObjectName(table.database, table.name), fitted.columns)
         stored, remaining = np.zeros_like(lines.accepted), int(np.count_nonzero(lines.accepted))
         while remaining and self.unconfirmed is None:
             indexes, rows = await self._compute(lines, partial(next, batches))

@@ -15,11 +15,11 @@ def kept_findings(link: Link, copy: TableCopy, table_name: str) -> list[Finding]
         what = f"the center keeps rows of '{table_name}' from before a break, in the time range of an edge's DELETE"
         # Only the times are recorded, in which the center can also have rows that no statement selected.
         advice = f"repeat the edge's DELETE for its site at the center, and run VERIFY LINK {name}"
-        findings.append(Finding(True, what, f"{advice}; run ALTER LINK {name} ACCEPT GAPS to keep any other rows"))
+        findings.append(Finding.problem(what, f"{advice}; run ALTER LINK {name} ACCEPT GAPS to keep any other rows"))
     if copy.kept_values:
         what = f"the center keeps values of '{table_name}' from before a break, which differ from the edge's"
         advice = f"run ALTER LINK {name} OVERWRITE TABLE {sql_name(table_name)} if the edge is right"
-        findings.append(Finding(True, what, f"{advice}, {otherwise}"))
+        findings.append(Finding.problem(what, f"{advice}, {otherwise}"))
     return findings
 
 

@@ -110,9 +110,9 @@ class SiteStatus(NamedTuple):
 def _site_failures(node: NodeContext, site: Site) -> list[Finding]:
     failures = []
     if site.user is None:
-        failures.append(Finding(True, "its user was dropped", "run DROP SITE, and CREATE SITE with a new user"))
+        failures.append(Finding.problem("its user was dropped", "run DROP SITE, and CREATE SITE with a new user"))
     if node.meta.state.tables.database(site.database) is None:
-        failures.append(Finding(True, f"its database '{site.database}' was dropped", "create it, or drop the site"))
+        failures.append(Finding.problem(f"its database '{site.database}' was dropped", "create it, or drop the site"))
     return failures
 
 
@@ -124,8 +124,8 @@ def _held_deletes(site: Site) -> list[Finding]:
     advice = f"run ALTER SITE {sql_name(site.name)} ACCEPT DELETES, or REJECT DELETES to keep them"
     if any(table.held and table.is_unproven for table in site.tables):
         what = f"its edge lacks {shown} in the times of a delete, but has no record of which rows that selected"
-        return [Finding(True, what, advice)]
-    return [Finding(True, f"its edge has deleted {shown}, which exceeds deletes_per_day", advice)]
+        return [Finding.problem(what, advice)]
+    return [Finding.problem(f"its edge has deleted {shown}, which exceeds deletes_per_day", advice)]
 
 
 def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> SiteStatus:
@@ -139,17 +139,21 @@ def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> 
     tolerated_ms = tolerated_lag_ms(report.interval_ms)
     failures = _site_failures(node, site)
     if is_from_the_future(report, contact_ms):
-        failures.append(Finding(True, "its edge's clock is ahead of the center's", "correct the wrong one"))
+        failures.append(Finding.problem("its edge's clock is ahead of the center's", "correct the wrong one"))
     complete_until_ms = proven_complete_until(node.meta.state.tables, site, report, contact_ms)
     held = _held_deletes(site)
-    problems = [*failures, *held, *(Finding(True, f"its edge reports {text!r}", _AT_EDGE) for text in report.problems)]
+    problems = [
+        *failures,
+        *held,
+        *(Finding.problem(f"its edge reports {text!r}", _AT_EDGE) for text in report.problems),
+    ]
     if failures:
         state = SiteState.FAILING
     elif contact_ms is None:
         state = SiteState.WAITING
     elif now_ms - contact_ms > tolerated_ms:
         state = SiteState.SILENT
-        problems.insert(0, Finding(True, f"no contact for {rounded_duration(now_ms - contact_ms)}", _AT_EDGE))
+        problems.insert(0, Finding.problem(f"no contact for {rounded_duration(now_ms - contact_ms)}", _AT_EDGE))
     elif problems:
         state = SiteState.HELD if held else SiteState.FAILING
     elif complete_until_ms is None or contact_ms - complete_until_ms > tolerated_ms:

@@ -123,7 +123,7 @@ class MessageKeeper:
         except (CallerError, TimeoutError):  # the last count is still worth reporting
             if self.quotas.messages:
                 summary = f"{count_of(self.quotas.messages, 'MQTT messages')} waiting"
-                findings.append(Finding(True, summary, f"see SHOW MQTT REJECTIONS, then {_REMEDY}"))
+                findings.append(Finding.problem(summary, f"see SHOW MQTT REJECTIONS, then {_REMEDY}"))
 
         sender = self.quotas.largest_sender
         for owner, share, key in (
@@ -132,7 +132,7 @@ class MessageKeeper:
         ):
             if findings and share >= WARNING_SHARE:
                 text = f"the kept MQTT messages of {owner} use {share:.0%} of {key}; beyond it, readings can be lost"
-                findings.append(Finding(True, text, f"raise that key, or {_REMEDY}"))
+                findings.append(Finding.problem(text, f"raise that key, or {_REMEDY}"))
         return findings
 
     async def _causes(self) -> list[Finding]:
@@ -146,10 +146,10 @@ class MessageKeeper:
             reason = error if error.isprintable() else repr(error)
             sources = f"on the topic {_first_of(repr(topic), topics)}, from {_first_of(user, users)}"
             findings.append(
-                Finding(True, f"{count_of(messages, 'MQTT messages')} waiting {sources}: {reason}", _REMEDY)
+                Finding.problem(f"{count_of(messages, 'MQTT messages')} waiting {sources}: {reason}", _REMEDY)
             )
         if len(causes) > CAUSES_SHOWN_MAX:
-            findings.append(Finding(True, "more MQTT messages wait with other errors", "see SHOW MQTT REJECTIONS"))
+            findings.append(Finding.problem("more MQTT messages wait with other errors", "see SHOW MQTT REJECTIONS"))
         return findings
 
 

@@ -14,7 +14,7 @@ import msgspec
 import numpy as np
 import zstandard
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.blocks import Tablet, devices_of
 from iotdb_cluster.common.columns import Column, RowBatch
@@ -47,7 +47,7 @@ FETCH_ROWS = 1_000
 PAGE_BYTES = tunable(MIB, tests=(1, 2_000))  # a replay records its progress after this much
 PLANNED_TIMES_MAX = tunable(50_000, tests=(3,))  # one query finds the pages among this many timestamps
 WAITING = "bytes > 0"
-_SCOPE = GrantScope(KEPT_TABLE.database, KEPT_TABLE.name)
+_SCOPE = ObjectName(KEPT_TABLE.database, KEPT_TABLE.name)
 
 
 class MessageKey(NamedTuple):

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Sequence
 from typing import TypeAlias
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import cached
@@ -86,8 +86,8 @@ class RuleWriter:
         return [by_message.get(id(message)) for message in messages]
 
     async def _write_tables(self, access: TableAccess, messages: Sequence[RuleMessage]) -> Errors:
-        by_table: dict[GrantScope, list[RuleMessage]] = {}
-        scopes = [GrantScope(message.rule.database, message.rule.table) for message in messages]
+        by_table: dict[ObjectName, list[RuleMessage]] = {}
+        scopes = [ObjectName(message.rule.database, message.rule.table) for message in messages]
         for scope, message in zip(scopes, messages, strict=True):
             by_table.setdefault(scope, []).append(message)
         if len(by_table) == 1:
@@ -96,7 +96,7 @@ class RuleWriter:
         errors = {scope: iter(result) for scope, result in zip(by_table, results, strict=True)}
         return [next(errors[scope]) for scope in scopes]
 
-    async def _write_table(self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage]) -> Errors:
+    async def _write_table(self, access: TableAccess, scope: ObjectName, messages: Sequence[RuleMessage]) -> Errors:
         try:
             converted = await self._write_rows(access, scope, messages)
         except CallerError as error:
@@ -123,7 +123,7 @@ class RuleWriter:
             return outcomes.errors
         return converted.errors
 
-    async def _write_rows(self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage]) -> MessageRows:
+    async def _write_rows(self, access: TableAccess, scope: ObjectName, messages: Sequence[RuleMessage]) -> MessageRows:
         deadline = self._node.write_deadline()
         await self._tables.widenings.catch_up()
         for _ in range(ATTEMPTS_MAX):
@@ -138,7 +138,7 @@ class RuleWriter:
         raise _keeps_changing(scope)
 
     def _convert(
-        self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage], *, may_add: bool = False
+        self, access: TableAccess, scope: ObjectName, messages: Sequence[RuleMessage], *, may_add: bool = False
     ) -> Awaitable[MessageRows]:
         """Check the sender's privileges, with `may_add` also that to add columns, and convert the messages."""
         node = self._node
@@ -166,7 +166,7 @@ class RuleWriter:
         return run_by_cost(node.world.workers, cost, MessageRows, messages, table, context, cannot_add, granted, sender)
 
     async def _add_columns(
-        self, access: TableAccess, scope: GrantScope, messages: Sequence[RuleMessage], deadline: Deadline
+        self, access: TableAccess, scope: ObjectName, messages: Sequence[RuleMessage], deadline: Deadline
     ) -> MessageRows:
         """Add the columns that the sender may add, and return the messages' rows in the resulting table."""
         await self._node.meta.barrier(deadline)  # a node that lags would reject values whose columns exist
@@ -178,7 +178,7 @@ class RuleWriter:
                 await self._declare(scope, converted, deadline)
         raise _keeps_changing(scope)
 
-    async def _declare(self, scope: GrantScope, converted: MessageRows, deadline: Deadline) -> None:
+    async def _declare(self, scope: ObjectName, converted: MessageRows, deadline: Deadline) -> None:
         self._privileges.require_writable()
         node = self._node
         columns = tuple(converted.new_columns.values())
@@ -249,5 +249,5 @@ def _record_failure(converted: MessageRows, rows: Sequence[MessageRow], error: C
         converted.fail(row, error)
 
 
-def _keeps_changing(scope: GrantScope) -> CallerError:
+def _keeps_changing(scope: ObjectName) -> CallerError:
     return CallerError(Status.STORAGE_GROUP_NOT_READY, f"the table {scope} keeps changing: try again")

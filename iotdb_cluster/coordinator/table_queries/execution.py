@@ -11,7 +11,7 @@ from functools import partial
 from sys import getsizeof
 from typing import TYPE_CHECKING, Any
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
@@ -262,7 +262,7 @@ class TableQueries:
         """
         node = self._node
         context = ParseContext(call.zone, node.world.clock.wall_ms(), node.settings.timestamp_precision)
-        scope = GrantScope(devices.table.database, devices.table.name)
+        scope = ObjectName(devices.table.database, devices.table.name)
         access = TableAccess(node, call.session)
         readable = access.granted_devices(TablePrivilege.SELECT, devices.table)
         may_read = readable.includes(granted_in(devices.table))

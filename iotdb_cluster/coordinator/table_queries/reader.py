@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pyarrow as pa
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.postgres.queries import PostgresSession
@@ -53,7 +53,7 @@ class ClusterTableReader:
         database = database or self._database
         if database is None:
             raise no_database_selected()
-        return self._access.readable_table(GrantScope(database, name))
+        return self._access.readable_table(ObjectName(database, name))
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
@@ -129,10 +129,10 @@ class PostgresReader(ClusterTableReader):
         return table
 
 
-def postgres_scope(access: TableAccess, database: str | None, schema: str | None, name: str) -> GrantScope:
+def postgres_scope(access: TableAccess, database: str | None, schema: str | None, name: str) -> ObjectName:
     """Return the table that a name denotes in a PostgreSQL session. The tables of its database are in `public`."""
     if schema not in (None, "public"):
         raise unknown_table(schema, name, "the tables of the connected database are in the schema public")
     if database is None:
         raise no_database_selected()
-    return GrantScope(database, stored_name(name, access.tables(database) if name != name.lower() else ()))
+    return ObjectName(database, stored_name(name, access.tables(database) if name != name.lower() else ()))

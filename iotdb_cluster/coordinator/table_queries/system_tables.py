@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import ClientConnection, StatementTotals
 from iotdb_cluster.common.errors import CallerError, Status
@@ -76,7 +76,7 @@ class SystemTables:
             storage.id: (*scope, table_type(table))
             for table in self._visible_tables()
             if not table.is_system
-            and self._access.permits(TablePrivilege.SELECT, scope := GrantScope(table.database, table.name))
+            and self._access.permits(TablePrivilege.SELECT, scope := ObjectName(table.database, table.name))
             and (storage := self._node.meta.state.table_storage(table.storage_path)) is not None
         }
         sizes = yield requests.ListPartitionSizes(list(names))

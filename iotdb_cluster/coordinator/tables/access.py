@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import for_user
 from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES, TagGrants
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -29,7 +29,7 @@ _NOT_COVERED = (
 _ALL_DEVICES_NEEDED = "this concerns all devices, and your grants are limited by tag. Ask an administrator to run it"
 
 
-def denial_message(privilege: str, scope: GrantScope) -> str:
+def denial_message(privilege: str, scope: ObjectName) -> str:
     """Return the error message for a missing table privilege."""
     return f"No permissions for this operation, please add privilege {privilege} ON {scope}"
 
@@ -48,7 +48,7 @@ class TableAccess:
     def user(self) -> str:
         return self._user
 
-    def permits(self, privilege: TablePrivilege, scope: GrantScope) -> bool:
+    def permits(self, privilege: TablePrivilege, scope: ObjectName) -> bool:
         if self._account.is_dropped:  # dropped while the request waited; its name may have been reused
             return False
         if scope.database == KEPT_DATABASE:  # no grant covers it, not even one ON ANY
@@ -59,7 +59,7 @@ class TableAccess:
         """Return whether the session belongs to this user or to the administrator."""
         return not self._account.is_dropped and self._user in (user, self._node.meta.state.auth.administrator)
 
-    def require(self, privilege: TablePrivilege, scope: GrantScope, *, by_tag: bool = False) -> bool:
+    def require(self, privilege: TablePrivilege, scope: ObjectName, *, by_tag: bool = False) -> bool:
         """Raise CallerError unless the user has a privilege. Return whether it is limited to some devices."""
         if privilege is TablePrivilege.INSERT:  # a denial would be final, but a restore may yet add the grant or table
             self._node.meta.state.check_admits_writers()
@@ -74,7 +74,7 @@ class TableAccess:
             return True
         return False
 
-    def denial(self, privilege: str, scope: GrantScope, *, by_tag: bool = True) -> CallerError:
+    def denial(self, privilege: str, scope: ObjectName, *, by_tag: bool = True) -> CallerError:
         """Return the error for a missing privilege. It advises no grant that would reach other customers' rows.
 
         `by_tag` says whether a grant with a condition could permit the operation.
@@ -90,7 +90,7 @@ class TableAccess:
     def _tag_grants(self) -> list[TagGrants]:
         return [] if self._account.is_dropped else list(self._node.meta.state.auth.tag_grants(self._user).values())
 
-    def limited_privileges(self, scope: GrantScope) -> list[TablePrivilege]:
+    def limited_privileges(self, scope: ObjectName) -> list[TablePrivilege]:
         """Return the privileges that the user has only by tag on a table of this name."""
         held = self._tag_grants()
         return [item for item in ROW_PRIVILEGES if names_scope(held, item, scope) and not self.permits(item, scope)]
@@ -100,13 +100,13 @@ class TableAccess:
 
         Grants have the current names of tags, so the catalog's definition counts.
         """
-        if self.permits(privilege, GrantScope(table.database, table.name)):
+        if self.permits(privilege, ObjectName(table.database, table.name)):
             return ALL_DEVICES
         if table.database == KEPT_DATABASE or not (held := self._tag_grants()):
             return NO_DEVICES
         return resolve_grants(held, self._user, privilege, self._node.meta.state.tables.current(table))
 
-    def sender(self, scope: GrantScope) -> Sender:
+    def sender(self, scope: ObjectName) -> Sender:
         """Return the user's restrictions for writes to a table, which need not exist."""
         latest_ms = latest_time_ms(self._node, self._user)
         if self.permits(TablePrivilege.INSERT, scope):
@@ -119,10 +119,10 @@ class TableAccess:
     def require_devices(self, privilege: TablePrivilege, table: Table) -> GrantedDevices:
         """Return `granted_devices`, or raise CallerError if there are none."""
         if not (granted := self.granted_devices(privilege, table)):
-            raise self.denial(privilege, GrantScope(table.database, table.name))
+            raise self.denial(privilege, ObjectName(table.database, table.name))
         return granted
 
-    def _is_visible(self, scope: GrantScope) -> bool:
+    def _is_visible(self, scope: ObjectName) -> bool:
         state = self._node.meta.state
         if scope.database == KEPT_DATABASE:
             return self.acts_as(None)
@@ -142,16 +142,16 @@ class TableAccess:
         """Return a definition for display. A limited user must not learn which devices have added its columns."""
         if not self._node.meta.state.auth.has_tag_grants:
             return table
-        scope = GrantScope(table.database, table.name)
+        scope = ObjectName(table.database, table.name)
         if self.permits(TablePrivilege.SELECT, scope) or not self.limited_privileges(scope):
             return table
         return structs.replace(table, columns=tuple(map(without_sender, table.columns)))
 
     def sees(self, table: Table) -> bool:
         """Return whether a message to the user may name a table or view, and quote its definition."""
-        return self._is_visible(GrantScope(table.database, table.name))
+        return self._is_visible(ObjectName(table.database, table.name))
 
-    def _require_any(self, scope: GrantScope) -> None:
+    def _require_any(self, scope: ObjectName) -> None:
         if not self._is_visible(scope):
             self._node.meta.state.check_admits_writers()  # a writer selects its database first
             raise CallerError(
@@ -160,14 +160,14 @@ class TableAccess:
 
     def database(self, name: str) -> Database:
         """Return a database in which the user has some privilege."""
-        self._require_any(GrantScope(name))
+        self._require_any(ObjectName(name))
         database = Database(name) if name == INFORMATION_SCHEMA else self._node.meta.state.tables.database(name)
         if database is None:
             self._node.meta.state.check_admits_writers()
             raise unknown_database(name)
         return database
 
-    def table(self, scope: GrantScope, privilege: TablePrivilege | None, *, by_tag: bool = False) -> Table:
+    def table(self, scope: ObjectName, privilege: TablePrivilege | None, *, by_tag: bool = False) -> Table:
         """Return a table or view on which the user has `privilege`, or any privilege if that is None."""
         if privilege is None:
             self._require_any(scope)
@@ -178,14 +178,14 @@ class TableAccess:
             self.require_devices(privilege, table)
         return table
 
-    def _existing(self, scope: GrantScope) -> Table:
+    def _existing(self, scope: ObjectName) -> Table:
         is_system = scope.database == INFORMATION_SCHEMA
         table = SYSTEM_TABLES.get(scope.table) if is_system else self._node.meta.state.tables.get(*scope)
         if table is None:
             raise unknown_table(*scope)
         return table
 
-    def readable_table(self, scope: GrantScope) -> Table:
+    def readable_table(self, scope: ObjectName) -> Table:
         """Return a table or view for a query. A saved query is expanded, with the privileges of the views' owners."""
         is_limited = self.require(TablePrivilege.SELECT, scope, by_tag=True)
         table = self._existing(scope)
@@ -212,7 +212,7 @@ class TableAccess:
         if user == SESSION_USER:
             return self.granted_devices(TablePrivilege.SELECT, table)
         auth = self._node.meta.state.auth
-        if auth.permits_table(user, TablePrivilege.SELECT, GrantScope(table.database, table.name)):
+        if auth.permits_table(user, TablePrivilege.SELECT, ObjectName(table.database, table.name)):
             return ALL_DEVICES
         return resolve_grants(list(auth.tag_grants(user).values()), user, TablePrivilege.SELECT, table)
 
@@ -222,14 +222,14 @@ class TableAccess:
         owner = query.owner or auth.administrator
         if auth.password_of(owner) is None:
             raise denied_view(view, f"its owner was dropped: {REPLACE_ADVICE}")
-        needed = TablePrivilege.SELECT, GrantScope(source.database, source.name)
+        needed = TablePrivilege.SELECT, ObjectName(source.database, source.name)
         if not auth.permits_table(owner, *needed) and not names_scope(list(auth.tag_grants(owner).values()), *needed):
             raise denied_view(
                 view, f"its owner {owner} lacks the SELECT privilege on a source: grant it again as before"
             )
         return owner
 
-    def stored_table(self, scope: GrantScope, privilege: TablePrivilege, *, by_tag: bool = False) -> Table:
+    def stored_table(self, scope: ObjectName, privilege: TablePrivilege, *, by_tag: bool = False) -> Table:
         """Return a table whose rows the user may change with this privilege. Raises for a view."""
         table = self.table(scope, privilege, by_tag=by_tag)
         if table.view is not None:
@@ -242,7 +242,7 @@ class TableAccess:
             raise semantic_error(f"'{table.full_name}' is a materialized view and cannot be written: change its source")
         return table
 
-    def insert_target(self, scope: GrantScope) -> tuple[Table, GrantedDevices]:
+    def insert_target(self, scope: ObjectName) -> tuple[Table, GrantedDevices]:
         """Return `stored_table` for INSERT, with the devices to which the caller must limit the rows."""
         table = self._node.meta.state.tables.get(*scope)
         if table is None or not table.is_base_table:
@@ -252,7 +252,7 @@ class TableAccess:
     def databases(self) -> list[Database]:
         databases = [Database(INFORMATION_SCHEMA), *self._node.meta.state.tables.databases()]
         return sorted(
-            (item for item in databases if self._is_visible(GrantScope(item.name))), key=lambda item: item.name
+            (item for item in databases if self._is_visible(ObjectName(item.name))), key=lambda item: item.name
         )
 
     def database_rows(self) -> list[Row]:
@@ -266,5 +266,5 @@ class TableAccess:
         return [
             self.described(item)
             for item in self._node.meta.state.tables.tables(database)
-            if self._is_visible(GrantScope(database, item.name))
+            if self._is_visible(ObjectName(database, item.name))
         ]

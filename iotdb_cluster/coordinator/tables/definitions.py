@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from msgspec import structs
 
 from iotdb_cluster.auth.grouped_privileges import EVERYWHERE, detailed_code
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.maintenance import freeze_before_drop, freeze_erased_windows, without_erased_windows
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -223,9 +223,9 @@ def current_definition(node: NodeContext, table: Table) -> Table:
     return node.meta.state.tables.current(table)
 
 
-def _needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, GrantScope]]:
+def _needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[tuple[TablePrivilege, ObjectName]]:
     """Return the privileges that a catalog change requires, each with its scope."""
-    scope = GrantScope(change.database, getattr(change, "table", ""))
+    scope = ObjectName(change.database, getattr(change, "table", ""))
     match change:
         case changes.CreateTable(replace=True):
             return [(TablePrivilege.CREATE, scope), (TablePrivilege.DROP, scope)]
@@ -234,7 +234,7 @@ def _needed_privileges(change: changes.AnyChange, access: TableAccess) -> list[t
         case changes.DropDatabase() | changes.DropTable():
             return [(TablePrivilege.DROP, scope)]
         case changes.RenameTable(new_name=name):  # grants belong to names, so a new name must not add privileges
-            new = GrantScope(change.database, name)
+            new = ObjectName(change.database, name)
             held = [item for item in TablePrivilege if item is not TablePrivilege.CREATE and access.permits(item, new)]
             needed = *held, *access.limited_privileges(new)
             return [(TablePrivilege.DROP, scope), (TablePrivilege.CREATE, new), *((item, scope) for item in needed)]

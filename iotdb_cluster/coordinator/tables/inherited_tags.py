@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple, TypeAlias
 
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.auth.tag_conditions import split, tags_of
 from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES, TagGrant, TagGrants
 from iotdb_cluster.coordinator.access.grant_reach import scope_of
@@ -30,13 +30,13 @@ class InheritedTags(NamedTuple):
     warning: str
 
 
-def _grants_on(grants: TagGrants | None, scope: GrantScope) -> Iterator[TagGrant]:
+def _grants_on(grants: TagGrants | None, scope: ObjectName) -> Iterator[TagGrant]:
     for privilege in ROW_PRIVILEGES:
         yield from () if grants is None else grants.on(privilege, scope)
 
 
 async def _inherit(
-    state: MetaState, scope: GrantScope, names_of: Callable[[tuple[bool, str], TagGrant], _Names | None], is_new: bool
+    state: MetaState, scope: ObjectName, names_of: Callable[[tuple[bool, str], TagGrant], _Names | None], is_new: bool
 ) -> InheritedTags:
     """Collect the names that each grant on a table should test. `names_of` returns None if they are doubtful."""
     can_record = is_new and state.features.inherited_renames
@@ -63,7 +63,7 @@ async def _inherit(
     return InheritedTags(tuple(bindings), warning)
 
 
-async def tags_of_view(state: MetaState, view: GrantScope, source: Table, copies: Mapping[str, str]) -> InheritedTags:
+async def tags_of_view(state: MetaState, view: ObjectName, source: Table, copies: Mapping[str, str]) -> InheritedTags:
     """Match grants with a materialized view. `copies` has its name for each tag of the source that it groups by."""
     source_tags = {tag.name for tag in source.tags}
 
@@ -96,7 +96,7 @@ async def tags_of_restored(state: MetaState, backup: AuthState, table: Table, da
                 return None  # the same values were granted for other tags, so a later rename may have rewritten it
         return tags_of(grant.condition)
 
-    return await _inherit(state, GrantScope(database, table.name), names_of, is_new=True)
+    return await _inherit(state, ObjectName(database, table.name), names_of, is_new=True)
 
 
 def _same_grant(auth: AuthState, holder: tuple[bool, str], grant: TagGrant, table: Table) -> TagGrant | None:

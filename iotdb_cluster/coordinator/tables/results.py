@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
@@ -90,7 +90,7 @@ def privileges_result(state: MetaState, session: Session, statement: st.ListPriv
     granted = auth.grouped_rows(name, is_role)
     rows = [(role, "", privilege, option) for role, _, privilege, option in granted if privilege not in PATH_SCOPED]
     if name == auth.administrator and not is_role:
-        rows += [("", str(GrantScope()), privilege.value, True) for privilege in TablePrivilege]
+        rows += [("", str(ObjectName()), privilege.value, True) for privilege in TablePrivilege]
     for role, grants in auth.table_grants(name, is_role):
         rows += [(role, str(scope), privilege.value, option) for scope, privilege, option in grants.rows()]
     rows += tag_grant_rows(state, name, is_role)

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 import msgspec
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.maintenance import SourceTtls, source_databases
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import shifted_cutoff
@@ -74,7 +74,7 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
         raise RollupStopped(f"its source was dropped, replaced or not restored: {_REPLACE_ADVICE}")
     if state.auth.password_of(owner) is None:
         raise RollupStopped(f"its owner was dropped: {_REPLACE_ADVICE}")
-    if not state.auth.permits_table(owner, TablePrivilege.SELECT, GrantScope(source.database, source.name)):
+    if not state.auth.permits_table(owner, TablePrivilege.SELECT, ObjectName(source.database, source.name)):
         raise RollupStopped(f"its owner {owner} lacks the SELECT privilege on its source: grant it again")
     ids, names = [column.id for column in source.columns], {number: name for name, number in rollup.source_columns}
     if dropped := names.keys() - set(ids):

@@ -9,7 +9,7 @@ from enum import IntEnum
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Shape, span_of
@@ -318,11 +318,11 @@ def with_recreated_columns(earlier: Table, current: Table, names: Iterable[str])
     return structs.replace(earlier, columns=tuple(recreated.get(column.name, column) for column in earlier.columns))
 
 
-def _keeps_changing_error(table: GrantScope) -> CallerError:
+def _keeps_changing_error(table: ObjectName) -> CallerError:
     text = f"the table {table} was altered repeatedly during the write: try again"
     return CallerError(Status.STORAGE_GROUP_NOT_READY, text)
 
 
-def _require_creation(access: TableAccess, scope: GrantScope) -> None:
+def _require_creation(access: TableAccess, scope: ObjectName) -> None:
     if not access.permits(TablePrivilege.CREATE, scope):
         raise CreationDenied(denial_message(TablePrivilege.CREATE, scope))

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import UNSET, structs
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.common.cutoffs import shifted_cutoff
 from iotdb_cluster.common.precision import from_ms
@@ -53,7 +53,7 @@ class RollupStatements:
             raise semantic_error(f"the query of a materialized view may have at most {QUERY_CHARS_MAX} characters")
 
         def lookup(database: str | None, name: str) -> Table:
-            scope = GrantScope(database or session.database or statement.table.database, name)
+            scope = ObjectName(database or session.database or statement.table.database, name)
             source = access.table(scope, TablePrivilege.SELECT)
             if source.query is not None:
                 text = f"the view '{source.full_name}' is a query and cannot be the source of a materialized view"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.transport import ROLLUP_STATUS, RefreshFailure
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
@@ -42,7 +42,7 @@ class HistoryStatements:
         self._node = services.node
         self._precision = services.node.settings.timestamp_precision
 
-    def _view(self, call: StatementCall, scope: GrantScope, privilege: TablePrivilege | None) -> Table:
+    def _view(self, call: StatementCall, scope: ObjectName, privilege: TablePrivilege | None) -> Table:
         view = TableAccess(self._node, call.session).table(scope, privilege)
         st.check_kind(view, st.RelationKind.MATERIALIZED_VIEW)
         return view

@@ -270,16 +270,16 @@ class RollupJobs:
         count = sum(item.failure is not None and item.failure.is_lasting for item in self.progress.values())
         advice = "see last_error in information_schema.materialized_views"
         if count:
-            yield Finding(True, f"{count} of {len(self.progress)} materialized views cannot be refreshed", advice)
+            yield Finding.problem(f"{count} of {len(self.progress)} materialized views cannot be refreshed", advice)
         defects = [(item.view.full_name, defect) for item in self.progress.values() if (defect := self._defect(item))]
         for state, problem in ((STUCK, "are stuck and ignore new rows"), (INCOMPLETE, "have gaps in their history")):
             if names := [name for name, defect in defects if defect.state == state and not defect.is_suspect]:
                 listed = ", ".join(names[:VIEWS_NAMED_MAX])
                 what = f"{len(names)} of {len(self.progress)} materialized views {problem} ({listed})"
-                yield Finding(True, what, advice)
+                yield Finding.problem(what, advice)
         if names := [item.view.full_name for item in self.progress.values() if self._stays_suspect(item)]:
             what = f"materialized views may have wrong values from release 0.6.0 ({', '.join(names)})"
-            yield Finding(True, what, "recompute or accept them; see docs/upgrade-notes.md, Wrong values of 0.6.0")
+            yield Finding.problem(what, "recompute or accept them; see docs/upgrade-notes.md, Wrong values of 0.6.0")
 
     def _stays_suspect(self, progress: ViewProgress) -> bool:
         """Return whether a view has suspect windows that are frozen, or that it cannot refresh."""

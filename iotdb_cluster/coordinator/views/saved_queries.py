@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
@@ -62,7 +62,7 @@ class SavedQueryStatements:
             return None
 
         def lookup(database: str | None, name: str) -> Table:
-            scope = GrantScope(database or session.database or statement.table.database, name)
+            scope = ObjectName(database or session.database or statement.table.database, name)
             return access.readable_table(scope)
 
         def analyze() -> tuple[ViewPlan, str]:

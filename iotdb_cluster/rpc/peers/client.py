@@ -220,8 +220,8 @@ class PeerClient:
         if self._stream is not None:
             return None
         if self.refusal is not None:
-            return Finding(True, self._reason(), _CHECK_RESPONDER)
-        return Finding(True, self._reason(), _CHECK_DNS) if self._host.problem else None
+            return Finding.problem(self._reason(), _CHECK_RESPONDER)
+        return Finding.problem(self._reason(), _CHECK_DNS) if self._host.problem else None
 
     def _reason(self) -> str:
         return "; ".join(dict.fromkeys(filter(None, (self._failure, self._host.problem)))) or "no response yet"

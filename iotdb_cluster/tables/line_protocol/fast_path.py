@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import Block, Devices, Tablet
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import Column, Int64Array, factorize
@@ -110,7 +110,7 @@ class LineConverter:
     """Converts lines to blocks for one version of a table that line protocol has claimed."""
 
     def __init__(self, table: Table) -> None:
-        self.table, self.scope, self.layout = table, GrantScope(table.database, table.name), tag_layout(table)
+        self.table, self.scope, self.layout = table, ObjectName(table.database, table.name), tag_layout(table)
         self.fields = {
             spelling: column
             for spelling, column in plain_columns(table).items()

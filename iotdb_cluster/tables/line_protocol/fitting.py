@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import client_shape
 from iotdb_cluster.common.columns import (
     Array,
@@ -363,7 +363,7 @@ class _Fitter:
 
 
 def table_rows(
-    lines: Lines, table: GrantScope, columns: Mapping[LineKey, TableColumn], *, sparse: bool = True
+    lines: Lines, table: ObjectName, columns: Mapping[LineKey, TableColumn], *, sparse: bool = True
 ) -> Iterator[tuple[Array, TableRows]]:
     """Yield the accepted lines as rows, with their indexes in `lines`. `columns` are those of `fit`.
 
@@ -378,7 +378,7 @@ def table_rows(
         yield indexes, _pivot(lines, indexes, table, columns)
 
 
-def _pivot(lines: Lines, indexes: Int64Array, table: GrantScope, columns: Mapping[LineKey, TableColumn]) -> TableRows:
+def _pivot(lines: Lines, indexes: Int64Array, table: ObjectName, columns: Mapping[LineKey, TableColumn]) -> TableRows:
     """Pivot the values of the selected lines into table columns."""
     rows, keys, values = lines.rows, lines.columns, lines.values
     if len(indexes) < len(lines.numbers):

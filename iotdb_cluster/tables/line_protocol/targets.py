@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import msgspec
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MIN, TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.value_types import ClientType
@@ -23,7 +23,7 @@ NEW_TABLE = {TIME_COLUMN: TableColumn(TIME_COLUMN, ClientType.TIMESTAMP, Categor
 class LineTarget(msgspec.Struct, frozen=True):
     """The table for the lines of a source, and the rules that apply to them."""
 
-    scope: GrantScope
+    scope: ObjectName
     source: LineSource
     columns: Mapping[str, TableColumn]
     precision: str
@@ -41,13 +41,13 @@ class LineTarget(msgspec.Struct, frozen=True):
 def legacy_target(database: str, source: LineSource, precision: str) -> LineTarget:
     """Return the target that a server before release 0.4 uses, without its columns."""
     source = LineSource(source.database, source.policy or DEFAULT_POLICY, legacy_name(source.measurement))
-    scope = GrantScope(database, source.measurement.lower())
+    scope = ObjectName(database, source.measurement.lower())
     return LineTarget(scope, source, NEW_TABLE, precision, stores_apart=False, keeps_backslashes=False)
 
 
-def table_scope(database: str, table: str) -> GrantScope:
-    """Return the `GrantScope` that identifies a table, so that client code need not import `auth`."""
-    return GrantScope(database, table)
+def table_scope(database: str, table: str) -> ObjectName:
+    """Return the `ObjectName` that identifies a table, so that client code need not import `auth`."""
+    return ObjectName(database, table)
 
 
 def add_suffix(name: str, suffix: object) -> str:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from msgspec import UNSET, structs
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.mqtt_rules import DEVICE_COLUMNS_DEFAULT, TABLE_COLUMNS_BY_RULES_MAX, MqttRule
 from iotdb_cluster.common.postgres.quoting import quote_string
@@ -24,7 +24,7 @@ _REST = re.compile(r"\{\w+#\}|#")
 _ALIAS = re.compile(r"\s+as\s+", re.IGNORECASE)
 
 
-def define_rule(name: str, topic: str, table: GrantScope, options: Mapping[str, str]) -> MqttRule:
+def define_rule(name: str, topic: str, table: ObjectName, options: Mapping[str, str]) -> MqttRule:
     """Return a valid rule, except that its zone is not checked. Raises CallerError."""
     for option, value in options.items():
         if option not in _OPTIONS:

@@ -9,7 +9,7 @@ from typing import NoReturn, TypeAlias
 
 from lark.lexer import Token
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import join_path, split_path
@@ -163,7 +163,7 @@ class DefinitionRules:
     def create_table(
         self,
         if_not_exists: bool,
-        table: GrantScope,
+        table: ObjectName,
         columns: tuple[ColumnSpec, ...],
         comment: str | None,
         properties: Properties,
@@ -174,7 +174,7 @@ class DefinitionRules:
         self,
         replace: bool,
         if_not_exists: bool,
-        table: GrantScope,
+        table: ObjectName,
         columns: tuple[ColumnSpec, ...],
         comment: str | None,
         restrict: bool,
@@ -198,7 +198,7 @@ class DefinitionRules:
         self,
         replace: bool,
         if_not_exists: bool,
-        table: GrantScope,
+        table: ObjectName,
         comment: str | None,
         properties: Properties,
         source: Token,
@@ -212,7 +212,7 @@ class DefinitionRules:
         self,
         replace: bool,
         if_not_exists: bool,
-        table: GrantScope,
+        table: ObjectName,
         comment: str | None,
         properties: Properties,
         query: Token,
@@ -249,28 +249,28 @@ class DefinitionRules:
         return partial(changes.SetTableTtl, ttl_ms=ttl_ms), ()
 
     def alter_table(
-        self, kind: RelationKind | None, if_exists: bool, table: GrantScope, alteration: Alteration
+        self, kind: RelationKind | None, if_exists: bool, table: ObjectName, alteration: Alteration
     ) -> Define:
         change, columns = alteration
         target = change(table.database, table=table.table, if_exists=if_exists, only_view=kind is RelationKind.VIEW)
         return Define(target, columns, kind=kind)
 
-    def drop_table(self, kind: RelationKind | None, if_exists: bool, table: GrantScope) -> Define:
+    def drop_table(self, kind: RelationKind | None, if_exists: bool, table: ObjectName) -> Define:
         change = changes.DropTable(
             table.database, table=table.table, if_exists=if_exists, only_view=kind is RelationKind.VIEW
         )
         return Define(change, kind=kind or RelationKind.TABLE)
 
-    def comment_on_table(self, kind: RelationKind | None, table: GrantScope, comment: str | None) -> Define:
+    def comment_on_table(self, kind: RelationKind | None, table: ObjectName, comment: str | None) -> Define:
         database, name = table
         return Define(
             changes.SetComment(database, table=name, only_view=kind is RelationKind.VIEW, column=None, comment=comment),
             kind=kind,
         )
 
-    def dotted(self, *names: Token) -> tuple[GrantScope, str]:
+    def dotted(self, *names: Token) -> tuple[ObjectName, str]:
         return resolve_table(*names[:-1]), fold_name(names[-1])
 
-    def comment_on_column(self, column: tuple[GrantScope, str], comment: str | None) -> Define:
+    def comment_on_column(self, column: tuple[ObjectName, str], comment: str | None) -> Define:
         (database, table), name = column
         return Define(changes.SetComment(database, table=table, column=name, comment=comment))

@@ -8,7 +8,7 @@ from typing import TypeAlias
 
 from lark.lexer import Token
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.link_addresses import ADDRESS_CHARS_MAX, center_url, proxy_url
 from iotdb_cluster.common.link_records import DELETES_PER_DAY, Link, LinkOptions, Site
@@ -129,7 +129,7 @@ class LinkRules:
     def linked_database(self, name: Token) -> _Scope:
         return fold_name(name), None
 
-    def linked_tables(self, *tables: GrantScope) -> _Scope:
+    def linked_tables(self, *tables: ObjectName) -> _Scope:
         if len({table.database for table in tables}) > 1:
             raise semantic_error("the tables of a link must be in one database: create a link for each database")
         return tables[0].database, tuple(sorted({table.table for table in tables}))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import SOURCE, ParseSource
 from iotdb_cluster.sql.times import ParseContext
@@ -31,6 +31,6 @@ def current_database() -> str:
     return source.database
 
 
-def resolve_table(*names: str) -> GrantScope:
+def resolve_table(*names: str) -> ObjectName:
     """Return the table that is written as `table` or as `database.table`."""
-    return GrantScope(fold_name(names[0]) if len(names) > 1 else current_database(), fold_name(names[-1]))
+    return ObjectName(fold_name(names[0]) if len(names) > 1 else current_database(), fold_name(names[-1]))

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from iotdb_cluster.auth import GroupedPrivilege
 from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED, SHORTHANDS
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES
 from iotdb_cluster.common.limits import INT64_MIN
@@ -25,7 +25,7 @@ from iotdb_cluster.tables.mqtt.definitions import check_filter, define_rule
 from iotdb_cluster.tables.parsing.names import current_database, fold_name, resolve_table
 from iotdb_cluster.tables.parsing.values import date_time, value_rows
 
-_Clauses: TypeAlias = tuple[str, GrantScope, dict[str, str]]
+_Clauses: TypeAlias = tuple[str, ObjectName, dict[str, str]]
 
 _MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _GLOBAL = tuple(privilege.value for privilege in GroupedPrivilege if privilege not in PATH_SCOPED)
@@ -43,7 +43,7 @@ class MqttStatementRules:
     def mqtt_option(self, name: Token, _: Token, value: Token) -> tuple[str, str]:
         return fold_name(name), unquote(value)
 
-    def mqtt_clauses(self, topic: Token, table: GrantScope, *options: tuple[str, str]) -> _Clauses:
+    def mqtt_clauses(self, topic: Token, table: ObjectName, *options: tuple[str, str]) -> _Clauses:
         if len(dict(options)) < len(options):
             raise semantic_error("an option is specified twice")
         return unquote(topic), table, dict(options)
@@ -96,7 +96,7 @@ class CommonRules:
         kind = st.RelationKind(" ".join(keywords).upper())
         return None if kind is st.RelationKind.TABLE else kind
 
-    def table(self, *names: Token) -> GrantScope:
+    def table(self, *names: Token) -> ObjectName:
         return resolve_table(*names)
 
     def names(self, *names: Token) -> tuple[str, ...]:
@@ -130,14 +130,14 @@ class SessionRules:
         where = "" if database is None else f" WHERE database = {quote_string(fold_name(database))}"
         return st.TableSelect(f"SELECT * FROM {INFORMATION_SCHEMA}.materialized_views{where}")
 
-    def describe(self, table: GrantScope, details: bool) -> st.Describe:
+    def describe(self, table: ObjectName, details: bool) -> st.Describe:
         return st.Describe(table, details)
 
-    def show_create(self, kind: st.RelationKind | None, table: GrantScope) -> st.ShowCreate:
+    def show_create(self, kind: st.RelationKind | None, table: ObjectName) -> st.ShowCreate:
         return st.ShowCreate(table, kind)
 
     def show_create_database(self, name: Token) -> st.ShowCreate:
-        return st.ShowCreate(GrantScope(fold_name(name)))
+        return st.ShowCreate(ObjectName(fold_name(name)))
 
     def show_current(self, _: Token, subject: Token) -> st.ShowCurrent:
         return st.ShowCurrent(subject.upper())
@@ -164,12 +164,12 @@ class RowRules:
             raise semantic_error("a column is named twice in the INSERT")
         return names
 
-    def insert_values(self, table: GrantScope, columns: tuple[str, ...] | None, rest: Token) -> st.TableInsertStatement:
+    def insert_values(self, table: ObjectName, columns: tuple[str, ...] | None, rest: Token) -> st.TableInsertStatement:
         rows = value_rows(SOURCE.get().text, rest.start_pos or 0)
         expressions = dict.fromkeys(text for row in rows for kind, text in row if kind is st.CellKind.EXPRESSION)
         return st.TableInsertStatement(table, columns, rows, expressions=tuple(expressions))
 
-    def insert_query(self, table: GrantScope, columns: tuple[str, ...] | None, query: Token) -> st.TableInsertStatement:
+    def insert_query(self, table: ObjectName, columns: tuple[str, ...] | None, query: Token) -> st.TableInsertStatement:
         return st.TableInsertStatement(table, columns, query=query.strip())
 
     def assignments(self, *tokens: Token) -> tuple[tuple[str, str], ...]:
@@ -178,23 +178,23 @@ class RowRules:
             raise semantic_error("a column is set twice in the UPDATE")
         return pairs
 
-    def update(self, table: GrantScope, assignments: tuple[tuple[str, str], ...], where: str | None) -> st.Update:
+    def update(self, table: ObjectName, assignments: tuple[tuple[str, str], ...], where: str | None) -> st.Update:
         return st.Update(table, assignments, where)
 
-    def delete(self, table: GrantScope, where: str | None) -> st.Delete:
+    def delete(self, table: ObjectName, where: str | None) -> st.Delete:
         return st.Delete(table, where)
 
     def forget_corrections(
-        self, kind: st.RelationKind | None, if_exists: bool, table: GrantScope
+        self, kind: st.RelationKind | None, if_exists: bool, table: ObjectName
     ) -> st.ForgetCorrections:
         if if_exists or kind in (st.RelationKind.VIEW, st.RelationKind.MATERIALIZED_VIEW):
             raise syntax_error("expected ALTER TABLE name FORGET CORRECTIONS")
         return st.ForgetCorrections(table)
 
-    def delete_devices(self, table: GrantScope, where: str | None) -> st.DeleteDevices:
+    def delete_devices(self, table: ObjectName, where: str | None) -> st.DeleteDevices:
         return st.DeleteDevices(table, where)
 
-    def count_devices(self, table: GrantScope, where: str | None) -> st.CountTableDevices:
+    def count_devices(self, table: ObjectName, where: str | None) -> st.CountTableDevices:
         return st.CountTableDevices(table, where)
 
     def offset(self, count: Token) -> tuple[str, int | None]:
@@ -204,7 +204,7 @@ class RowRules:
         return "limit", None if count is None else _integer(count)
 
     def show_devices(
-        self, table: GrantScope, where: str | None, *clauses: tuple[str, int | None]
+        self, table: ObjectName, where: str | None, *clauses: tuple[str, int | None]
     ) -> st.ShowTableDevices:
         return st.ShowTableDevices(table, where, dict(clauses).get("offset") or 0, dict(clauses).get("limit"))
 
@@ -270,19 +270,19 @@ class ConditionRules:
 class HistoryRules:
     """Parser callbacks for the statements that refresh and freeze the windows of materialized views."""
 
-    def refresh_rollup(self, table: GrantScope, condition: st.Condition | None = None) -> st.TableStatement:
+    def refresh_rollup(self, table: ObjectName, condition: st.Condition | None = None) -> st.TableStatement:
         return (
             st.RefreshMaterializedView(table) if condition is None else st.RecomputeMaterializedView(table, condition)
         )
 
     def freeze_rollup(
-        self, kind: st.RelationKind | None, if_exists: bool, table: GrantScope, before: int | str
+        self, kind: st.RelationKind | None, if_exists: bool, table: ObjectName, before: int | str
     ) -> st.FreezeWindows:
         _require_materialized(kind, "FREEZE")
         time = date_time(before, SOURCE.get().context) if isinstance(before, str) else before
         return st.FreezeWindows(table, if_exists, max(time, INT64_MIN))
 
-    def accept_gaps(self, kind: st.RelationKind | None, if_exists: bool, table: GrantScope) -> st.AcceptGaps:
+    def accept_gaps(self, kind: st.RelationKind | None, if_exists: bool, table: ObjectName) -> st.AcceptGaps:
         _require_materialized(kind, "ACCEPT GAPS")
         return st.AcceptGaps(table, if_exists)
 
@@ -293,7 +293,7 @@ def _require_materialized(kind: st.RelationKind | None, clause: str) -> None:
 
 
 def _grant(
-    grant: bool, words: tuple[str, ...], scope: GrantScope | None, holder: tuple[bool, str], option: bool
+    grant: bool, words: tuple[str, ...], scope: ObjectName | None, holder: tuple[bool, str], option: bool
 ) -> st.Grant:
     """Build a GRANT or REVOKE. Without a scope it is global, and ALL also includes every table privilege on ANY."""
     privileges: list[TablePrivilege] = []
@@ -309,7 +309,7 @@ def _grant(
         privileges += [privilege for privilege in TablePrivilege if word in (privilege, "ALL")]
         global_names += GLOBAL_PRIVILEGES[word] if scope is None else ()
     (is_role, name), names = holder, tuple(dict.fromkeys(global_names))
-    return st.Grant(grant, is_role, name, tuple(dict.fromkeys(privileges)), scope or GrantScope(), names, option)
+    return st.Grant(grant, is_role, name, tuple(dict.fromkeys(privileges)), scope or ObjectName(), names, option)
 
 
 def _with_condition(grant: st.Grant, words: tuple[str, ...], condition: TagCondition) -> st.Grant:
@@ -325,14 +325,14 @@ def _with_condition(grant: st.Grant, words: tuple[str, ...], condition: TagCondi
 class PrivilegeRules:
     """Parser callbacks for GRANT, REVOKE and LIST PRIVILEGES."""
 
-    def scope(self, scope: GrantScope | None = None) -> GrantScope | None:
+    def scope(self, scope: ObjectName | None = None) -> ObjectName | None:
         return scope
 
-    def any_scope(self) -> GrantScope:
-        return GrantScope()
+    def any_scope(self) -> ObjectName:
+        return ObjectName()
 
-    def database_scope(self, name: Token) -> GrantScope:
-        return GrantScope(fold_name(name))
+    def database_scope(self, name: Token) -> ObjectName:
+        return ObjectName(fold_name(name))
 
     def holder(self, kind: Token, name: Token) -> tuple[bool, str]:
         return kind.upper() == "ROLE", unquote(name)
@@ -340,7 +340,7 @@ class PrivilegeRules:
     def grant(
         self,
         words: tuple[str, ...],
-        scope: GrantScope | None,
+        scope: ObjectName | None,
         condition: TagCondition,
         holder: tuple[bool, str],
         option: bool,
@@ -351,7 +351,7 @@ class PrivilegeRules:
         self,
         option: bool,
         words: tuple[str, ...],
-        scope: GrantScope | None,
+        scope: ObjectName | None,
         condition: TagCondition,
         holder: tuple[bool, str],
     ) -> st.Grant:

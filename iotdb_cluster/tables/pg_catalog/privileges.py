@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.pg_catalog.object_names import name_with_oid, role_oids
 from iotdb_cluster.tables.pg_catalog.relations import PUBLIC, SCHEMA_OIDS
@@ -53,7 +53,7 @@ def has_table_privilege(catalog: SessionCatalog, role: CatalogRole, oid: int, pr
         return None
     if relation.table is None:
         return role.name == catalog.owner or ("SELECT", False) in requested
-    scope = GrantScope(catalog.session.database, relation.name)
+    scope = ObjectName(catalog.session.database, relation.name)
     return any(catalog.has_privilege(role, TABLE_PRIVILEGES[name], scope, to_grant=grant) for name, grant in requested)
 
 
@@ -84,7 +84,7 @@ def has_database_privilege(catalog: SessionCatalog, role: CatalogRole, key: str 
 
 def _may_create(catalog: SessionCatalog, role: CatalogRole, database: str, requested: list[tuple[str, bool]]) -> bool:
     return any(
-        name == "CREATE" and catalog.has_privilege(role, TablePrivilege.CREATE, GrantScope(database), to_grant=grant)
+        name == "CREATE" and catalog.has_privilege(role, TablePrivilege.CREATE, ObjectName(database), to_grant=grant)
         for name, grant in requested
     )
 

@@ -8,7 +8,7 @@ from functools import cached_property
 from typing import NamedTuple, Protocol
 
 from iotdb_cluster.auth.state import AuthState
-from iotdb_cluster.auth.table_privileges import GrantScope, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common.postgres.queries import PostgresSession
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Database, Table
 from iotdb_cluster.tables.grant_coverage import missing_tags
@@ -94,7 +94,7 @@ class SessionCatalog:
         names = self._auth.roles_of(member.name) if member.is_user else ()
         return [self.roles[name] for name in names if name in self.roles]
 
-    def has_privilege(self, role: CatalogRole, privilege: TablePrivilege, scope: GrantScope, *, to_grant: bool) -> bool:
+    def has_privilege(self, role: CatalogRole, privilege: TablePrivilege, scope: ObjectName, *, to_grant: bool) -> bool:
         """Return whether a role has a privilege, at least for some devices. Tools hide tables without one."""
         holder = role.name, not role.is_user
         if role.name == self.owner or any(
@@ -112,7 +112,7 @@ class SessionCatalog:
 
     def may_connect(self, role: CatalogRole, database: str) -> bool:
         by_tag = any(grants.touches(database) for grants in self._auth.tag_grants(role.name).values())
-        return role.is_user and (by_tag or self._auth.sees_table(role.name, GrantScope(database)))
+        return role.is_user and (by_tag or self._auth.sees_table(role.name, ObjectName(database)))
 
     @cached_property
     def search_path(self) -> tuple[str, ...]:

@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import Devices, client_shape
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.errors import CallerError
@@ -153,7 +153,7 @@ def rows_of(table: Table, columns: Sequence[TableColumn], times: Any, values: Se
     shape = client_shape(tuple(column.name for column in columns), tuple(column.type for column in columns))
     categories = tuple(column.category for column in columns)
     return TableRows(
-        GrantScope(table.database, table.name), shape, categories, np.asarray(times, np.int64), list(values)
+        ObjectName(table.database, table.name), shape, categories, np.asarray(times, np.int64), list(values)
     )
 
 

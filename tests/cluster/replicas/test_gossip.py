@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.cluster.multiraft.outbox import Channel
-from iotdb_cluster.cluster.replicas import Bandwidth, Links
+from iotdb_cluster.cluster.replicas import Bandwidth, PeerLinks
 from iotdb_cluster.cluster.replicas.gossip import APPLIED_STALE_MS, GOSSIP_MS, STALE_MS, Gossip, LowWaterMarks
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.messages import GOSSIP, GossipUpdate
@@ -42,7 +42,7 @@ class GossipNetwork:
             )
             self.gossip[node] = Gossip(
                 context,
-                Links(context),
+                PeerLinks(context),
                 Bandwidth(context),
                 lambda node=node: self.free[node],
                 lambda to, node=node: {"7": (node, to)},

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.auth.table_privileges import GrantScope
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.dialects.write_outcomes import exceeds_limit
 from iotdb_cluster.tables.catalog import Category, LineSource
 from iotdb_cluster.tables.line_protocol.collisions import reject_collisions
@@ -266,7 +266,7 @@ def test_first_accepted_line_determines_field_type() -> None:
     body = b'm,time=1 a="x" 1\nm a=1.5,B=t 2\nm c=1,a="x" 3\nm,t=x a=2i,c="y" 5'
     rejections, target = (
         Rejections(),
-        LineTarget(GrantScope("db", "m"), LineSource("db", "autogen", "m"), NEW_TABLE, "ns"),
+        LineTarget(ObjectName("db", "m"), LineSource("db", "autogen", "m"), NEW_TABLE, "ns"),
     )
     (lines,) = parse(body, NANOSECONDS, rejections)
     ((_, rows),) = table_rows(lines, target.scope, fit(lines, target, rejections).columns)
