@@ -21,7 +21,7 @@ class TablePrivilege(StrEnum):
 
 
 class ObjectName(NamedTuple):
-    """The target of a grant: a table, a database (`table` is empty) or all databases (both are). It need not exist."""
+    """The name of a table, a database (`table` is empty) or all databases (both are). It need not exist."""
 
     database: str = ""
     table: str = ""
