@@ -18,6 +18,7 @@ from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, subtract, unite
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope
 from iotdb_cluster.data.changed_devices import (
+    BLOCK_DEVICES_MAX,
     ChangeGrid,
     DeviceChange,
     add_change,
@@ -139,7 +140,10 @@ class ChangeTracker(msgspec.Struct):
         grid = ChangeGrid(self.source.width, self.source.origin, self.detail.step)
         for block in filter(len, blocks):
             for times, devices in block_changes(block, self.pending, grid):
-                self.add_selected(times, devices)
+                if len(devices) > BLOCK_DEVICES_MAX:
+                    self.add_ranges(times)
+                else:
+                    self.add_selected(times, devices)
 
     def add_devices(self, devices: Iterable[str]) -> None:
         if self.pending == ALL_TIME:

@@ -27,6 +27,7 @@ CHANGES_MAX = tunable(48, tests=(1,), tiny_views=3)  # in one list
 CHANGE_RANGES_MAX = tunable(64, tiny_views=2)
 PARENTS_MAX = tunable(16, tiny_views=1)  # that replace the selectors of a change; with more, it applies to all devices
 BLOCK_CHANGES_MAX = tunable(8, tiny_views=2)  # into which the devices of one block are divided
+BLOCK_DEVICES_MAX = 20_000  # more count as all devices, because comparing their names would block the event loop
 ANY_NODE = "*"
 
 

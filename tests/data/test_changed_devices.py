@@ -79,6 +79,14 @@ def test_late_device_stays_apart_from_the_fleet_in_its_block() -> None:
     assert not is_claimed(trackers, "root.a.s8.m8", 5_799)
 
 
+def test_a_very_large_block_counts_as_all_devices_at_its_times() -> None:
+    trackers = claim(ChangeTrackers())
+    write(trackers, [(f"root.db.t.s.d{number}", 5_000) for number in range(changed_devices.BLOCK_DEVICES_MAX + 1)])
+    claim(trackers)
+    assert is_claimed(trackers, "root.db.t.other.d", 5_000)
+    assert not is_claimed(trackers, "root.db.t.s.d1", 0)
+
+
 def test_backlog_of_a_large_site_concerns_no_other_site() -> None:
     trackers = claim(ChangeTrackers())
     for time in (0, 0, 3_000):
