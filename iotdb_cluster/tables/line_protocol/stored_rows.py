@@ -141,7 +141,7 @@ class _StoredRows:
         is_old = _may_be_stored(self._reader, tablet.devices, tablet.times)
         for rows, columns, stored_rows in self._scan(is_old, decoded=self._fields):
             is_taken[:, rows] = True  # a stored row keeps its marker and its remainder
-            is_taken[np.ix_(self._fields, rows)] = False
+            is_taken[np.ix_(np.array(self._fields, np.int64), rows)] = False
             for number, scanned in self._replaced:
                 is_taken[number, rows] |= columns[scanned].mask()[stored_rows]
             for number in self._fields:

@@ -19,7 +19,7 @@ _DOUBLE = struct.Struct("d")
 
 def rows_of_lines(parsed: Iterable[Lines]) -> dict[int, KeptRow]:
     """Return the accepted lines by their numbers, in ascending order."""
-    by_number = {}
+    by_number: dict[int, KeptRow] = {}
     for lines in parsed:
         times = zip(lines.times.tolist(), lines.remainders.tolist(), strict=True)
         rows = [KeptRow(time, lines.measurement, remainder=remainder) for time, remainder in times]
