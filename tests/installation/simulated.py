@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import sys
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
@@ -16,6 +17,7 @@ from typing import Any
 from unittest.mock import patch
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
+from iotdb_cluster.cluster.replicas import CopyFailures
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.runtime import job_activity
 from iotdb_cluster.runtime.world import World
@@ -33,6 +35,7 @@ from iotdb_cluster.simulation.world import Simulation
 from tests.installation.cluster import Address, Port
 from tests.installation.line import Line, LineChannel
 from tests.installation.machines import DISK_RESERVE_BYTES, GRACE_S, DiskCopy, Machines
+from tests.installation.model import Violation
 from tests.installation.plan import Plan
 from tests.installation.queries import HOUR
 from tests.installation.scenario import LIMIT_MS, Outcome, Scenario
@@ -41,6 +44,7 @@ PORTS = {"meta": nodes.META_PORT, "client": nodes.CLIENT_PORT, "web": 18080, "mq
 CENTER_NODE = 51
 POWER_CUT_SHARE = 0.7  # of the crashes
 FORGET_FAILURES_MS = 30_000  # of maintenance work that is no longer attempted
+SAME_DAMAGE_MAX = 4  # failures of one transfer; the first should make the source verify its file
 SUMMARY_ZONES = ("UTC", "Asia/Kathmandu", "Asia/Dubai")  # the last two have a midnight within the history
 SETTINGS = {"web_plain_passwords": True, "ttl_grace_ms": GRACE_S * 1000, "disk_free_min_bytes": DISK_RESERVE_BYTES}
 
@@ -162,6 +166,22 @@ def _failing_on_logged_bugs(simulation: Simulation) -> AbstractContextManager[ob
     return patch.object(logging.Logger, "exception", report)
 
 
+def _failing_on_ignored_damage(simulation: Simulation) -> AbstractContextManager[object]:
+    """Fail the run if a transfer keeps meeting the same damage. A scrub would hide that here, but can be days away."""
+    record = CopyFailures.record
+    repeats: Counter[tuple[CopyFailures, str, str]] = Counter()
+
+    def count_and_record(failures: CopyFailures, name: str, error: Exception, *args: Any, **options: Any) -> float:
+        key = (failures, name, str(error))
+        repeats[key] += 1
+        if "checksum" in str(error) and repeats[key] > SAME_DAMAGE_MAX:
+            violation = Violation("damage that a transfer has found is not repaired", f"{name}: {error}")
+            simulation.loop.call_exception_handler({"exception": violation})
+        return record(failures, name, error, *args, **options)
+
+    return patch.object(CopyFailures, "record", count_and_record)
+
+
 @contextmanager
 def _rare_collections() -> Iterator[None]:
     """Collect garbage as rarely as a real node, and once more at the end."""
@@ -183,6 +203,7 @@ def simulate(plan: Plan) -> Outcome:
         use_thresholds(_thresholds(plan)),
         Simulation(plan.seed) as simulation,
         _failing_on_logged_bugs(simulation),
+        _failing_on_ignored_damage(simulation),
     ):
         simulation.expected = lambda _, error: isinstance(error, NodeRemoved)
         center_settings = plan.center_settings | {"partition_interval_ms": 5 * HOUR}
