@@ -688,6 +688,7 @@ class PublishTables(_Command, tag="publish_tables", omit_defaults=True):
     attempt: int
     database: Database
     granted_tags: tuple[GrantedTags, ...] = ()  # since level 10
+    sent_names: tuple[tuple[int, LinkedTable], ...] = ()  # by link id, with the backup's table ids; since level 10
 
 
 class PublishTree(_Command, tag="publish_tree"):

@@ -58,6 +58,7 @@ class Features(NamedTuple):
     copy_reports: bool  # a node reports its room for copies of files, and its stalled transfers
     limited_senders: bool  # a sender with grants by tag shares the tables that it claims, and has a quota of columns
     inherited_renames: bool  # grants follow renamed tags into new materialized views and restored tables
+    restored_link_names: bool  # a link sends a restored table under the names that it used at the time of the backup
 
 
 FEATURE_LEVELS: Final = {
@@ -87,6 +88,7 @@ FEATURE_LEVELS: Final = {
     "copy_reports": 10,
     "limited_senders": 10,
     "inherited_renames": 10,
+    "restored_link_names": 10,
 }
 
 

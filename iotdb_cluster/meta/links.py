@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -71,6 +71,25 @@ class Links(NamedRecords[Link]):
         for link in self.all():
             self._store(replace(link, last_older_table=catalog.last_id))
 
+    def names_to_restore(self, backup: Links, tables: Iterable[Table]) -> Iterator[tuple[int, LinkedTable]]:
+        """Yield a link's id and record for each of a backup's `tables` that it sent under other names.
+
+        The records are the backup's, because this cluster may use the same ids for other tables or columns.
+        """
+        by_id = {table.id: table for table in tables}
+        saved_links = {_creation(link): link for link in backup.all()}
+        for link in self.all():
+            if (saved := saved_links.get(_creation(link))) is not None:
+                yield from ((link.id, record) for record in _renamed_records(link, saved, by_id))
+
+    def restore_names(
+        self, catalog: TableCatalog, records: Iterable[tuple[int, LinkedTable]], new_ids: Mapping[int, int]
+    ) -> None:
+        """Give the records of `names_to_restore` to the tables that have just been published."""
+        for link_id, record in records:
+            if (link := self.by_id(link_id)) is not None:
+                self._store(_with_restored_table(link, replace(record, id=new_ids[record.id]), catalog))
+
     def apply(self, index: int, command: commands.LinkCommand, catalog: TableCatalog) -> bool | None:
         match command:
             case commands.CreateLink():
@@ -136,6 +155,37 @@ def _for_backup(link: Link) -> Link:
         )
     options = replace(link.options, proxy=link.options.proxy and without_password(link.options.proxy))
     return replace(_without_identity(link), password=None, options=options, pause=pause)
+
+
+def _creation(link: Link) -> tuple[str, str, str, int]:
+    """Return what identifies a link in a backup. Its id does not, since a full restore changes that."""
+    return link.name, link.database, link.user, link.created_ms
+
+
+def _renamed_records(link: Link, saved: Link, tables: Mapping[int, Table]) -> Iterator[LinkedTable]:
+    """Yield the names under which `saved`, a backup of `link`, sent those tables that have a rename."""
+    sent_names = {record.id: record.name for record in link.tables}
+    later_names = set(sent_names.values()) - {record.name for record in saved.tables}
+    for record in saved.tables:
+        if (table := tables.get(record.id)) is None:
+            continue
+        # A table that has lost its first name to another one since the backup does not return to it.
+        is_displaced = table.name in later_names and sent_names.get(record.id) != record.name
+        name = table.name if is_displaced else record.name
+        present = {column.id: column.name for column in table.columns}
+        columns = tuple(column for column in record.columns if column[0] in present)
+        if record.name != table.name or any(present[column_id] != sent for column_id, sent in columns):
+            yield LinkedTable(record.id, name, columns, center_version=record.center_version)
+
+
+def _with_restored_table(link: Link, record: LinkedTable, catalog: TableCatalog) -> Link:
+    """Record a restored table, unless it would then share the center's table with another one."""
+    present = {table.id: table.name for table in catalog.tables(link.database)}
+    if any(other.name == record.name and other.id in present for other in link.tables):
+        if record.name != present[record.id]:
+            return link
+        record = replace(record, center_version="")  # like a new table, it has yet to displace the other one
+    return _with_table(link, record, catalog)
 
 
 def _with_progress(

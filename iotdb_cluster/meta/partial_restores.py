@@ -49,6 +49,11 @@ class PartialRestore(msgspec.Struct):
     tables: dict[int, Table] = {}
 
     @property
+    def new_ids(self) -> dict[int, int]:
+        """The new id of each table, by its id in the backup."""
+        return {table.id: new_id for new_id, table in self.tables.items()}
+
+    @property
     def storage_paths(self) -> list[str]:
         if self.subject.tree_path:
             return [self.subject.tree_path]
@@ -137,7 +142,7 @@ class PartialRestores:
         stored_ttl: Callable[[int | None], int | None],
     ) -> None:
         stored_ids = {table.id: new_id for new_id, table in restore.tables.items() if table.has_storage}
-        new_ids = {table.id: new_id for new_id, table in restore.tables.items()}
+        new_ids = restore.new_ids
         tables = [
             with_sources_moved(_relocate(table, new_id, database.name, stored_ids), database.name, new_ids, NO_SOURCE)
             for new_id, table in sorted(restore.tables.items())

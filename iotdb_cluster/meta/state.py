@@ -708,6 +708,7 @@ class MetaState:
                 restores.publish_tables(self.tables, databases, index, restore, command.database, self._stored_ttl)
                 tag_grants.bind_granted_tags(self.auth, self.tables, command.database.name, command.granted_tags)
                 self.links.record_restored_tables(self.tables)
+                self.links.restore_names(self.tables, command.sent_names, restore.new_ids)
             case commands.PublishTree(definitions=definitions):
                 merged = definitions.merged_with(self.ttl_rules, self.templates)
                 restores.publish_tree(databases, index, command.attempt, self._stored_ttl(definitions.ttl_ms))

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 import zstandard
 
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import command_codec, commands
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.simulation.file_loss import DiskImage, put_back
 from iotdb_cluster.simulation.nodes import send_nodetool_command
 from tests.support.link_ends import BACKUP
@@ -79,13 +81,13 @@ def test_restored_links_are_paused_and_restored_sites_compare_everything(source:
         assert (site.user, site.connection, site.history, site.table("pumps").horizon) == ("north_gw", None, "", 77)
 
 
-def restore_table(pair: LinkedClusters, cluster: ScriptedCluster, backup: DiskImage) -> None:
-    """Drop the table `meters`, and restore it alone."""
-    cluster("DROP TABLE meters")
+def restore_table(pair: LinkedClusters, cluster: ScriptedCluster, backup: DiskImage, table: str = "meters") -> None:
+    """Drop a table, and restore it alone."""
+    cluster(f"DROP TABLE IF EXISTS {table}")
     name = cluster.members[0]
     put_back(pair.simulation.nodes[name].disk, backup, BACKUP)
     send = partial(send_nodetool_command, pair.simulation.world("admin"), name)
-    job = pair.run(send("restore", directory=BACKUP, database=cluster.database, table="meters"))
+    job = pair.run(send("restore", directory=BACKUP, database=cluster.database, table=table))
     while not job.get("ended"):
         pair.wait(200)
         job = pair.run(send("job"))
@@ -147,3 +149,107 @@ def test_a_write_into_a_restored_table_reverts_no_correction_of_its_minute(pair:
     pair.edge("ALTER LINK center RESUME")
     pair.flush()
     assert pair.center("SELECT time, kw FROM meters ORDER BY time") == [(1, 10), (2, 20), (3, 3)]
+
+
+# --- renames ----------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def renamed() -> Iterator[LinkedClusters]:
+    """A linked database whose table `meters (meter, power)` is `m (meter, kw)` at the center."""
+    with LinkedClusters() as clusters:
+        clusters.edge("CREATE TABLE m (meter TAG, kw DOUBLE)")
+        clusters.edge("INSERT INTO m VALUES (1, 'a', 1)")
+        clusters.link()
+        clusters.flush()
+        clusters.edge("ALTER TABLE m RENAME TO meters")
+        clusters.edge("ALTER TABLE meters RENAME COLUMN kw TO power")
+        yield clusters
+
+
+def center_values(pair: LinkedClusters) -> dict[str, list[tuple[object, ...]]]:
+    """Flush the link, and return the fields of all rows at the center, by table."""
+    pair.flush()
+    tables = [row[0] for row in pair.center("SHOW TABLES")]
+    return {name: [row[3:] for row in pair.center(f"SELECT * FROM {name} ORDER BY time")] for name in tables}
+
+
+def test_restored_table_keeps_its_first_names_and_takes_nothing_from_the_center(pair: LinkedClusters) -> None:
+    pair.edge("ALTER TABLE meters RENAME COLUMN kw TO power")
+    pair.edge("ALTER TABLE meters RENAME COLUMN meter TO device")
+    pair.edge("ALTER TABLE meters RENAME TO loads")
+    backup = pair.run(pair.edge.back_up())
+    pair.edge("UPDATE loads SET power = 20 WHERE time = 2")
+    for time in (3, 4):
+        pair.flush()
+        restore_table(pair, pair.edge, backup, "loads")
+        pair.edge(f"ALTER TABLE loads ADD COLUMN extra{time} DOUBLE")  # both get the same id
+        pair.edge(f"INSERT INTO loads VALUES ({time}, 'a', {time}, 7)")
+        pair.edge("DELETE FROM loads WHERE time = 1")
+    assert center_values(pair) == {"meters": [(1, None, None), (20, None, None), (3, 7, None), (4, None, 7)]}
+
+
+def test_restored_tables_with_swapped_names_stay_apart(renamed: LinkedClusters) -> None:
+    renamed.edge("CREATE TABLE n (meter TAG, kw DOUBLE)")
+    renamed.flush()
+    renamed.edge("ALTER TABLE n RENAME TO m")
+    renamed.edge("ALTER TABLE meters RENAME TO n")
+    backup = renamed.run(renamed.edge.back_up())
+    for time, table in enumerate("mnmn", 2):
+        restore_table(renamed, renamed.edge, backup, table)
+        renamed.edge(f"INSERT INTO {table} VALUES ({time}, 'a', {time})")
+        renamed.flush()
+    assert center_values(renamed) == {"m": [(1,), (3,), (5,)], "n": [(2,), (4,)]}
+
+
+def test_restored_table_does_not_share_its_first_name_with_the_original(renamed: LinkedClusters) -> None:
+    backup = renamed.run(renamed.edge.back_up())
+    renamed.edge("ALTER TABLE meters RENAME TO original")
+    restore_table(renamed, renamed.edge, backup)
+    renamed.edge("INSERT INTO original VALUES (2, 'a', 2)")
+    renamed.edge("INSERT INTO meters VALUES (3, 'a', 3)")
+    assert center_values(renamed) == {"m": [(1,), (2,)], "meters": [(1,), (3,)]}
+
+
+def test_restored_table_that_displaces_the_original_keeps_its_columns(pair: LinkedClusters) -> None:
+    pair.edge("ALTER TABLE meters RENAME COLUMN kw TO power")
+    backup = pair.run(pair.edge.back_up())
+    pair.edge("ALTER TABLE meters RENAME TO original")
+    restore_table(pair, pair.edge, backup)
+    pair.edge("INSERT INTO original VALUES (3, 'a', 3)")
+    pair.edge("INSERT INTO meters VALUES (4, 'a', 4)")
+    assert center_values(pair) == {"meters": [(1,), (2,), (4,)], "original": [(1,), (2,), (3,)]}
+
+
+def test_restored_table_does_not_return_to_a_name_that_it_has_lost(renamed: LinkedClusters) -> None:
+    backup = renamed.run(renamed.edge.back_up())
+    renamed.edge("CREATE TABLE m (meter TAG, kw DOUBLE)")
+    renamed.flush()
+    renamed.edge("DROP TABLE m")
+    restore_table(renamed, renamed.edge, backup)
+    renamed.edge("INSERT INTO meters VALUES (2, 'a', 2)")
+    assert center_values(renamed) == {"m": [(1,)], "meters": [(1,), (2,)]}
+
+
+def test_newer_link_takes_no_names_from_the_backup(renamed: LinkedClusters) -> None:
+    backup = renamed.run(renamed.edge.back_up())
+    renamed.edge("DROP LINK center")
+    renamed.link()
+    renamed.flush()
+    restore_table(renamed, renamed.edge, backup)
+    renamed.edge("INSERT INTO meters VALUES (2, 'a', 2)")
+    assert center_values(renamed) == {"m": [(1,)], "meters": [(1,), (2,)]}
+
+
+def test_names_are_not_logged_until_all_nodes_can_apply_them() -> None:
+    previous_release = patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL)
+    decoding = patch.object(command_codec, "decode", wraps=command_codec.decode)
+    with previous_release, decoding as decode, LinkedClusters() as pair:
+        pair.edge("CREATE TABLE m (meter TAG, kw DOUBLE)")
+        pair.link()
+        pair.flush()
+        pair.edge("ALTER TABLE m RENAME TO meters")
+        restore_table(pair, pair.edge, pair.run(pair.edge.back_up()))
+    log = b"".join(call.args[1] for call in decode.call_args_list)
+    assert b"publish_tables" in log
+    assert b"sent_names" not in log

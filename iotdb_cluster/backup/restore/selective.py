@@ -168,7 +168,11 @@ class SelectiveRestore:
         ]
         self._warnings = [tags.warning for tags in inherited if tags.warning]
         bindings = tuple(binding for tags in inherited for binding in tags.bindings)
-        await _propose(self._node, commands.PublishTables(self._attempt, database, bindings))
+
+        state = self._node.meta.state
+        keeps_names = target == source.name and state.features.restored_link_names
+        sent_names = tuple(state.links.names_to_restore(self._backup.links, tables)) if keeps_names else ()
+        await _propose(self._node, commands.PublishTables(self._attempt, database, bindings, sent_names))
         return [f"{target}.{table.name}" for table in tables]
 
     def _with_valid_owner(self, table: Table) -> Table:

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import nullcontext
 from copy import deepcopy
 from random import Random
 
 from iotdb_cluster.backup.restore.reasons import InsertReason
 from tests.installation.checks import Reader, names_in, refresh_views
 from tests.installation.cluster import Cluster
-from tests.installation.installation import FIRST_NAMES, Backup, Installation
-from tests.installation.model import Row, Violation, check_rows
+from tests.installation.installation import Backup, Installation
+from tests.installation.model import Violation, check_rows
 from tests.installation.sessions import Sessions, password_of
 from tests.installation.steps.registry import Subject, step
 
@@ -95,31 +94,7 @@ async def restore_copy(installation: Installation, rng: Random) -> None:
     await installation.edge.execute("DROP DATABASE IF EXISTS rescued")
 
 
-async def _rename_all(edge: Sessions, old: dict[str, str], new: dict[str, str]) -> None:
-    if old["table"] != new["table"]:
-        await edge.execute(f"ALTER TABLE IF EXISTS {old['table']} RENAME TO {new['table'].removeprefix('cold.')}")
-    for column in Row._fields[1:]:
-        if old[column] != new[column]:
-            await edge.execute(f"ALTER TABLE {new['table']} RENAME COLUMN IF EXISTS {old[column]} TO {new[column]}")
-
-
-@asynccontextmanager
-async def _keeping_names_at_center(installation: Installation) -> AsyncIterator[None]:
-    """Let the link first see a restored table under the names that the center has, as the manual advises."""
-    edge = installation.edge
-    names = installation.defined.names
-    if names == FIRST_NAMES:
-        yield
-        return
-    await edge.execute("ALTER LINK up PAUSE")
-    yield
-    await _rename_all(edge, names, FIRST_NAMES)
-    await edge.execute("ALTER LINK up RESUME")
-    await edge.execute("FLUSH LINK up")
-    await _rename_all(edge, FIRST_NAMES, names)
-
-
-@step(changes=Subject.BACKUP | Subject.TABLE | Subject.LINK, needs=DEFINITIONS, needs_upgrade=True)
+@step(changes=Subject.BACKUP | Subject.TABLE, needs=DEFINITIONS, needs_upgrade=True)
 async def drop_and_restore_table(installation: Installation, rng: Random) -> None:
     backup = await _take_backup(installation)
     with installation.refusing():
@@ -127,8 +102,7 @@ async def drop_and_restore_table(installation: Installation, rng: Random) -> Non
         go_back_to(installation, backup)
         await asyncio.sleep(rng.uniform(0, 2))
         table = installation.defined.names["table"].removeprefix("cold.")
-        async with _keeping_names_at_center(installation):
-            await restore_latest(installation.edge, rng, "exists", database="cold", table=table)
+        await restore_latest(installation.edge, rng, "exists", database="cold", table=table)
     await installation.replay()
     await installation.define_views()
 
