@@ -69,6 +69,8 @@ def main(
 ) -> None:
     """Run simulated clusters. If a seed fails, print its last events and how to repeat it, and exit with 1."""
     if preset := "links" if links else "outages" if outages else "mistakes" if mistakes else "":
+        if not (PACKAGE.parent / "tests" / "installation").is_dir():
+            raise click.UsageError(f"--{preset} needs the project's tests: run it in a clone of the source")
         values = {"preset": preset, "seed": seed, "seeds": seeds or 1, "jobs": jobs, "minutes": minutes}
         values |= {"precision": precision, "log": level or "CRITICAL"}
         options = [f"--{name}={value}" for name, value in values.items()] + ["--keep-going"] * keep_going
