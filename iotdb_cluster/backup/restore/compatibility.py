@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.meta import Features
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
-from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.tables.catalog import Table
 
 NAMES_SHOWN_MAX = 5
