@@ -228,6 +228,8 @@ class Round(ExitStack):
             for writer in WRITERS:
                 error = writer(north, [(self._time, "west", "u9", 1.5)])
                 assert error == "" if rows else "No permissions" in error, (change, writer, error)
+            # Only an account without any grant must keep its messages itself.
+            assert [each.limited.unacknowledged for each in self._customers] == [2 if rows is None else 0, 0], change
             for port in (Ports.thrift, Ports.prepared, Ports.rest, Ports.postgres):
                 got = port(north, query)
                 assert "No permissions" in got.error if rows is None else got[1:] == (rows, ""), (change, port, got)

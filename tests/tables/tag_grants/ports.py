@@ -40,7 +40,9 @@ class Ports(ExitStack):
         self._login = f"{user}:{password}"
         self._thrift = self.enter_context(closing(TableClient(node.cluster.ports[0], database, "UTC", user, password)))
         self._http = self.enter_context(closing(HttpCaller(node.cluster.member(1).web_port)))
-        self._mqtt = self.enter_context(closing(mqtt_packets.Link(mqtt_port, mqtt_packets.connect(5, user))))
+        self._mqtt_login = mqtt_port, mqtt_packets.connect(5, user)
+        self._mqtt = self.enter_context(closing(mqtt_packets.Link(*self._mqtt_login)))
+        self.unacknowledged = 0  # MQTT messages
         url = node.url(database, user, password)
         self._postgres = self.enter_context(psycopg.connect(url, autocommit=True, prepare_threshold=0))
 
@@ -119,6 +121,10 @@ class Ports(ExitStack):
 
     def _publish(self, topic: str, payload: str) -> str:
         response = self._mqtt.exchange(mqtt_packets.publish(1, payload.encode(), topic=topic, properties=b"\0"))
+        if response == b"\xe0\x02\x87\x00":  # DISCONNECT: not authorized
+            self.unacknowledged += 1
+            self._mqtt = self.enter_context(closing(mqtt_packets.Link(*self._mqtt_login)))
+            return "No permissions"
         assert response[:1] == b"\x40", response
         return {b"": "", b"\0": "", b"\x87": "No permissions"}[response[4:5]]
 
