@@ -16,7 +16,7 @@ _COLUMNS = (
     ("sample", ClientType.STRING, Category.FIELD),
     ("error", ClientType.STRING, Category.FIELD),
     ("content", ClientType.STRING, Category.FIELD),
-    ("bytes", ClientType.INT64, Category.FIELD),  # what counts towards the quotas; 0 once it is replayed
+    ("bytes", ClientType.INT64, Category.FIELD),  # counts towards the quotas; 0 once replayed, -1 if superseded
 )
 # The id is the same in all clusters, so that a full restore can add a backup's messages to those of its target.
 KEPT_TABLE = Table(

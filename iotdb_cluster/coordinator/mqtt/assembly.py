@@ -44,7 +44,7 @@ class MqttComponents:
         fills = services.writes.filling()
         filled_tables = tables.writing_through(fills, EmptyAttributeWriter(node, services.catalog, services.schema))
         replaying = _writers(node, privileges, filled_tables, LineWriter(node, privileges, filled_tables, fills), fills)
-        self.kept_statements = KeptStatements(node, table, self.keeper.quotas, replaying, fills.superseded_rows)
+        self.kept_statements = KeptStatements(node, table, self.keeper.quotas, replaying, fills.take_superseded_rows)
 
 
 def _writers(

@@ -47,6 +47,9 @@ FETCH_ROWS = 1_000
 PAGE_BYTES = tunable(MIB, tests=(1, 2_000))  # a replay records its progress after this much
 PLANNED_TIMES_MAX = tunable(50_000, tests=(3,))  # one query finds the pages among this many timestamps
 WAITING = "bytes > 0"
+SUPERSEDED = "bytes < 0"
+SUPERSEDED_DAYS = 30  # superseded rows can be read for at least this long
+_WAITING_OR_SUPERSEDED = "bytes <> 0"
 _SCOPE = ObjectName(KEPT_TABLE.database, KEPT_TABLE.name)
 
 
@@ -136,14 +139,16 @@ class KeptTable:
         if (error := most_severe(failure.error for failure in failures)) is not None:
             raise error
 
-    async def select(self, columns: str, condition: str, clauses: str = "") -> list[Sequence[Any]]:
-        """Query the waiting messages that meet a condition."""
+    async def select(
+        self, columns: str, condition: str, clauses: str = "", *, among: str = WAITING
+    ) -> list[Sequence[Any]]:
+        """Query the rows that meet a condition, by default among the waiting messages."""
         if not self.exists:
             return []
         await self._queries.load()
         from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
 
-        call = self._call(f"SELECT {columns} FROM {KEPT_TABLE.name} WHERE {WAITING} AND {condition} {clauses}")
+        call = self._call(f"SELECT {columns} FROM {KEPT_TABLE.name} WHERE {among} AND {condition} {clauses}")
         reader_at = partial(ClusterTableReader, self._node, call.session)
         return await _all_rows(await self._queries.execute_in_range(call, reader_at, (INT64_MIN, INT64_MAX)))
 
@@ -177,20 +182,23 @@ class KeptTable:
             remaining = f"{condition} AND time < {oldest}"
 
     async def discard(self, condition: str) -> int:
-        """Delete the waiting messages that meet a condition, and return their number."""
-        return await self._delete(f"{WAITING} AND {condition}") if self.exists else 0
+        """Delete the waiting messages and superseded rows that meet a condition, and return their number."""
+        return await self._delete(f"{_WAITING_OR_SUPERSEDED} AND {condition}") if self.exists else 0
 
     async def clean_up(self) -> None:
-        """Delete the rows of replayed messages, and the devices that can never have a message again."""
+        """Delete replayed messages, old superseded rows, and the devices that can never have a message again."""
         if not self.exists:
             return
-        await self._delete("bytes = 0 OR bytes IS NULL")  # null if a replay has updated a discarded message
+        expiry = self.time_of(self._node.world.clock.wall_ms() - SUPERSEDED_DAYS * 86_400_000)
+        # The size is null if a replay has updated a discarded message.
+        await self._delete(f"bytes = 0 OR bytes IS NULL OR ({SUPERSEDED} AND time < {expiry})")
 
         # A writer is registered before it has a device, so after the barrier none of those listed is unknown.
         devices = await _all_rows(await self._devices.show(self._call("SHOW"), st.ShowTableDevices(_SCOPE, None)))
         await self._node.meta.barrier(self._node.write_deadline())
         ended = {device[0] for device in devices} - {f"{node.id}-{node.start}" for node in self._node.meta.state.nodes}
-        if ended and (empty := ended - {row[0] for row in await self.select("DISTINCT writer", "true")}):
+        in_use = await self.select("DISTINCT writer", "true", among=_WAITING_OR_SUPERSEDED) if ended else []
+        if empty := ended - {row[0] for row in in_use}:
             statement = st.DeleteDevices(_SCOPE, f"writer IN ({', '.join(map(quote_string, sorted(empty)))})")
             await self._devices.delete_devices(self._call("DELETE DEVICES"), statement, self._context())
 

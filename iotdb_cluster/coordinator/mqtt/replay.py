@@ -20,6 +20,7 @@ from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptMessage, KeptTable, MessageKey, encode_content
 from iotdb_cluster.coordinator.mqtt.line_writer import LineMessageWriter
 from iotdb_cluster.coordinator.mqtt.quotas import KeptQuotas
+from iotdb_cluster.coordinator.mqtt.superseded import ReplayedRows, describe_superseded, superseded_warning
 from iotdb_cluster.coordinator.mqtt.tree_writer import TreeMessageWriter
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.queries import StatementCall
@@ -66,14 +67,14 @@ class _Item:
 class KeptStatements:
     """Replays and discards kept messages.
 
-    The `writers` fill only empty cells. `superseded_rows` returns in how many rows they have met another value so far.
+    The `writers` fill only empty cells. `take_superseded_rows` returns where they have met another value.
     """
 
     _node: NodeContext
     _table: KeptTable
     _quotas: KeptQuotas
     _writers: MessageWriters
-    _superseded_rows: Callable[[], int]
+    _take_superseded_rows: Callable[[], list[tuple[str, int]]]
 
     def __post_init__(self) -> None:
         self._running = asyncio.Lock()
@@ -97,13 +98,17 @@ class KeptStatements:
         return result
 
     async def _replay(self, condition: str) -> ResultSet:
-        superseded = self._superseded_rows()
-        replayed = total = 0
+        self._take_superseded_rows()  # an interrupted replay may have left some
+        replayed = superseded = total = 0
         async for page in self._table.pages(condition):
-            replayed += await self._replay_page(await self._readable(page))
+            finished, conflicts = await self._replay_page(await self._readable(page))
+            replayed += finished
+            superseded += conflicts
             total += len(page)
-        counts = replayed, total - replayed, self._superseded_rows() - superseded
+        counts = replayed, total - replayed, superseded
         result = rows_result("replayed:INT64 waiting:INT64 superseded_rows:INT64", [counts])
+        if superseded:
+            result.header = replace(result.header, warnings=(superseded_warning(superseded),))
 
         # After a mistyped user or filter, the counts look as if nothing were left to replay.
         if not total and condition != "true" and self._table.exists:
@@ -129,23 +134,29 @@ class KeptStatements:
         await self._table.write({key: {"error": error} for key, error in errors.items()})
         return readable
 
-    async def _replay_page(self, page: list[KeptMessage]) -> int:
-        """Write messages, record what is left of them, and return how many are stored in full."""
+    async def _replay_page(self, page: list[KeptMessage]) -> tuple[int, int]:
+        """Write messages and record what is left. Return the numbers of finished messages and superseded rows."""
         workers = self._node.world.workers
         keyed = [entry async for entry in paced(self._items(page))]
+        originals = {id(item): ReplayedRows(item.message, item.rows, keys) async for item, keys in paced(keyed)}
+        superseded = []
         outage = None
         for items in await workers.run(replay_rounds, keyed, pool=Pool.LONG):
             await self._write_round(items)
+            if conflicts := self._take_superseded_rows():
+                replayed = [originals[id(item)] async for item in paced(items)]
+                superseded += await workers.run(describe_superseded, replayed, conflicts, pool=Pool.LONG)
             # Older messages must not take the cells that this round may have left empty.
             if outage := next((item.error for item in items if item.error and not is_settled(item.error)), None):
                 break
 
         stored, changed = await workers.run(_progress, page, [item for item, _ in keyed], pool=Pool.LONG)
+        await self._table.write({self._table.new_key(): row async for row in paced(superseded)})
         await self._table.write({key: {"bytes": 0} for key in stored})
         await self._table.write(changed)
         if outage is not None:
             raise outage
-        return len(stored)
+        return len(stored), len(superseded)
 
     def _items(self, page: list[KeptMessage]) -> Iterator[tuple[_Item, list[Hashable]]]:
         """Yield the items of a page, newest first, each with keys that are equal for rows that may be the same."""

@@ -10,12 +10,15 @@ import numpy as np
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED
+from iotdb_cluster.common.blocks import Block, device_numbers
+from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.coordinator.schema.catalog import SlotLocation
 from iotdb_cluster.coordinator.write.parts import PartOutcomes, WritePart
 from iotdb_cluster.coordinator.write.shared_entries import LocatedParts, OpenShardCallback
 from iotdb_cluster.data.entries import EntryHeader, encode_insert
+from iotdb_cluster.data.splitting import as_tablet
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import TimeCollision
 
@@ -32,7 +35,7 @@ class ComparedEntries:
     def __init__(self, node: NodeContext, open_shard: OpenShardCallback) -> None:
         self._node = node
         self._open_shard = open_shard
-        self.superseded_rows = 0
+        self.superseded_rows: list[tuple[str, int]] = []  # devices and times; a replay takes them after each round
 
     async def write(self, located: LocatedParts, deadline: Deadline, *, fills: bool) -> PartOutcomes:
         """Write the parts, and return their rows regrouped by outcome. The blocks of a shard are written in order.
@@ -74,11 +77,17 @@ class ComparedEntries:
             collisions = await self._node.proposals.propose_once(lambda: location.group, entry, deadline)
         except CallerError as error:
             return [(part, error)]
-        if fills:
-            self.superseded_rows += len(collisions or ())
+        if fills and collisions:
+            rows = await self._node.world.workers.run(_devices_and_times, block, collisions, pool=Pool.SHORT)
+            self.superseded_rows += rows
         if fills or not collisions:
             return [(part, None)]
         return await self._node.world.workers.run(_split, part, collisions, pool=Pool.SHORT)
+
+
+def _devices_and_times(block: Block, rows: list[int]) -> list[tuple[str, int]]:
+    names, numbers = device_numbers(block)
+    return list(zip(pick(names, numbers[rows]), as_tablet(block).times[rows].tolist(), strict=True))
 
 
 def _split(part: WritePart, collisions: list[int]) -> PartOutcomes:

@@ -78,9 +78,11 @@ class WriteService:
         service._fills = True
         return service
 
-    def superseded_rows(self) -> int:
-        """Return in how many rows the node's filling writes have found another value in a cell."""
-        return self._writer.compared.superseded_rows
+    def take_superseded_rows(self) -> list[tuple[str, int]]:
+        """Return and forget the devices and times at which the node's filling writes have found another value."""
+        rows = self._writer.compared.superseded_rows
+        self._writer.compared.superseded_rows = []
+        return rows
 
     # --- typed values -------------------------------------------------------------------------------------------------
 

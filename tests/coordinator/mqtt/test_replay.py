@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from random import Random
 from typing import Any
 from unittest.mock import patch
@@ -231,3 +232,45 @@ def test_messages_wait_for_a_limit_or_for_disabled_creation() -> None:
             trial.simulation.run_until(6_000)
             assert fleet.replay() == (1, 0, 0)
             assert set(fleet.rows()) == {(None, 0.5), (1.5, 2.5)}
+
+
+@pytest.mark.parametrize("form", FORMATS)
+def test_a_superseded_value_can_be_read_until_it_is_discarded(trial: Trial, form: str) -> None:
+    fleet = Fleet(trial, form)
+    other = f"{fleet.name}b"
+    fleet.add_user(other)
+    fleet.grant(other)
+    fleet.publish({"b": 1.5}, user=other)
+    fleet.send(fleet.message({"a": 0.5, "b": 2.5}, {"t": 1, "b": 3.5}))
+    topic, payload = fleet.message({"b": 4.5})  # another device at the same time
+    fleet.send((topic.replace("north", "south"), payload.replace("north", "south").replace('.d"', '.e"')))
+    fleet.add_field("b")
+    if form == "tree":
+        fleet.sql(f"CREATE TIMESERIES root.{fleet.name}.e.b DOUBLE")
+    assert fleet.sql(f"REPLAY MQTT MESSAGES FOR USER {other}") == [(1, 0, 0)]
+
+    service = fleet.sql.service
+    options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": service.next_query_id()}
+    replay = service.handler.execute(fleet.sql.session, f"REPLAY MQTT MESSAGES FOR USER {fleet.name}", "any", **options)
+    (warning,) = trial.run(replay).header.warnings
+    query = f"{warning[warning.index('SELECT') :]} AND user_name = '{fleet.name}'"
+    fleet.delete_rows()
+    trial.restart_all()
+    fleet.move_to(trial)
+    assert (fleet.replay(), fleet.rows(), fleet.waiting()) == ((0, 0, 0), [], [])
+    samples = [json.loads(sample) for _, sample in SqlSession(trial)(query)]
+    assert [(sample["time"], sample["values"]) for sample in samples] == [(T0, {"b": "2.5" if form == "tree" else 2.5})]
+
+    assert fleet.sql(f"DISCARD MQTT MESSAGES FOR USER {fleet.name}") == [(1,)]
+    assert not SqlSession(trial)(query)
+
+
+def test_superseded_rows_expire(trial: Trial) -> None:
+    fleet = Fleet(trial, "rule")
+    fleet.publish({"b": 1.5}, {"b": 2.5})
+    fleet.add_field("b")
+    assert fleet.replay() == (2, 0, 1)
+    trial.simulation.run_until(100)
+    with patch.object(kept_table, "SUPERSEDED_DAYS", 0):
+        fleet.replay()
+    assert fleet.sql(f"DISCARD MQTT MESSAGES FOR USER {fleet.name}") == [(0,)]
