@@ -43,7 +43,7 @@ class KeptContent(msgspec.Struct, frozen=True, array_like=True):
     """What a replay needs of a message. This is a stored format.
 
     Only lines have a `database`. Only a message under a rule has its `payload`, with the `list_keys` that divided it
-    into records.
+    into records. An unread message has those keys if only the records of its `rows` are unread.
     """
 
     format: PayloadFormat
@@ -57,13 +57,14 @@ class UnstoredValues(CallerError):
     """The error of a message with values that can be stored after a repair. `content` has those values.
 
     `fault` is the error of any other values, which can never be stored. `lacks_series` is set if the sender may not
-    create a series of the tree.
+    create a series of the tree. `unread` has further records, which do not match the rule and are kept separately.
     """
 
     def __init__(self, cause: CallerError, content: KeptContent, fault: CallerError | None = None) -> None:
         super().__init__(cause.code, cause.message, detailed_code=cause.detailed_code)
         self.content = content
         self.fault = fault
+        self.unread: UnstoredValues | None = None
         self.lacks_series = content.format is PayloadFormat.TREE and isinstance(cause, CreationDenied)
 
     @classmethod

@@ -108,6 +108,7 @@ class RuleMessage(msgspec.Struct, gc=False):
     replacement: str = ""
     diversion: str = ""
     kept: dict[int, KeptRow] | None = None
+    records: frozenset[int] | None = None  # if given, the others are not read
     held_ns: int = 0  # how long the message has waited in its port
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import compress
 from typing import Any
 
 from iotdb_cluster.auth import AuthState, GroupedPrivilege
@@ -10,7 +11,7 @@ from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
-from iotdb_cluster.common.kept_messages import KeepOutcome, KeptRow, MissingRule, UnstoredMessage
+from iotdb_cluster.common.kept_messages import KeepOutcome, KeptRow, MissingRule, UnstoredMessage, UnstoredValues
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, ENTRY_BYTES_MAX, KIB
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
@@ -65,13 +66,14 @@ class MessageKeeper:
         cost = sum(len(item.payload) for item in messages) / INLINE_BYTES_MAX + len(messages) / INLINE_ITEMS_MAX
         await self._assign_arrivals(messages)
         await self.quotas.prepare()
-        rows = await run_by_cost(node.world.workers, cost, lambda: [_row(sender, session, item) for item in messages])
+        rows = await run_by_cost(node.world.workers, cost, lambda: [_rows(sender, session, item) for item in messages])
         shares = [WITHOUT_RULE_SHARE if isinstance(item.error, MissingRule) else 1 for item in messages]
         are_kept = [
-            len(row["content"]) <= CONTENT_BYTES_MAX and self.quotas.admit(sender, row["bytes"], share)
-            for row, share in zip(rows, shares, strict=True)
+            all(len(row["content"]) <= CONTENT_BYTES_MAX for row in own)
+            and self.quotas.admit(sender, sum(row["bytes"] for row in own), share)
+            for own, share in zip(rows, shares, strict=True)
         ]
-        if kept := {self._table.new_key(): row for row, is_kept in zip(rows, are_kept, strict=True) if is_kept}:
+        if kept := {self._table.new_key(): row for own in compress(rows, are_kept) for row in own}:
             has_failed = True
             try:
                 await self._table.write(kept)
@@ -161,14 +163,18 @@ def _has_any_grant(auth: AuthState, user: str) -> bool:
     return bool(auth.tag_grants(user) or auth.table_grants(user) or auth.grouped_rows(user, False))
 
 
-def _row(sender: AccountKey, session: Session, message: UnstoredMessage) -> dict[str, Any]:
-    content, size = encode_content(message.error.content)
+def _rows(sender: AccountKey, session: Session, message: UnstoredMessage) -> list[dict[str, Any]]:
+    return [_row(sender, session, message, part) for part in (message.error, message.error.unread) if part is not None]
+
+
+def _row(sender: AccountKey, session: Session, message: UnstoredMessage, part: UnstoredValues) -> dict[str, Any]:
+    content, size = encode_content(part.content)
     texts = {
         "user_name": sender.user,
         "account": sender.account,
         "address": session.client,
         "topic": message.topic,
         "sample": message.payload[:SAMPLE_BYTES_MAX].decode(errors="replace"),
-        "error": shown_error(message.error),
+        "error": shown_error(part),
     }
     return {**texts, "content": content, "bytes": ROW_BYTES + size + sum(map(len, texts.values()))}

@@ -111,16 +111,16 @@ class RuleWriter:
         if messages[0].kept is not None:
             await run_by_cost(workers, len(converted.rows) / INLINE_ITEMS_MAX, remove_stored_values, converted)
             return converted.errors
-        if converted.faults:
-            cost = sum(len(message.payload) for message in messages) / INLINE_BYTES_MAX
-            await run_by_cost(workers, cost, keep_mismatches, messages, converted, self._unit_ns, self._arrivals)
         if converted.unstored:
             cost = (len(converted.rows) + len(converted.unstored)) / INLINE_ITEMS_MAX
             outcomes = await run_by_cost(
                 workers, cost, with_unstored_values, messages, converted, self._unit_ns, self._arrivals
             )
             await self._wait_for_clock(outcomes.last_arrival)
-            return outcomes.errors
+            converted.errors = outcomes.errors
+        if converted.mismatches:
+            cost = sum(len(message.payload) for message in messages) / INLINE_BYTES_MAX
+            await run_by_cost(workers, cost, keep_mismatches, messages, converted, self._unit_ns, self._arrivals)
         return converted.errors
 
     async def _write_rows(self, access: TableAccess, scope: ObjectName, messages: Sequence[RuleMessage]) -> MessageRows:

@@ -26,7 +26,7 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.layout import attribute_key, device_of_tags
 from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds
-from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records, rule_mismatch
+from iotdb_cluster.tables.mqtt.payloads import Record, RuleMismatch, invalid_payload, read_records, rule_mismatch
 from iotdb_cluster.tables.mqtt.repairs import is_repairable
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, fits_some_unit, read_time_ns
 from iotdb_cluster.tables.mqtt.values import KINDS, exact_kind, to_text
@@ -84,7 +84,8 @@ class MessageRows:
     rejects the values that need a new column. `without_values` says why a message has nothing to store, by its
     number, and `size_bytes` estimates the memory of the rows with their messages.
 
-    `unstored` has the repairable values by message and record, and `faults` each message's first error of another kind.
+    `unstored` has the repairable values by message and record, `mismatches` the errors of the records that do not
+    match their rule, and `faults` each message's first error of another kind.
     The writer adds the rows that it has sent to `timed`, and reports those that have `failed`.
 
     A row outside the `granted` devices is rejected before it can add a column or be compared with another sender's.
@@ -106,6 +107,7 @@ class MessageRows:
         self.new_columns: dict[str, TableColumn] = {}
         self.without_values: dict[int, str] = {}
         self.unstored: dict[tuple[int, int], UnstoredPart] = {}
+        self.mismatches: dict[int, dict[int, CallerError]] = {}
         self.faults: dict[int, CallerError] = {}
         self.timed: list[tuple[MessageRow, int, int]] = []
         self.failed: set[tuple[int, int]] = set()
@@ -160,13 +162,17 @@ class MessageRows:
         earlier_rows = len(self.rows)
         no_values = ""
         self.size_bytes += 2 * (len(message.payload) + len(message.topic))
+        wanted = message.records if message.kept is None else message.kept
         for index, record in enumerate(read_records(message.payload, rule.list_keys)):
-            if message.kept is not None and index not in message.kept:
+            if wanted is not None and index not in wanted:
                 continue
             try:
                 self._add_row(self._read_row(number, index, message, record, levels, field_level, zone))
             except NoValues as reason:
                 no_values = str(reason)
+            except RuleMismatch as error:
+                self.mismatches.setdefault(number, {})[index] = error.with_traceback(None)
+                self.errors[number] = self.errors[number] or error
             except CallerError as error:
                 self.reject(number, error)
         if no_values and len(self.rows) == earlier_rows and self.errors[number] is None:

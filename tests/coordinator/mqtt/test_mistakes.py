@@ -1,9 +1,13 @@
 """An operator's mistakes lose no reading, and their reports lead to the repair."""
 
 import json
+from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.common.errors import OutcomeUnknown
+from iotdb_cluster.coordinator.write.parts import WriteFailure
+from iotdb_cluster.coordinator.write.service import WriteService
 from tests.coordinator.mqtt.fleet import T0, TABLE_FORMATS, Fleet
 from tests.support.simulated_cluster import Trial
 
@@ -85,3 +89,30 @@ def test_a_replay_warns_if_it_selects_none_of_the_waiting_messages(trial: Trial)
         options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": service.next_query_id()}
         replay = service.handler.execute(fleet.sql.session, f"REPLAY MQTT MESSAGES {clause}", "any", **options)
         assert len(trial.run(replay).header.warnings) == count
+
+
+@pytest.mark.parametrize("extra", [{}, {"b": 9.5}])
+def test_the_records_of_a_batch_that_do_not_match_wait_by_themselves(trial: Trial, extra: dict[str, float]) -> None:
+    fleet = Fleet(trial, "rule")
+    records = [{"ts": True, "a": 7.5}, {"ts": T0, "a": 0.5} | extra, {"at": T0 + 1, "a": 1.5}]
+    set_rule(fleet, "time='log.ts', fields='log'")
+    assert fleet.send((fleet.message()[0], json.dumps({"log": records}))) == ["kept"]
+    fleet.add_field("b")
+    assert fleet.replay() == (len(extra), 1, 0)
+    assert fleet.rows() == [(0.5, extra.get("b"))]
+
+    fleet.delete_rows()
+    set_rule(fleet, "")
+    assert fleet.replay() == (0, 1, 0)
+    assert "divides" in fleet.waiting()[0][1]
+    set_rule(fleet, "time='log.at', fields='log'")
+    assert fleet.replay() == (1, 0, 0)
+    assert fleet.rows("time, a, b") == [(T0 + 1, 1.5, None)]
+
+
+def test_a_mismatch_does_not_acknowledge_a_batch_whose_write_has_failed(trial: Trial) -> None:
+    fleet = Fleet(trial, "rule")
+    batch = fleet.message()[0], json.dumps([{"a": 0.5}, {"ts": T0, "a": 1.5}])
+    failure = WriteFailure(origin=0, rows=None, error=OutcomeUnknown("no quorum"))
+    with patch.object(WriteService, "write_table_rows", side_effect=[[failure], []]):
+        assert fleet.send(batch) == ["unacknowledged"]
