@@ -30,6 +30,7 @@ from iotdb_cluster.cluster.replicas import (
 from iotdb_cluster.cluster.slot_moves import ChecksumMismatch, CopyServer, FileFetcher
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import (
+    BACKUP_IS_PINNING,
     BACKUP_OPEN,
     COPY_PIECE,
     BackedUpGroup,
@@ -124,8 +125,10 @@ class Capturer:
 
     def __post_init__(self) -> None:
         self._open_copies = 0
+        self._is_pinning = False  # a node runs one job at a time
         self._last_copies: dict[OpenBackup, int] = {}
         self._node.calls.serve(BACKUP_OPEN, self._open)
+        self._node.calls.serve(BACKUP_IS_PINNING, self._serve_is_pinning)
 
     @asynccontextmanager
     async def capture(self, job: Job, *, local_replicas: bool = False) -> AsyncIterator[Capture]:
@@ -134,13 +137,18 @@ class Capturer:
         With `local_replicas`, the groups of which this node has a replica are copied from it, not from their leaders.
         """
         node, taken_ms = self._node, self._node.world.clock.wall_ms()
-        state = await self._state_at_rest()
-        dump, slots, groups = state.dump(), state.table.dump(), state.groups
-        job.begin_phase("flushing", len(groups), "groups")
         async with AsyncExitStack() as pinned:
-            copies = await gather_all(
-                self._pin(group.id, pinned, job, is_local=local_replicas and node.id in group.nodes) for group in groups
-            )
+            self._is_pinning = True
+            try:
+                state = await self._state_at_rest()
+                dump, slots, groups = state.dump(), state.table.dump(), state.groups
+                job.begin_phase("flushing", len(groups), "groups")
+                copies = await gather_all(
+                    self._pin(group.id, pinned, job, is_local=local_replicas and node.id in group.nodes)
+                    for group in groups
+                )
+            finally:
+                self._is_pinning = False
             meta = await blocking(node.world, MetaState.load, dump)
             state = await self._state_at_rest()
             if state.table.dump() != slots:
@@ -242,6 +250,9 @@ class Capturer:
             return ()
         snapshots = [shard.reader.snapshot for shard in copy.shards]
         return await blocking(self._node.world, find_without_overwrites, snapshots)
+
+    async def _serve_is_pinning(self, _: None, __: Deadline) -> bool:
+        return self._is_pinning
 
     def _on_release(self) -> None:
         self._open_copies -= 1

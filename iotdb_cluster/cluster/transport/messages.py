@@ -650,6 +650,7 @@ MQTT_DRAINING = PeerMethod("mqtt draining", NoneType, bool)
 # Since level 10: how often a node has kept messages since its start, and the notice that some were removed.
 MQTT_KEPT_WRITES = PeerMethod("mqtt kept writes", NoneType, int)
 MQTT_RECOUNT = PeerMethod("mqtt recount", NoneType, NoneType)
+BACKUP_IS_PINNING = PeerMethod("backup is pinning", NoneType, bool)  # since level 10; asked by MQTT replays
 META_APPLIED = PeerMethod("meta applied", MetaIndex, NoneType)  # returns once the node has applied that meta entry
 
 

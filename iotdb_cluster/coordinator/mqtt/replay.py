@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport.messages import BACKUP_IS_PINNING
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeptRow, PayloadFormat
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
@@ -42,6 +43,9 @@ from iotdb_cluster.tables.mqtt.rows import ReadContext
 
 CONCURRENT_SENDERS_MAX = 32
 WRITE_VALUES_MAX = 1_000  # per write, unless a single row or a message under a rule has more
+BACKUP_WAIT_MS_MAX = 900_000  # longer than a backup may take to pin its files
+BACKUP_RESPONSE_MS_MAX = 3_000
+BACKUP_POLL_S = 0.2
 _NO_RULE = "no rule stores the topic: create one, or discard the message"
 
 
@@ -152,11 +156,21 @@ class KeptStatements:
 
         stored, changed = await workers.run(_progress, page, [item for item, _ in keyed], pool=Pool.LONG)
         await self._table.write({self._table.new_key(): row async for row in paced(superseded)})
+        if stored or changed:
+            await self._wait_for_backups()
         await self._table.write({key: {"bytes": 0} for key in stored})
         await self._table.write(changed)
         if outage is not None:
             raise outage
         return len(stored), len(superseded)
+
+    async def _wait_for_backups(self) -> None:
+        """Wait until no backup is pinning files. One that lacks the replayed values must still find their messages."""
+        node = self._node
+        deadline = node.deadline(BACKUP_WAIT_MS_MAX)
+        while any((await node.poll(node.registered, BACKUP_IS_PINNING, BACKUP_RESPONSE_MS_MAX)).values()):
+            deadline.check("a running backup pinned its files")
+            await asyncio.sleep(BACKUP_POLL_S)
 
     def _items(self, page: list[KeptMessage]) -> Iterator[tuple[_Item, list[Hashable]]]:
         """Yield the items of a page, newest first, each with keys that are equal for rows that may be the same."""

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
+from typing import Any
 from unittest.mock import patch
 
 import msgspec
 import pytest
 
+from iotdb_cluster.cluster.replicas import ReplicaComparison
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable, decode_content, encode_content
 from iotdb_cluster.coordinator.mqtt.quotas import POLL_INTERVAL_S, SETTLED_MS
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from tests.coordinator.mqtt.fleet import Fleet
-from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
+from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with, wait_for_job
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -136,3 +139,30 @@ def test_nothing_new_is_stored_before_the_upgrade_is_complete() -> None:
         assert fleet.replay() == (0, 0, 0)
         trial.restart_all()
         assert fleet.publish({"a": 1.5}) == ["kept"]
+
+
+@pytest.mark.slow
+def test_a_backup_during_a_replay_on_another_node_has_the_value() -> None:
+    confirm = ReplicaComparison.confirm_group  # it precedes the pinning of each group
+
+    async def confirm_late(*arguments: Any, **options: Any) -> Any:
+        await asyncio.sleep(5)
+        return await confirm(*arguments, **options)
+
+    with Trial(1, nodes=2, **SETTINGS) as trial, patch.object(ReplicaComparison, "confirm_group", confirm_late):
+        fleet = Fleet(trial, "rule")
+        fleet.sql(f"DROP TABLE {fleet.table}")
+        assert fleet.publish({"a": 1.5}) == ["kept"]
+        trial.send_command(2, "backup", directory="/backup")
+        trial.simulation.run_until(1_000)
+        fleet.create_table()  # too late for the backup
+        assert fleet.replay() == (1, 0, 0)
+        assert not wait_for_job(trial, 2)["failure"]
+        backup = dict(files_below(trial.disk(2), "/backup"))
+
+    with target_with(backup) as trial:
+        fleet.move_to(trial)
+        assert run_job(trial, "restore")["result"]["equal"]
+        fleet.create_table()
+        fleet.replay()
+        assert fleet.rows("a") == [(1.5,)]
