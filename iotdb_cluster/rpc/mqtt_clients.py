@@ -32,6 +32,7 @@ class RetainedMessage(NamedTuple):
 
     topic: str
     payload: bytes
+    is_kept: bool = False  # it waits for REPLAY MQTT MESSAGES
 
 
 class MqttClientStore(Protocol):

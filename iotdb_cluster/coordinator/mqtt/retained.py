@@ -13,7 +13,8 @@ from iotdb_cluster.runtime.turns import paced
 
 _RETAINED = RecordKind.RETAINED
 _TABLE_ID_BYTES = 8
-_WITHOUT_TABLE = 0  # in place of a table id, for a message that has no rule or is kept until its table exists
+_WITHOUT_TABLE = 0  # in place of a table id, for a message that has no rule
+_ANY_TABLE = 2**64 - 1  # likewise for a kept message, which will be stored in whichever table its rule names by then
 
 
 class RetainedMessages:
@@ -33,6 +34,8 @@ class RetainedMessages:
         rule = state.mqtt_rules.topics.match(message.topic)
         table = None if rule is None else state.tables.get(rule.database, rule.table)
         table_id = _WITHOUT_TABLE if table is None else table.id
+        if message.is_kept:
+            table_id = _ANY_TABLE
         if not message.payload:
             return b""
         digest = blake2b(message.payload, digest_size=VALUE_BYTES - _TABLE_ID_BYTES).digest()
@@ -47,7 +50,8 @@ class RetainedMessages:
                 repeats.append(payloads[message.topic] == message.payload)
             else:
                 known = self._store.get(_RETAINED, user, record_key(message.topic))
-                repeats.append(bool(known) and known == self._value(message))
+                forms = message, message._replace(is_kept=True)
+                repeats.append(bool(known) and known in map(self._value, forms))
             payloads[message.topic] = message.payload
         return repeats
 
@@ -65,7 +69,7 @@ class RetainedMessages:
             return
         if (decided := meta.state.decided) == self._swept_at:
             return
-        tables = {_WITHOUT_TABLE, *(table.id for table in meta.state.tables.all_tables())}
+        tables = {_WITHOUT_TABLE, _ANY_TABLE, *(table.id for table in meta.state.tables.all_tables())}
         async for user, key, value in paced(self._store.items(_RETAINED)):
             if meta.state.decided != decided:  # `tables` may lack a new table
                 return

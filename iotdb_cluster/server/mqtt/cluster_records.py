@@ -77,7 +77,7 @@ class ClusterRecords:
             return has_format and outcome_of(error).is_final and error.code is not Status.NO_PERMISSION
 
         retained = [
-            RetainedMessage(message.topic, message.payload)
+            RetainedMessage(message.topic, message.payload, is_kept=isinstance(error, UnstoredValues))
             for message, error in zip(messages, errors, strict=True)
             if _is_retained_value(message) and (error is None or is_stored_in_part(message, error))
         ]

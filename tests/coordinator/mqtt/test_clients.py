@@ -192,6 +192,15 @@ def test_retained_messages_are_known_after_a_failover_until_their_table_is_dropp
     assert counts(trial) == [0, 0]
 
 
+def test_a_kept_retained_message_is_known_after_its_repair() -> None:
+    with Trial(1, 1, replication=1) as trial:
+        port = Port(trial, 1)
+        port.remember(FLOW._replace(is_kept=True))
+        execute(trial, *RULE)
+        trial.simulation.run_until(SWEEP_MS)
+        assert port.repeats(FLOW) + port.repeats(FLOW._replace(payload=b"5")) == [True, False]
+
+
 def test_a_full_restore_carries_sessions_and_retained_messages() -> None:
     with Trial(1, nodes=1, **SETTINGS) as trial:
         execute(trial, *RULE, "CREATE USER anna 'secret12'")

@@ -81,4 +81,6 @@ def test_a_kept_message_is_acknowledged_once_and_an_account_without_grants_must_
             with closing(mqtt.Link(plant.ports[0], mqtt.connect(0x84, "late"))) as link:
                 assert link.exchange(mqtt.publish(1, b"5.5", 1, "state/b", retain=True)) == mqtt.ack(0x40, 1)
         plant.query("GRANT INSERT, CREATE ON plant.states TO USER late", "REPLAY MQTT MESSAGES")
+        with closing(mqtt.Link(plant.ports[0], mqtt.connect(0x84, "late"))) as link:  # now the table exists
+            assert link.exchange(mqtt.publish(1, b"5.5", 1, "state/b", retain=True)) == mqtt.ack(0x40, 1)
         assert plant.query("SELECT value FROM plant.states ORDER BY 1") == [(4.5,), (5.5,)]
