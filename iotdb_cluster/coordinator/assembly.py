@@ -112,7 +112,7 @@ class Coordinator:
         self.audit = audit = AuditLog(node.settings)
         mqtt_clients = MqttClients(node)
         self.logins = Logins(node, audit, mqtt_clients.forget_user)
-        self._accounts = AccountStatements(node, self.logins.hashing)
+        self._accounts = AccountStatements(node, self.logins.hashing, self._kept_warning)
 
         executors = (ClusterMaintenance(node), privileges, self._accounts, administration)
         scheduler = JobScheduler(node)
@@ -210,6 +210,9 @@ class Coordinator:
             writer: PostgresWriter = module.PostgresWriter(self._node, self.privileges, self._table_writer)
             self._postgres_writer = writer
         return self._postgres_writer
+
+    async def _kept_warning(self, user: str, account: str) -> str:
+        return await self.mqtt.keeper.dropped_account_warning(user, account)
 
     def _next_query_id(self) -> int:
         return self.port.service.next_query_id()

@@ -23,6 +23,7 @@ from iotdb_cluster.coordinator.access.grant_warnings import (
 )
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.ast import statements as st
@@ -32,9 +33,12 @@ from iotdb_cluster.sql.names import display_path
 class AccountStatements:
     """Executes statements that change users, roles and privileges. The caller checks the session's privileges."""
 
-    def __init__(self, node: NodeContext, hashing: HashingQueue) -> None:
+    def __init__(
+        self, node: NodeContext, hashing: HashingQueue, kept_warning: Callable[[str, str], Awaitable[str]]
+    ) -> None:
         self._node = node
         self._hashing = hashing
+        self._kept_warning = kept_warning  # about the MQTT messages of a dropped user and account
         self.handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             st.CreateUser: self._create_user,
             st.DropUser: self._drop_user,
@@ -71,8 +75,10 @@ class AccountStatements:
 
     async def _drop_user(self, statement: st.DropUser, deadline: Deadline) -> Completion | None:
         options = GrantOptions(self._node.meta.state, statement.user, is_role=False)
+        account = account_of(self._node.meta.state.auth, statement.user) or ""
         await self.propose(commands.DropUser(statement.user), deadline)
-        return with_warnings(await options.warning(self._node.meta.state))
+        grants_warning = await options.warning(self._node.meta.state)
+        return with_warnings(grants_warning, await self._kept_warning(statement.user, account))
 
     async def alter_user(self, session: Session, statement: st.AlterUser, deadline: Deadline) -> None:
         """Set a password. Call this without a pause after the check of the session's privileges."""

@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.kept_messages import KeepOutcome, KeptRow, MissingRule, UnstoredMessage, UnstoredValues
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, ENTRY_BYTES_MAX, KIB
+from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable, encode_content
@@ -113,6 +114,19 @@ class MessageKeeper:
             if table.is_base_table and is_current and access.granted_devices(TablePrivilege.INSERT, table):
                 return True
         return False
+
+    async def dropped_account_warning(self, user: str, account: str) -> str:
+        """Return a warning if messages of a dropped account may be waiting, and otherwise ""."""
+        condition = f"user_name = {quote_string(user)} AND account = {quote_string(account)}"
+        try:
+            async with self._node.deadline(LISTING_MS_MAX).timeout():
+                count = sum(row[0] for row in await self._table.select("count(*)", condition))
+        except (CallerError, TimeoutError):  # the account is gone, so its statement must succeed
+            return f"Warning: any kept MQTT messages of {user} can no longer be replayed. See SHOW MQTT REJECTIONS."
+        if not count:
+            return ""
+        advice = "The administrator can still read and discard them; see docs/mqtt-replay.md."
+        return f"Warning: {count_of(count, 'kept MQTT messages')} of {user} can no longer be replayed. {advice}"
 
     async def findings(self) -> list[Finding]:
         """Return the findings on the waiting messages of the whole cluster, if this node leads the meta group."""

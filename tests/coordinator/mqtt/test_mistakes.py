@@ -116,3 +116,12 @@ def test_a_mismatch_does_not_acknowledge_a_batch_whose_write_has_failed(trial: T
     failure = WriteFailure(origin=0, rows=None, error=OutcomeUnknown("no quorum"))
     with patch.object(WriteService, "write_table_rows", side_effect=[[failure], []]):
         assert fleet.send(batch) == ["unacknowledged"]
+
+
+@pytest.mark.parametrize("form", ["rule", "tree"])
+def test_drop_user_warns_about_the_messages_of_that_account(trial: Trial, form: str) -> None:
+    fleet = Fleet(trial, form)
+    fleet.publish({"b": 1.5}, {"b": 2.5})
+    assert f"2 kept MQTT messages of {fleet.name} can no longer" in fleet.sql.message(f"DROP USER {fleet.name}")
+    fleet.add_user(fleet.name)
+    assert "MQTT" not in fleet.sql.message(f"DROP USER {fleet.name}")
