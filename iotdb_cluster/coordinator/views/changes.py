@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import reduce
+from functools import lru_cache, reduce
 from itertools import pairwise
 from operator import or_
 from typing import NamedTuple
@@ -16,8 +16,10 @@ from iotdb_cluster.data.changed_devices import DeviceChange
 from iotdb_cluster.table_sql.views.scopes import EVERYTHING, NOTHING, LabelChoice, ViewLabels
 from iotdb_cluster.table_sql.views.windows import RollupWindows
 
-FEW_DEVICES = tunable(32, tiny_views=1)  # computing so many needlessly costs less than another pair of queries
-BRIDGED_WINDOWS_MAX = tunable(24, tests=(0,))  # unchanged windows between two changes of few devices, likewise
+# Computing so many windows of single devices needlessly costs less than another pair of queries.
+NEEDLESS_ROWS_MAX = tunable(768, tiny_views=1)
+BRIDGED_WINDOWS_MAX = tunable(24, tests=(0,))  # unchanged windows between two changes that share their queries
+UNIONS_CACHED_MAX = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +65,18 @@ def stale_ranges(
     covered = [windows.covering(intersect([change.times, within])) for change in causes]
     unselective = (times for times, choice in zip(covered, choices, strict=True) if choice.is_all)
     common = unite([windows.covering(intersect([changes.common, within])), *unselective])
-    sizes = [len(choice) * (1 if labels.names_devices(choice) else FEW_DEVICES + 1) for choice in choices]
+
+    @lru_cache(UNIONS_CACHED_MAX)
+    def groups(members: frozenset[int]) -> LabelChoice:
+        return reduce(or_, map(choices.__getitem__, members), NOTHING)
 
     def size(members: frozenset[int]) -> int:
-        return sum(map(sizes.__getitem__, members))
+        return len(groups(members)) * (1 if labels.names_devices(groups(members)) else NEEDLESS_ROWS_MAX + 1)
 
-    # Neighbors share their queries, unless that would more than double the groups of any of them.
+    def rows(low: int, high: int, members: frozenset[int]) -> int:
+        return size(members) * (high + 1 - low) // windows.length
+
+    # Neighbors share their queries if that adds few rows, or at most doubles the groups of each.
     runs: list[tuple[int, int, frozenset[int]]] = []
     smallest = 0
     for low, high, members in _overlaps([subtract(times, common) for times in covered]):
@@ -76,14 +84,15 @@ def stale_ranges(
             first, last, earlier = runs[-1]
             smallest = min(smallest, size(members))
             together = size(earlier | members)
+            needless = rows(first, high, earlier | members) - rows(*runs[-1]) - rows(low, high, members)
             is_near = low - last <= BRIDGED_WINDOWS_MAX * windows.length and not intersect([common, ((last, low),)])
-            if (is_near and together <= FEW_DEVICES) or (low == last + 1 and together <= 2 * smallest):
+            if (is_near and needless <= NEEDLESS_ROWS_MAX) or (low == last + 1 and together <= 2 * smallest):
                 runs[-1] = first, high, earlier | members
                 continue
         runs.append((low, high, members))
         smallest = size(members)
 
-    united = {members: reduce(or_, map(choices.__getitem__, members), NOTHING) for members in {run[2] for run in runs}}
+    united = {members: groups(members) for members in {run[2] for run in runs}}
     return [StaleRange(low, high) for low, high in common] + [
         StaleRange(low, high, united[members], tuple(map(causes.__getitem__, members))) for low, high, members in runs
     ]
