@@ -48,6 +48,7 @@ class Definitions:
     temp_type: str = "INT32"
     customer_sites: set[str] = field(default_factory=lambda: {"north"})
     granted_tags: list[str] = field(default_factory=lambda: ["site"])  # the names in the customer's conditions
+    second_site_tag: str = "site"  # the name in the table when the customer last got its second site
     expired: list[Row] = field(default_factory=list)  # the materialized views and the center keep these
     models: dict[str, str | None] = field(default_factory=dict)  # an attribute, by unit
     secrets: dict[str, str] = field(default_factory=dict)  # by unit; the others have chosen passwords

@@ -164,6 +164,12 @@ def _condition_warning(state: MetaState, statement: Grant) -> str:
     tables = [] if scope.table else state.tables.tables(scope.database)
     if tables and all(missing_tags(table, statement.condition) for table in tables):
         return f"Warning: no table of {scope.database} has the tags {', '.join(tags_of(statement.condition))} yet."
+
+    # Views keep a renamed tag's old name, so a script with that name would seem to work.
+    for table in tables:
+        for tag in missing_tags(table, statement.condition):
+            if tag in table.labels_by_earlier_name:
+                return f"Warning: this does not cover a table whose tag {tag} was renamed. Grant by its new name too."
     return ""
 
 

@@ -102,8 +102,11 @@ async def replace_views(installation: Installation, _: Random) -> None:
 @step(changes=Subject.CUSTOMER, needs=Subject.TABLE | Subject.COLUMNS)
 async def change_grant(installation: Installation, _: Random) -> None:
     """Give the customer a second site, or take it away."""
-    sites = installation.defined.customer_sites
-    for tag in installation.defined.granted_tags:
+    defined = installation.defined
+    sites = defined.customer_sites
+    if "east" not in sites:  # a new grant needs the table's present name of the tag, and the views' earlier one
+        defined.second_site_tag = defined.names["site"]
+    for tag in sorted({*defined.granted_tags, defined.second_site_tag}):
         scope = f"ALL ON DATABASE cold WHERE {tag} = 'east'"
         if "east" in sites:
             await installation.edge.execute(f"REVOKE {scope} FROM USER acme", repeated="does not have")

@@ -95,6 +95,13 @@ def test_grants_that_were_passed_on_are_reported(trial: Trial, root: SqlSession,
     assert ("user bolt" in warning, "acme" in warning) == (True, False)
 
 
+def test_a_grant_by_the_old_name_of_a_tag_warns(root: SqlSession, acme: SqlSession) -> None:
+    create_hourly(root, "hourly", "site")
+    root(SWAP[0])
+    assert "whose tag site was renamed" in root.message(f"GRANT SELECT {NORTH} TO USER acme")
+    assert acme.code("TABLE rooms") == DENIED
+
+
 def test_a_new_materialized_view_inherits_renamed_tags(root: SqlSession, acme: SqlSession) -> None:
     root(f"GRANT SELECT {NORTH} TO USER acme")
     assert "may be another tag" in create_hourly(root, "aliased", "unit AS site")
