@@ -22,6 +22,7 @@ from iotdb_cluster.common.kept_messages import KeptContent
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.coordinator.corrections.device_statements import DeviceStatements
@@ -189,7 +190,7 @@ class KeptTable:
         """Delete replayed messages, old superseded rows, and the devices that can never have a message again."""
         if not self.exists:
             return
-        expiry = self.time_of(self._node.world.clock.wall_ms() - SUPERSEDED_DAYS * 86_400_000)
+        expiry = self.time_of(self._node.world.clock.wall_ms() - SUPERSEDED_DAYS * DAY_MS)
         # The size is null if a replay has updated a discarded message.
         await self._delete(f"bytes = 0 OR bytes IS NULL OR ({SUPERSEDED} AND time < {expiry})")
 
