@@ -18,7 +18,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.copies import copy_of
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ExpectedShard, ShardId, Store, StoreOptions
-from iotdb_cluster.storage.maintenance import sharing
+from iotdb_cluster.storage.maintenance import shared_jobs, sharing
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 
@@ -455,3 +455,26 @@ def test_a_first_own_manifest_is_durable_before_a_start_deletes_the_shared_file(
     store = open_store(disk, expected=expected)
     assert not store.corrupt
     history.check(store)
+
+
+@pytest.mark.parametrize(("dropped", "files"), [(2, 1), (3, 0)])
+def test_a_new_shared_file_is_removed_if_all_its_shards_were_dropped_meanwhile(dropped: int, files: int) -> None:
+    rng = random.Random(1)
+    disk = SimulatedDisk(rng)
+    store = open_store(disk)
+    shards = [ShardId(1, partition) for partition in range(3)]
+    for number, shard in enumerate(shards):
+        store.open_shard(shard, (1, 2 * number + 1))
+        store.write(shard, 1, 2 * number + 2, blocks_of(rng, shard))
+    write_file = shared_jobs.write_file
+
+    def drop_and_write(*arguments: Any, **options: Any) -> Any:
+        for shard in shards[:dropped]:
+            store.drop_shard(shard)
+        return write_file(*arguments, **options)
+
+    with patch.object(shared_jobs, "write_file", drop_and_write):
+        store_model.flush(store)
+    store.collect_garbage()
+    assert sum(name.endswith(".chunk") for name in disk.list(store.shared.directory)) == files
+    assert len(list(store.shards())) == len(shards) - dropped

@@ -129,6 +129,7 @@ def _publish(store: JobStore, changes: Sequence[_ManifestChange]) -> None:
 
     A SystemFault can leave some of them applied. The job must complete those, or a retry would list their rows twice.
     """
+    written = _added_paths(changes)
     with store.shared.publishing, _holding_all([change.shard.lock for change in changes]):
         changes = [change for change in changes if not change.shard.dropped]
         states = [change.shard.state_with(change.added, change.removed, change.flushed) for change in changes]
@@ -156,6 +157,14 @@ def _publish(store: JobStore, changes: Sequence[_ManifestChange]) -> None:
             shard.state = state
             change.result.file = part
             change.result.done = True
+
+    # Releasing its last part removes a file, but one whose shards were all dropped meanwhile never had a part.
+    for path in sorted(written - _added_paths(changes)):
+        store.discard(path)
+
+
+def _added_paths(changes: Sequence[_ManifestChange]) -> set[str]:
+    return {info.path for change in changes for info in change.added.values()}
 
 
 def _needs_no_directory(shard: Shard, state: ManifestState) -> bool:
@@ -233,7 +242,7 @@ class SharedFlushJob:
                 with disk_faults(store.shared.directory):
                     store.files.sync_directory(store.shared.directory)
         except SystemFault:
-            for path in sorted({info.path for change in changes for info in change.added.values()}):
+            for path in sorted(_added_paths(changes)):
                 store.discard(path)
             raise
         return changes
