@@ -133,6 +133,8 @@ def _become_node(request: dict[str, Any]) -> int:
     with open(os.devnull) as nothing, open(request["console"], "ab") as console:
         for descriptor, file in enumerate((nothing, console, console)):
             os.dup2(file.fileno(), descriptor)
+    # The old object remembers that it was a pipe, to which a node would write its log with a delay.
+    sys.stdout = open(sys.stdout.fileno(), "w", closefd=False)  # noqa: SIM115
     os.environ.clear()
     os.environ.update(request["environment"])
     sys.argv = [str(ROOT / "iotdb_cluster" / "__main__.py"), *request["arguments"]]

@@ -8,7 +8,6 @@ import socket
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
-from time import monotonic, sleep
 from types import SimpleNamespace
 from typing import Any
 
@@ -186,9 +185,6 @@ def test_payloads_accepted_by_earlier_releases_are_still_stored(target: Target, 
 def test_newline_in_logged_value_is_escaped(target: Target, link: Callable[..., Link]) -> None:
     device = f"root.m.{unique('d')}"
     assert link().acknowledged(message(device, 1), message(device, 2, "x\nFORGED")) == [0, 1]
-    deadline = monotonic() + 30
-    while "FORGED" not in target.cluster.log(1) and monotonic() < deadline:  # a thread writes the log
-        sleep(0.05)
     assert "x\\nFORGED" in target.cluster.log(1)
 
 
