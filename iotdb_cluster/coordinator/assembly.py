@@ -146,7 +146,7 @@ class Coordinator:
         self.port = ClientPort(node, calls, audit)
         NodeListings(node, self.port.service.idle_times, self.backends.activities)
         ReceiptExpiry(node)
-        self.loops = [scheduler.run, self.mqtt.keeper.quotas.run, *mqtt_clients.loops]
+        self.loops = [scheduler.run, *mqtt_clients.loops]
 
     def _table_executors(
         self,

@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable
+from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.turns import paced
 
 logger = logging.getLogger(__name__)
@@ -72,6 +73,8 @@ class KeptQuotas:
         self._removals = self._counted_removals = 0  # how often that was noticed, in all and before the last count
         self._counting = asyncio.Lock()
         self._preparing = asyncio.Lock()
+        job = MaintenanceJob("mqtt_quotas", self._poll, 1000 * POLL_INTERVAL_S, share=0.5, retried=(CallerError,))
+        node.runner.add(job)
         node.calls.serve(messages.MQTT_KEPT_WRITES, self._serve_writes)
         node.calls.serve(messages.MQTT_RECOUNT, self._serve_recount)
 
@@ -116,29 +119,23 @@ class KeptQuotas:
                 self._removals += 1
                 try:
                     async with self._node.deadline(PREPARE_MS_MAX).timeout():
-                        await self._try_update()
+                        await self._update()
                 except TimeoutError:
                     logger.info("the kept MQTT messages will be counted in the background")
+                except CallerError as error:  # it is better to exceed a quota than to hold up senders
+                    logger.info("the kept MQTT messages could not be counted: %s", error.message)
 
     async def announce_removal(self) -> None:
         """Make the nodes count again before they admit another message."""
         await self._node.poll(self._node.registered, messages.MQTT_RECOUNT, RESPONSE_MS_MAX)
         await self.prepare()
 
-    async def run(self) -> None:
-        while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
-            if self._node.meta.state.restoring:
-                self._is_outdated = True
-            elif self._table.exists or self.messages:
-                await self.prepare()
-                await self._try_update()
-
-    async def _try_update(self) -> None:
-        try:
+    async def _poll(self) -> None:
+        if self._node.meta.state.restoring:
+            self._is_outdated = True
+        elif self._table.exists or self.messages:
+            await self.prepare()
             await self._update()
-        except CallerError as error:  # it is better to exceed a quota than to hold up senders
-            logger.info("the kept MQTT messages could not be counted: %s", error.message)
 
     async def _update(self) -> None:
         """Read the messages that may be new, or all of them if a recount is due."""
