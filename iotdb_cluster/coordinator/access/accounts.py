@@ -17,9 +17,9 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.grant_warnings import (
     GrantOptions,
+    completion_with,
     revoked_role_warning,
     role_warning,
-    with_warnings,
 )
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue
 from iotdb_cluster.meta import commands
@@ -78,7 +78,7 @@ class AccountStatements:
         account = account_of(self._node.meta.state.auth, statement.user) or ""
         await self.propose(commands.DropUser(statement.user), deadline)
         grants_warning = await options.warning(self._node.meta.state)
-        return with_warnings(grants_warning, await self._kept_warning(statement.user, account))
+        return completion_with(grants_warning, await self._kept_warning(statement.user, account))
 
     async def alter_user(self, session: Session, statement: st.AlterUser, deadline: Deadline) -> None:
         """Set a password. Call this without a pause after the check of the session's privileges."""
@@ -101,7 +101,7 @@ class AccountStatements:
     async def _drop_role(self, statement: st.DropRole, deadline: Deadline) -> Completion | None:
         options = GrantOptions(self._node.meta.state, statement.role, is_role=True)
         await self.propose(commands.DropRole(statement.role), deadline)
-        return with_warnings(await options.warning(self._node.meta.state))
+        return completion_with(await options.warning(self._node.meta.state))
 
     async def _change_privileges(self, statement: st.PrivilegeChange, deadline: Deadline) -> None:
         try:
@@ -147,7 +147,7 @@ class AccountStatements:
         )
         state = self._node.meta.state
         remaining = await revoked_role_warning(state, statement.role, statement.user)
-        return with_warnings(remaining, await options.warning(state))
+        return completion_with(remaining, await options.warning(state))
 
     async def _change_role(self, command: commands.Command, repeatable: bool, deadline: Deadline) -> None:
         try:

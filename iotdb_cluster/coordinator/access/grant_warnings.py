@@ -24,7 +24,7 @@ VALUES_PER_COMPARISON = 100  # longer lists count as several comparisons
 _SEE_LIST = "See LIST PRIVILEGES."
 
 
-def with_warnings(*warnings: str) -> Completion | None:
+def completion_with(*warnings: str) -> Completion | None:
     """Return the result of a statement with those of the warnings that are not empty."""
     return Completion(" ".join(filter(None, warnings))) if any(warnings) else None
 

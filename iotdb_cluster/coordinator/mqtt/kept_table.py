@@ -21,7 +21,7 @@ from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.kept_messages import KeptContent
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.postgres.quoting import quote_string
-from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
@@ -115,7 +115,7 @@ class KeptTable:
         )
 
     def time_of(self, wall_ms: int) -> int:
-        return wall_ms * PER_MS[self._node.settings.timestamp_precision]
+        return from_ms(wall_ms, self._node.settings.timestamp_precision)
 
     def new_key(self) -> MessageKey:
         node = self._node

@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.maintenance import freeze_before_drop, freeze_erased_
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.coordinator.access.grant_warnings import GrantOptions, grant_warning, with_warnings
+from iotdb_cluster.coordinator.access.grant_warnings import GrantOptions, completion_with, grant_warning
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_schema
 from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
@@ -149,7 +149,7 @@ class DefinitionStatements:
         if grant.privileges:
             await self._change_grants(session.user, grant, deadline)
         passed_on = await options.warning(meta.state, shows_names=session.user == meta.state.auth.administrator)
-        return with_warnings(await grant_warning(meta.state, grant), passed_on)
+        return completion_with(await grant_warning(meta.state, grant), passed_on)
 
     async def _change_grants(self, grantor: str, grant: st.Grant, deadline: Deadline) -> None:
         meta = self._node.meta

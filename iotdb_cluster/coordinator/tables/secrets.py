@@ -97,10 +97,10 @@ class SecretStatements:
 
     async def _show(self, users: Sequence[str]) -> ResultSet:
         node = self._node
-        reachable = [member.id for member in node.meta.state.nodes if member.registered]
+        reachable = node.registered
         rows: list[Row] = []
         async for batch in paced_batches(users, LISTED_PER_CALL):
-            deadline = node.deadline(node.calls.patience_ms(LAST_LOGINS_MS))
+            deadline = node.patient_deadline(LAST_LOGINS_MS)
             responses = await node.calls.collect_responses(reachable, messages.LAST_LOGINS, batch, deadline)
             reachable = list(responses)
             for user, *by_node in zip(batch, *responses.values(), strict=True):
