@@ -11,7 +11,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk.multi_device_reader import ENTRY_BYTES, MultiDeviceGroup
-from iotdb_cluster.storage.read.sources import ScanSource, file_uses, reporting_corruption, scan_sources
+from iotdb_cluster.storage.read.sources import ScanSource, file_uses, scan_sources
 from iotdb_cluster.storage.rows.device_names import NAMES_PER_STEP, DeviceNames
 from iotdb_cluster.storage.rows.device_set import group_starts
 from iotdb_cluster.storage.rows.grouping import SeriesKey
@@ -100,11 +100,8 @@ def _live_indexes(
     device_set = source.device_set
     if not len(indexes) or _is_all_live(source, low, high):
         return indexes
-    # A read of all devices would decode every page for a time index, even if only a few pages reach the range.
-    with reporting_corruption(source.readers):
-        begins, ends = source.row_bounds(indexes, low, high)
-    indexes = indexes[begins < ends]
-    keys, is_live = list(device_set.keys if wanted is None else wanted), np.zeros(len(indexes), np.bool_)
+    keys = list(device_set.keys if wanted is None else wanted)
+    is_live = np.zeros(len(indexes), np.bool_)
     for start in range(0, len(keys), COLUMNS_PER_STEP):
         columns, undecided = keys[start : start + COLUMNS_PER_STEP], np.flatnonzero(~is_live)
         if not len(undecided):

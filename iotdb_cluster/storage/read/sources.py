@@ -341,9 +341,14 @@ class ScanSource:
             rows = int((self.kept_rows[1] - self.kept_rows[0]).sum())
         outside_rows = outside * rows / device_set.device_count
         is_narrow = outside > 1 - DENSE_SHARE and outside_rows >= INDEXED_ROWS_MIN
-        if is_narrow and self.rare is None and (index := device_set.time_index(indexes)) is not None:
-            return index.rows_around(indexes, low, high)
-        return self.row_bounds(indexes, low, high)
+        begins, ends = self.row_bounds(indexes, low, high)
+        if not is_narrow or self.rare is not None:
+            return begins, ends
+
+        # Building an index decodes every page, so only the devices whose pages reach the range may justify it.
+        candidates = indexes[begins < ends]
+        index = device_set.time_index(candidates) if len(candidates) else None
+        return (begins, ends) if index is None else index.rows_around(indexes, low, high)
 
     def _filter(self, rows: _SelectedRows) -> bool:
         """Apply the value filters, dropping rows only if most of them fail. Return whether any rows remain."""
