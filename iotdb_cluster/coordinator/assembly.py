@@ -144,7 +144,7 @@ class Coordinator:
             mqtt_clients,
         )
         self.port = ClientPort(node, calls, audit)
-        NodeListings(node, self.port.service.idle_times, self.backends.activities)
+        self.listings = NodeListings(node, self.port.service.idle_times, self.backends.activities)
         ReceiptExpiry(node)
         self.loops = [scheduler.run, *mqtt_clients.loops]
 

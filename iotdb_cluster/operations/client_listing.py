@@ -43,7 +43,7 @@ class ClientListing:
     def __init__(self, node: NodeContext, coordinator: Coordinator) -> None:
         self._node = node
         self._service = coordinator.port.service
-        self._backends = coordinator.backends
+        self._listings = coordinator.listings
         self.commands = [nodetool.GetClients.served_by(self._collect)]
         node.calls.serve(messages.CLIENTS, self._serve)
 
@@ -61,15 +61,14 @@ class ClientListing:
         return nodetool.MemberClients(member.id, clients)
 
     async def _serve(self, request: messages.ClientsRequest, _: Deadline) -> nodetool.NodeClients:
-        sessions = self._service.sessions()
-        backends = self._backends.activities()
+        sessions = self._listings.sessions()
         refusals = self._refusals()
 
         def search() -> nodetool.NodeClients:
-            clients = [
-                *self._service.client_records.mqtt_clients(),
-                *(ConnectedClient("Session API", each.user, "", each.client, each.opened_ms) for each in sessions),
-                *(ConnectedClient("PostgreSQL", each.user, "", each.address, each.login_ms) for each in backends),
+            clients = list(self._service.client_records.mqtt_clients())
+            clients += [
+                ConnectedClient(interface, connection.user, "", connection.address, opened_ms)
+                for interface, opened_ms, connection in sessions
             ]
             connected = sorted(_matching(clients, request.containing), key=attrgetter("since_ms"), reverse=True)
             refused = _matching(refusals, request.containing)

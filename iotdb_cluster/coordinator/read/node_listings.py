@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, messages
@@ -16,6 +16,14 @@ from iotdb_cluster.runtime.world import Pool
 
 T = TypeVar("T")
 COLLECT_TIMEOUT_MS = 5_000  # a node that does not respond within this time is left out
+
+
+class OpenSession(NamedTuple):
+    """A session as information_schema and the console list it."""
+
+    interface: str
+    opened_ms: int
+    connection: ClientConnection
 
 
 class NodeListings:
@@ -33,17 +41,21 @@ class NodeListings:
         node.calls.serve(messages.CONNECTIONS, self._serve_connections)
         node.calls.serve(messages.PARTITION_SIZES, self._serve_sizes)
 
-    async def _serve_connections(self, request: messages.ConnectionsRequest, _: Deadline) -> list[ClientConnection]:
+    def sessions(self) -> list[OpenSession]:
+        """Return the sessions of this node's client port and PostgreSQL port."""
         now_ms = self._node.world.clock.wall_ms()
-        connections = [
-            ClientConnection(str(session.id), session.user, session.client, now_ms - round(1000 * idle_s))
-            for session, idle_s in self._sessions()
-        ]
-        connections += [
-            ClientConnection(f"pg{each.pid}", each.user, each.address, each.state_change_ms or each.login_ms)
-            for each in self._backends()
-        ]
-        return [connection for connection in connections if request.user in (None, connection.user)]
+        sessions = []
+        for session, idle_s in self._sessions():
+            connection = ClientConnection(str(session.id), session.user, session.client, now_ms - round(1000 * idle_s))
+            sessions.append(OpenSession("Session API", session.opened_ms, connection))
+        for backend in self._backends():
+            active_ms = backend.state_change_ms or backend.login_ms
+            connection = ClientConnection(f"pg{backend.pid}", backend.user, backend.address, active_ms)
+            sessions.append(OpenSession("PostgreSQL", backend.login_ms, connection))
+        return sessions
+
+    async def _serve_connections(self, request: messages.ConnectionsRequest, _: Deadline) -> list[ClientConnection]:
+        return [session.connection for session in self.sessions() if request.user in (None, session.connection.user)]
 
     async def _serve_sizes(self, request: messages.PartitionSizesRequest, _: Deadline) -> list[PartitionSize]:
         stores = {group: machine.data.store for group, machine in self._node.machines.items()}
