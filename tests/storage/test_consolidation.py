@@ -262,3 +262,20 @@ def test_shared_files_are_converted_into_a_shared_file_without_dropped_shards() 
     assert replica.versions() == [layout.SUMMARIES_VERSION]
     assert replica.store.compaction.outdated_bytes == 0
     replica.check_values()
+
+
+def test_a_backlog_of_flushes_leaves_no_small_file_before_a_merged_one() -> None:
+    replica = Replica()
+    for _ in range(2):
+        for extra_rows in (900, 800, 0, 0, 0, 0):
+            replica.add_files(CURRENT_PARTITION, 1, FLUSH_ROWS + extra_rows)
+        replica.wait(0)
+    assert len(replica.jobs) == len(replica.store.files_of(ShardId(1, CURRENT_PARTITION))) == 3
+
+
+def test_a_merge_includes_the_smaller_files_before_it() -> None:
+    replica = Replica()
+    replica.add_files(CURRENT_PARTITION, 2, 100)
+    replica.add_files(CURRENT_PARTITION, 4)
+    replica.wait(0)
+    assert len(replica.jobs) == len(replica.store.files_of(ShardId(1, CURRENT_PARTITION))) == 1

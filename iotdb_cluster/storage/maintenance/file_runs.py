@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import combinations
+from itertools import combinations, product
 
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.storage.shared.parts import ShardFile
@@ -56,25 +56,22 @@ def overlap_only_slightly(files: Sequence[ShardFile]) -> bool:
 
 
 def same_tier_run(files: Sequence[ShardFile], files_min: int, bytes_max: int) -> list[ShardFile]:
-    """Return the smallest run of adjacent files that has enough files of one size tier and none of a higher.
+    """Return the oldest run of adjacent files with enough files of the lowest possible tier and none of a higher.
 
-    A larger file is never merged with a few smaller ones, because it would be rewritten over and over.
+    A larger file is never merged with a few smaller ones, because it would be rewritten over and over. The run
+    therefore includes the smaller files before it, which the result would cut off from all new ones.
     """
-    best: list[ShardFile] = []
-    best_bytes = bytes_max + 1
-    for begin, first in enumerate(files):
-        tier = _tier(first.info.bytes)
-        total = in_tier = 0
+    tiers = [_tier(file.info.bytes) for file in files]
+    for tier, begin in product(sorted(set(tiers)), range(len(files))):
+        run_bytes = in_tier = 0
         for end in range(begin, len(files)):
-            file_tier = _tier(files[end].info.bytes)
-            total += files[end].info.bytes
-            if file_tier > tier or total >= best_bytes:
+            run_bytes += files[end].info.bytes
+            if tiers[end] > tier or run_bytes > bytes_max:
                 break
-            in_tier += file_tier == tier
-            if file_tier == tier and in_tier >= files_min:
-                best, best_bytes = list(files[begin : end + 1]), total
-                break
-    return best
+            in_tier += tiers[end] == tier
+            if in_tier >= files_min:
+                return list(files[begin : end + 1])
+    return []
 
 
 def overlapping_run(files: Sequence[ShardFile], bytes_max: float) -> list[ShardFile]:
