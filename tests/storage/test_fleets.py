@@ -21,8 +21,10 @@ from iotdb_cluster.storage import (
     WindowRequest,
     describe_chunk_file,
     scan_devices,
+    scan_shards,
     summarize_shards,
 )
+from iotdb_cluster.storage.chunk.counters import ReadPath
 from iotdb_cluster.storage.read.live_devices import live_devices
 from iotdb_cluster.storage.rows.device_names import DeviceNames, GrowingNames
 from iotdb_cluster.storage.statistics.states import Needs
@@ -216,3 +218,33 @@ def test_one_device_is_read_from_all_unsorted_tablets(fleet: Fleet) -> None:
     with fleet.store.reader(SHARD) as reader:
         batches = list(reader.read(devices[7], *key, MIN, MAX))
     assert [time for times, _ in batches for time in times.tolist()] == [10, 20, 30]
+
+
+@pytest.mark.parametrize("repeated_ticks", [0, 1])
+def test_a_few_devices_of_overlapping_files_are_merged_only_if_their_own_times_overlap(
+    fleet: Fleet, repeated_ticks: int
+) -> None:
+    devices = sorted(names(4_000))
+    offsets = fleet.rng.integers(0, 3_000, len(devices))
+    expected = {}
+    for index, tick in enumerate([*range(20), *range(20 - repeated_ticks, 40)], 2):
+        sending = np.arange(tick not in (19, 20), len(devices))  # the first device has a single row in a file
+        times = offsets[sending] + 1_000 * tick
+        column = Column(DataType.INT64, np.full(len(sending), index))
+        tablet = Tablet(Devices(devices[sending[0] :]), shape_of(("a",), (DataType.INT64,)), times, [column])
+        fleet.store.write(SHARD, 1, index, [tablet])
+        expected |= {key: index for key in zip(sending.tolist(), times.tolist(), strict=True) if key[0] < 100}
+        if index == 21 or tick == 39:
+            store_model.flush(fleet.store)
+
+    with fleet.store.reader(SHARD) as reader:
+        read = ShardRead([reader], devices[:100], [("a", DataType.INT64)], slice_cells=1_000)
+        points = [
+            ((device, time), value)
+            for rows in scan_shards(read)
+            for device, time, value in zip(
+                rows.devices.repeat(np.diff(rows.starts)), rows.times, rows.columns[0].values, strict=True
+            )
+        ]
+    assert sorted(points) == sorted(expected.items())
+    assert (ReadPath.MERGED_ROWS in read.counters.paths) == bool(repeated_ticks)

@@ -389,22 +389,32 @@ class MultiDeviceGroup(GroupDevices):
         return None
 
     def spans(self, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
-        key = self.pages.path, "spans", self.number
-        if self.device_count == 1 or not (
-            self.summaries is not None or self.pages.cache.find(key) or self._is_worth_indexing(indexes)
-        ):
+        if self.device_count == 1 or not len(indexes):
             return np.full(len(indexes), self.first_time), np.full(len(indexes), self.last_time)
+        key = self.pages.path, "spans", self.number
+        if not (self.summaries is not None or self.pages.cache.find(key) or self._is_worth_indexing(indexes)):
+            # The ranges of successive files overlap, so the group's own would make these devices seem to need a merge.
+            return self._end_times(*self.row_bounds(indexes))
 
-        def load() -> tuple[list[Int64Array], int]:
+        def load() -> tuple[tuple[Int64Array, Int64Array], int]:
             size = 16 * self.device_count + ENTRY_BYTES
             if self.summaries is None:
-                return [self.times(rows).copy() for rows in (self.starts[:-1], self.starts[1:] - 1)], size
+                return self._end_times(self.starts[:-1], self.starts[1:]), size
             segments = self.summaries.segments
             bounds = segments.offsets.searchsorted(self.starts)
-            return [segments.firsts[bounds[:-1]], segments.lasts[bounds[1:] - 1]], size
+            return (segments.firsts[bounds[:-1]], segments.lasts[bounds[1:] - 1]), size
 
         firsts, lasts = self.pages.cache.get(key, load)
         return firsts[indexes], lasts[indexes]
+
+    def _end_times(self, begins: Int64Array, ends: Int64Array) -> tuple[Int64Array, Int64Array]:
+        """Return the first and the last time of disjoint, non-empty ranges of rows, decoding each page once."""
+        counts = np.minimum(ends - begins, 2)  # a row must not be requested twice
+        offsets = offsets_of(counts)
+        rows = begins.repeat(counts)
+        rows[offsets[1:] - 1] = ends - 1
+        times = self.times(rows)
+        return times[offsets[:-1]], times[offsets[1:] - 1]
 
     def steps(self) -> list[slice]:
         """Divide all rows into ranges of bounded size."""
