@@ -42,13 +42,13 @@ help:            ## this list; NAME=history shows the options of one target
 	@for target in $(if $(NAME),$(NAME) bench-$(NAME) soak-$(NAME),$(EVERYDAY)); do \
 		sed -nE "s/^($$target):.*## /\1 \t/p" Makefile; done | expand -t 11 | fold -s
 	@$(if $(NAME),true,printf '%s\n' '' 'Benchmarks: $(call names,bench)' 'Soak tests: $(call names,soak)' \
-		'Other targets: $(sort $(filter-out $(EVERYDAY) bench-% soak-% curves catch-up,$(TARGETS)))' | fold -s)
+		'Other targets: $(sort $(filter-out $(EVERYDAY) bench-% soak-% catch-up,$(TARGETS)))' | fold -s)
 
 bench: bench-$(or $(NAME),requests) ## run the benchmark NAME=requests; see bench/README.md
 
 soak: soak-$(or $(NAME),steady) ## run the soak test NAME=steady
 
-curves catch-up: %: bench-%
+catch-up: %: bench-%
 
 docs:            ## build the manual into build/site; fails on a broken link
 	@cmp -s requirements/docs.txt $(DOCS_VENV)/.installed || { \
@@ -201,9 +201,6 @@ mutants: env     ## mutation tests: each patch must fail the suite that it names
 bench-catch-up: env ## a follower that was down while MB=2048 MiB were written catches up by snapshots: memory, digests
 	$(PY) -m bench.cluster.catch_up --mb $(MB) --seed $(SEED)
 
-bench-peers: env ## the same requests to VictoriaMetrics, InfluxDB and QuestDB, if installed; SMALL=1; QUESTDB_JAR=file
-	$(PY) -m bench.requests.peers $(if $(SMALL),--small)
-
 bench-occasional: env ## MQTT devices that publish every ten seconds, on three nodes, compared with etcd: SEED=1; ARGS=--help
 	$(PY) -m bench.senders.occasional --seed $(SEED) $(ARGS)
 
@@ -282,9 +279,6 @@ bench-rebalance: env ## a join of 2 GB under writes, compared with the previous 
 bench-requests: env ## cost of each kind of request compared with BASE=d08a80a, on one node and three; NODES=1, PARTS="reads writes thin", SMALL=1
 	$(PY) -m bench.requests.cost $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
 		$(if $(PARTS),--parts $(PARTS))
-
-bench-curves: env ## plot cost against the number of clients, series and points, as SVG files; SMALL=1 for a short run; POINTS=20000000
-	$(PY) -m bench.requests.curves $(if $(POINTS),--points $(POINTS)) $(if $(SMALL),--small)
 
 bench-storage: env ## storage engine only: ingest, size, reads, late data, startup, schema; SMALL=1 for a one-minute run (fetches pyarrow)
 	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --requirement requirements/bench.txt
