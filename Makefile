@@ -31,7 +31,8 @@ GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUER
 COMPATIBILITY_CHECKS := conformance upgrade compare-releases test-clients test-newest-clients
 LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership soak-steady,MINUTES=7 soak-fleet,MINUTES=3 \
 	soak-mixed,MINUTES=15 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
-RELEASE_CHECKS := mutants $(SIMULATED_CHECKS) $(GENERATED_CHECKS) $(COMPATIBILITY_CHECKS) $(LATENCY_CHECKS)
+RELEASE_CHECKS := check-figures mutants $(SIMULATED_CHECKS) $(GENERATED_CHECKS) $(COMPATIBILITY_CHECKS) \
+	$(LATENCY_CHECKS)
 .PHONY: $(TARGETS)
 names = $(sort $(patsubst $(1)-%,%,$(filter $(1)-%,$(TARGETS))))
 comma := ,
@@ -41,14 +42,14 @@ UNKNOWN_CHECKS = $(strip $(foreach name,$(CHECKS),$(if $(call check_named,$(name
 help:            ## this list; NAME=history shows the options of one target
 	@for target in $(if $(NAME),$(NAME) bench-$(NAME) soak-$(NAME),$(EVERYDAY)); do \
 		sed -nE "s/^($$target):.*## /\1 \t/p" Makefile; done | expand -t 11 | fold -s
-	@$(if $(NAME),true,printf '%s\n' '' 'Benchmarks: $(call names,bench)' 'Soak tests: $(call names,soak)' \
+	@$(if $(NAME),true,printf '%s\n' 'Benchmarks: $(call names,bench)' 'Soak tests: $(call names,soak)' \
 		'Other targets: $(sort $(filter-out $(EVERYDAY) bench-% soak-% catch-up,$(TARGETS)))' | fold -s)
 
 bench: bench-$(or $(NAME),requests) ## run the benchmark NAME=requests; see bench/README.md
 
 soak: soak-$(or $(NAME),steady) ## run the soak test NAME=steady
 
-catch-up: %: bench-%
+catch-up: bench-catch-up
 
 docs:            ## build the manual into build/site; fails on a broken link
 	@cmp -s requirements/docs.txt $(DOCS_VENV)/.installed || { \
@@ -70,7 +71,7 @@ env:             ## create the virtual environments for the tests
 			--requirement requirements/newest-client.txt && \
 		cp requirements/newest-client.txt $(CLIENT_VENV)/.installed; }
 
-test: env        ## the fast tests and a smoke test on three nodes: 2 to 5 minutes
+test: env        ## the fast tests and a smoke test on three nodes: about 2 minutes
 	.ci/with-tools test $(PYTEST) -n 2 --tier test
 
 ci: env          ## what CI runs: lint, test, and each property of the slow tests once
@@ -93,6 +94,13 @@ release-checks: env ## the checks that release adds to test-full; CHECKS="agree 
 			|| { outcome=FAILED; status=1; }; \
 		report+=("$$outcome in $$SECONDS s: $${check%%,*}"); \
 	done; printf '%s\n' "$${report[@]}"; exit $$status
+
+figures: env     ## measure the manual's figures that this release lacks, or PARTS="queries views meters installation occasional plant versus hold"; FROM=file records a saved output
+	@$(if $(FROM),true,$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt)
+	$(PY) -m bench.figures $(if $(FROM),record "$(FROM)",measure $(PARTS))
+
+check-figures: env ## fail unless all benchmark results in the manual are of this release
+	$(PY) -m bench.figures check
 
 coverage: env    ## branch coverage of the tests of ci, nodes included, in build/coverage/html; TESTS=tests/storage
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --requirement requirements/coverage.txt

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -13,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.harness.processes import ROOT
+from iotdb_cluster import __version__
 
 LABEL_WIDTH, CELL_WIDTH = 48, 16
 
@@ -38,9 +41,24 @@ def print_row(label: str, *cells: str | float | None, missed: bool = False, note
     print(f"{label:{LABEL_WIDTH}}{columns}{'  MISSED' if missed else ''}  {note}".rstrip(), flush=True)
 
 
+def _git(*arguments: str) -> str:
+    return subprocess.run(["git", *arguments], cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip()
+
+
+def has_uncommitted_code() -> bool:
+    """Return whether the server or a benchmark differs from the current commit."""
+    paths = "iotdb_cluster", "bench", ":!bench/figures", ":!*.md"
+    return bool(_git("--no-optional-locks", "status", "--porcelain", "--", *paths))
+
+
 def _commit() -> str:
-    git = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False)
-    return git.stdout.strip() or "unknown"
+    return (_git("rev-parse", "--short", "HEAD") or "unknown") + ("-dirty" if has_uncommitted_code() else "")
+
+
+def _machine() -> str:
+    model = re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
+    processor = re.sub(r"\((R|TM)\)", "", model[1]) if model else platform.machine()
+    return f"{len(os.sched_getaffinity(0))} cores ({processor}) and Python {platform.python_version()}"
 
 
 def print_result(target: str, began: float, figures: Mapping[str, Any]) -> int:
@@ -48,7 +66,14 @@ def print_result(target: str, began: float, figures: Mapping[str, Any]) -> int:
 
     `began` is the `time.monotonic()` at the start of the run. `figures` can override the common fields.
     """
-    common = {"commit": _commit(), "load": round(os.getloadavg()[0], 1), "seconds": round(time.monotonic() - began, 1)}
+    common = {
+        "release": __version__,
+        "commit": _commit(),
+        "machine": _machine(),
+        "arguments": sys.argv[1:],
+        "load": round(os.getloadavg()[0], 1),
+        "seconds": round(time.monotonic() - began, 1),
+    }
     print(json.dumps({"target": target, "ok": figures["ok"], **common, **figures}), flush=True)
     return 0 if figures["ok"] else 1
 

@@ -121,17 +121,17 @@ def main() -> int:
 
     print_heading("CPU ms", "HOLD", "DuckDB or avg", "ratio")
     ratios = {}
-    for name, (own, other) in {"daily means": [means_ms, reference_ms], "last day": last_day}.items():
+    costs_ms = {"daily means": [means_ms, reference_ms], "last day": last_day}
+    for name, (own, other) in costs_ms.items():
         ratios[name] = round(own / other, 2)
         print_row(name, own, other, ratios[name])
     is_equal = means.shape == expected.shape and np.allclose(means, expected, rtol=1e-9)
     problems = [] if is_equal else ["the daily means differ from DuckDB's"]
-    if peak_mb > NODE_MB:
-        problems.append(f"the node used {peak_mb} MB")
+    missed = [f"the node used {peak_mb} MB"] if peak_mb > NODE_MB else []
     if size == (SIGNALS, DAYS, CHANGES_PER_DAY):
-        problems += [f"{name}: the ratio is {ratio}" for name, ratio in ratios.items() if ratio > RATIOS_MAX[name]]
-    figures = {"ok": not problems, "problems": problems, "ratios": ratios, "peak_mb": peak_mb}
-    return print_result("bench-hold", began, figures)
+        missed += [f"{name}: the ratio is {ratio}" for name, ratio in ratios.items() if ratio > RATIOS_MAX[name]]
+    outcome = {"ok": not problems and not missed, "problems": problems, "missed": missed}
+    return print_result("bench-hold", began, outcome | {"cpu_ms": costs_ms, "ratios": ratios, "peak_mb": peak_mb})
 
 
 if __name__ == "__main__":

@@ -222,7 +222,8 @@ async def run(options: argparse.Namespace) -> dict[str, object]:
                     print_row(label, *cost, ratio, TARGETS.get(rate), missed=is_missed)
             for device in fleet.devices:
                 device.writer.close()
-    return {"ok": True, "missed": missed, "cpu_ms": {label: round(cost.cpu_ms, 3) for label, cost in costs.items()}}
+    figures = {key: {label: round(getattr(cost, key), 3) for label, cost in costs.items()} for key in Cost._fields}
+    return {"ok": True, "missed": missed, "rates": sorted(options.rates), **figures}
 
 
 def main() -> None:

@@ -59,8 +59,8 @@ def calls_per_session(name: str, options: argparse.Namespace) -> int:
     return multiple * math.ceil(calls / SESSIONS / multiple)
 
 
-def measure(label: str, server: Server, options: argparse.Namespace) -> dict[str, Cost]:
-    """Run the selected calls on an empty server. The cost of writes includes a final FLUSH."""
+def measure(label: str, server: Server, options: argparse.Namespace) -> tuple[dict[str, Cost], float]:
+    """Return the costs of the selected calls on an empty server, and its peak memory in MB. Writes include a FLUSH."""
     queries = [name for name in QUERIES if name in options.calls]
     names = [LOAD, *queries] if queries or LOAD in options.calls else []
     names += [name for name in WRITES if name in options.calls]
@@ -87,8 +87,9 @@ def measure(label: str, server: Server, options: argparse.Namespace) -> dict[str
                 costs[name] = run(name)
             print_row(name, *costs[name])
         call("verify", 1)
-    print_row("peak memory, MB", sum(memory_mb(pid, peak=True) for pid in server.pids))
-    return costs
+    peak_mb = sum(memory_mb(pid, peak=True) for pid in server.pids)
+    print_row("peak memory, MB", peak_mb)
+    return costs, peak_mb
 
 
 def compare(here: Mapping[str, Cost], apache: Mapping[str, Cost]) -> list[str]:
@@ -142,14 +143,16 @@ def main() -> int:
     if classpath and has_external_interface():
         restart_on_loopback()
     costs = {}
+    peaks_mb = {}
     if options.only != HERE:
         with apache_iotdb(classpath, APACHE_MEMORY, APACHE_SETTINGS) as server:
-            costs[APACHE] = measure(APACHE, server, options)
+            costs[APACHE], peaks_mb[APACHE] = measure(APACHE, server, options)
     if options.only != APACHE:
         with this_server(checkout=options.checkout) as server:
-            costs[HERE] = measure(HERE, server, options)
+            costs[HERE], peaks_mb[HERE] = measure(HERE, server, options)
     missed = [] if options.only else compare(costs[HERE], costs[APACHE])
     figures = {name: getattr(options, name) for name in ("version", "devices", "series", "rows", "scale", "seed")}
+    figures["peak_mb"] = peaks_mb
     figures["cpu_ms"] = {
         label: {name: round(cost.cpu_ms, 3) for name, cost in by_call.items()} for label, by_call in costs.items()
     }

@@ -14,6 +14,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from bench.figures import tables
 from bench.harness.processes import ROOT
 from bench.large import targets
 from bench.large.data import DAY_MS, MINUTE_MS, TABLES, arrivals, generate
@@ -55,13 +56,18 @@ def test_large_benchmark_extends_a_kept_table(tmp_path: Path) -> None:
     parts = run_benchmark(tmp_path, "--tables utility --devices 20 --days 9 --parts load queries")["tables"]["utility"]
     assert parts["load"]["points"] == 20 * 9 * 4 * 4
     assert len(parts["queries"]["queries"]) == 11
+    assert tables.plant_load(parts)[1][0] == parts["load"]["ns_per_point"]
+    published_ms = [row[1] for row in tables.plant_queries(parts)[1:-1]]
+    assert published_ms == [costs["ms"] for costs in parts["queries"]["queries"].values()]
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)  # it starts three nodes four times, and waits for them to be idle after each step
 def test_large_benchmark_runs_all_operations(tmp_path: Path) -> None:
     figures = run_benchmark(tmp_path, "--tables utility --devices 70 --days 14 --parts load operations")
-    assert tuple(figures["tables"]["utility"]["operations"]["steps"]) == STEPS
+    parts = figures["tables"]["utility"]
+    assert tuple(parts["operations"]["steps"]) == STEPS
+    assert ("First backup", parts["operations"]["steps"]["backup"]["cpu_s"]) in tables.operations(parts)
 
 
 def test_operations_are_compared_with_the_backup_and_a_shorter_history() -> None:

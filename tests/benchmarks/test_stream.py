@@ -1,14 +1,17 @@
 """The benchmark of a fleet that keeps sending runs at a tiny size. Speed is not checked."""
 
-import json
 import subprocess
 import sys
 from importlib.util import find_spec
 
 import pytest
 
+from bench.figures.pages import generated_pages
+from bench.figures.results import measurements_of, result_line
+from bench.figures.tables import FLEET_QUERIES
 from bench.harness.processes import ROOT
 from bench.stream.fleet import Fleet
+from bench.stream.queries import TEMPLATES
 
 TINY = (
     "--devices 200 --interval-ms 1000 --history-minutes 0.5 --phase-s 1 --meters 100 --days 2 --quiet-s 1 "
@@ -27,7 +30,13 @@ def test_part_runs_and_checks_its_results(part: str, figure: str) -> None:
         command.append("--no-clickhouse")
     run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert run.returncode == 0, run.stdout + run.stderr
-    assert json.loads(run.stdout.splitlines()[-1])["parts"][part][figure]
+    results = measurements_of(result_line(run.stdout))
+    assert results[part].figures[figure]
+    assert f"(commit {results[part].commit})" in generated_pages(results, ROOT)[ROOT / "docs/performance.md"]
+
+
+def test_every_query_is_published() -> None:
+    assert FLEET_QUERIES.keys() == TEMPLATES.keys()
 
 
 def test_late_rows_overwrite_nothing() -> None:
