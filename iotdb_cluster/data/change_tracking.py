@@ -90,11 +90,12 @@ class ChangeTracker(msgspec.Struct):
     detail: TrackerDetail | msgspec.UnsetType = msgspec.UNSET
 
     def summary(self) -> ChangeTracker:
-        """Return a copy in which all changes apply to all devices."""
+        """Return a copy in which all changes apply to all devices. Of the detail, it has only the pending removals."""
         detail = self.detail or TrackerDetail(0)
         pending = unite([self.pending, *(change.times for change in detail.pending)])
         claimed = unite([self.claimed, *(change.times for change in detail.claimed)])
-        return msgspec.structs.replace(self, pending=pending, claimed=claimed, detail=msgspec.UNSET)
+        removals = self.detail and TrackerDetail(detail.step, pending_removals=detail.pending_removals)
+        return msgspec.structs.replace(self, pending=pending, claimed=claimed, detail=removals)
 
     def record(self, change: DataChange, *, is_own: bool) -> None:
         """Record a change of a source, or if it `is_own`, of the view's rows: an earlier refresh may still write."""

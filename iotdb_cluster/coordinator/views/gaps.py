@@ -38,6 +38,11 @@ def _between(low: int, end: int) -> Intervals:
     return ((low, end - 1),) if low < end else ()
 
 
+def _bounded(changes: Intervals) -> Intervals:
+    """Return the ranges with two ends. The others cannot come from inserts."""
+    return tuple((low, high) for low, high in changes if low > INT64_MIN and high < INT64_MAX)
+
+
 class MissedWindows:
     """The windows of one view that lack changes, as stored in its catalog entry."""
 
@@ -97,22 +102,25 @@ class MissedWindows:
             already_frozen = max(self._hidden(interruption.late_since_ms).latest, erased)
             starts = (already_frozen, self._hidden(now_ms).latest)
             lost.append(intersect([changed, _between(*map(self._windows.first_start_from, starts))]))
-        cutoff = self._hidden(now_ms).earliest if interruption.is_new_leader else INT64_MIN
         if pending and (interruption.was_stopped or is_stuck(node, view, self._windows)):
-            cutoff = frozen_before(node, view)
-        lost.append(await self._new_windows(pending, self._windows.first_start_from(cutoff)))
+            lost.append(await self._new_windows(_bounded(pending), frozen_before(node, view)))
+        elif interruption.is_new_leader:
+            # Elections are routine, so a delete that reaches into frozen times must not pass for new rows there.
+            removals = unite([tracker.detail.pending_removals for tracker in trackers if tracker.detail])
+            inserts = subtract(_bounded(pending), removals)
+            lost.append(await self._new_windows(inserts, self._hidden(now_ms).earliest))
         if self._binding.rollup.lookback and (interruption.is_new_leader or interruption.was_stopped):
             lost.append(await self._unfinished_windows(changed))
         if ranges := unite(lost):
             await self.update(await node.world.workers.run(self._windows.covering, ranges, pool=Pool.LONG), ())
 
-    async def _new_windows(self, pending: Intervals, end: int) -> Intervals:
-        """Return the changes before `end` that are in the view's newest window or later, and so cannot be late rows."""
-        bounded = tuple((low, high) for low, high in pending if low > INT64_MIN and high < INT64_MAX)  # unlike deletes
-        if not intersect([bounded, _between(INT64_MIN, end)]):
+    async def _new_windows(self, changes: Intervals, cutoff: int) -> Intervals:
+        """Return the frozen changes that are in the view's newest window or later, and so cannot be late rows."""
+        end = self._windows.first_start_from(cutoff)
+        if not intersect([changes, _between(INT64_MIN, end)]):
             return ()
         newest = await self._reads.newest_stored_time(end - 1)
-        return intersect([bounded, _between(INT64_MIN if newest is None else newest, end)])
+        return intersect([changes, _between(INT64_MIN if newest is None else newest, end)])
 
     async def _unfinished_windows(self, changed: Intervals) -> Intervals:
         """Return the frozen windows into which values may have lasted since a view over HOLD was last refreshed."""

@@ -282,6 +282,21 @@ def test_rows_that_expire_before_a_refresh_leave_a_gap(
     )
 
 
+def test_delete_of_frozen_times_before_an_election_leaves_no_gap() -> None:
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK, ttl_grace_ms=DAY) as trial:
+        now = start_of_next_hour(trial)
+        sql = create_meters(trial)
+        sql(f"ALTER TABLE meters SET PROPERTIES TTL={DAY}")
+        insert(sql, [(now, "a", 1), (now, "b", 2)])
+        sql(CREATE_SUMS)
+        assert state(sql) == "CURRENT"
+        sql(f"DELETE FROM meters WHERE meter = 'a' AND time BETWEEN 0 AND {now}")
+        trial.crash(1)
+        trial.restart(1)
+        trial.until_serving()
+        assert (state(sql), stored(sql)) == ("CURRENT", [(now, "b", 2)])
+
+
 def test_clock_that_is_corrected_within_the_grace_period_leaves_no_gap() -> None:
     with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK, ttl_grace_ms=DAY) as trial:
         now = start_of_next_hour(trial)
