@@ -12,7 +12,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX
-from iotdb_cluster.common.time_ranges import coarsen, intersect, unite
+from iotdb_cluster.common.time_ranges import Intervals, coarsen, intersect, unite
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.links.comparison import ALL_ATTRIBUTES, Compared, Comparer, Mode, SliceQueue
 from iotdb_cluster.coordinator.links.connection import CenterConnection, TableRefused
@@ -133,6 +133,11 @@ class TableBacklog:
         """Whether the center has all claimed changes, except deletes that it holds."""
         has_work = self._has_rows_to_compare or self._has_attributes_to_compare or self._removal.has_work
         return self.declared.mapping is not None and not has_work
+
+    @property
+    def unsent_delete_times(self) -> Intervals:
+        """The times of the claimed deletes that the center has neither applied nor rejected."""
+        return self._removal.outstanding.times
 
     def next_step(self) -> Callable[[], Awaitable[Compared | None]] | None:
         """Return the most urgent work that can be done now. A long history must not delay corrections."""

@@ -76,7 +76,7 @@ class Verification:
         for key, table in tables.items():
             verified = self._tables.get(key)
             if verified is not None and verified.result is None and table.is_complete and now_ms >= table.retry_ms:
-                yield partial(table.run, partial(self._compare_slice, table.declared, verified))
+                yield partial(table.run, partial(self._compare_slice, table, verified))
 
     async def _start(self, declared: DeclaredTable, verified: _VerifiedTable) -> SliceQueue:
         """Return a table's slices. Before a break, the center's rows count only from the edge's first one on."""
@@ -94,12 +94,16 @@ class Verification:
         retained = ((declared.first_retained(), INT64_MAX),)
         return SliceQueue(intersect([declared.center_ranges(self._ranges), relevant, retained]), attributes)
 
-    async def _compare_slice(self, declared: DeclaredTable, verified: _VerifiedTable) -> Compared | None:
+    async def _compare_slice(self, table: TableBacklog, verified: _VerifiedTable) -> Compared | None:
+        declared = table.declared
         if verified.queue is None:
             verified.queue = await self._start(declared, verified)
 
         async def changing(times: Intervals) -> Intervals:
-            ranges = intersect([times, declared.center_ranges(await self._pending(declared.table.id))])
+            unsettled = await self._pending(declared.table.id)
+            if self.waiter is None:  # its warning would outlast the acceptance of held deletes by up to a day
+                unsettled = unite([unsettled, table.unsent_delete_times])
+            ranges = intersect([times, declared.center_ranges(unsettled)])
             verified.changing = coarsen(unite([verified.changing, declared.local_ranges(ranges)]), RANGES_MAX)
             return ranges
 
