@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import multiprocessing
+import os
 import sys
 import time
 from collections import Counter
@@ -12,12 +13,15 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, as_completed, wait
 from dataclasses import replace
 from functools import partial
+from importlib import import_module
 from itertools import count, takewhile
 
 import click
 
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.simulation.nodes import warm_up_parsers
 from iotdb_cluster.simulation.runs import current_commit
+from iotdb_cluster.simulation.thresholds import declared_thresholds
 from tests.installation.pairs import Pairs
 from tests.installation.plan import ROUNDS, Plan, Rounds, draw_plan, parse_rounds
 from tests.installation.presets import PRESETS
@@ -29,9 +33,26 @@ from tests.installation.simulated import simulate
 Run = Callable[[Plan], Outcome]
 
 
+def _prepare_forks() -> None:
+    """Load once what each fork would otherwise load for itself."""
+    warm_up_parsers()
+    declared_thresholds()
+    import_module("iotdb_cluster.coordinator.table_queries.execution")
+
+
+def _simulate_in_fork(plan: Plan) -> Outcome:
+    """Run a plan in a new process. The process-wide state that earlier runs leave would keep it from repeating."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+        return pool.submit(simulate, plan).result()
+
+
 def _timed(run: Run, plan: Plan) -> tuple[Outcome, float]:
-    began = time.process_time()
-    return run(plan), time.process_time() - began
+    def cpu_s() -> float:
+        times = os.times()
+        return times.user + times.system + times.children_user + times.children_system
+
+    began = cpu_s()
+    return run(plan), cpu_s() - began
 
 
 def _run_all(run: Run, plans: Iterable[Plan], jobs: int) -> Iterator[tuple[Outcome, float]]:
@@ -90,7 +111,9 @@ def main(
 ) -> None:
     """Test a whole installation against a model. If a seed fails, print its history, and exit with 1."""
     logging.basicConfig(level=level.upper(), format="%(levelname)s %(name)s: %(message)s")
-    run = run_on_processes if processes else simulate
+    if not processes:
+        _prepare_forks()
+    run = run_on_processes if processes else _simulate_in_fork
     flags = " --processes" * processes
     writers = None if devices is None else tuple(filter(None, devices.split(",")))
     given = {"rounds": steps, "devices": writers, "precision": precision}

@@ -1,7 +1,11 @@
 """Short seeds of the installation test. `make sim-installation` runs more and longer ones."""
 
+import subprocess
+import sys
+
 import pytest
 
+from bench.harness.processes import ROOT
 from tests.installation.plan import draw_plan
 from tests.installation.presets import PRESETS
 from tests.installation.processes import run_on_processes
@@ -27,6 +31,14 @@ def test_a_seed_repeats_exactly() -> None:
     first, second = (simulate(draw_plan(2, rounds=2, nodes=3)) for _ in range(2))
     assert first.history == second.history
     assert first.digest == second.digest
+
+
+def test_a_seed_of_a_series_repeats_alone() -> None:
+    def last_digest(*seeds: str) -> str:
+        command = [sys.executable, "-m", "tests.installation", "--rounds=1", "--nodes=1", *seeds]
+        return subprocess.check_output(command, cwd=ROOT, text=True).split("digest ")[-1].split()[0]
+
+    assert last_digest("--seed=1", "--seeds=3") == last_digest("--seed=3")
 
 
 def test_real_processes_keep_all_promises_during_an_upgrade() -> None:
