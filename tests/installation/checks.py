@@ -34,6 +34,7 @@ OVERDUE_MS = 4_000
 # Findings of `doctor`, by the cause that justifies them.
 DAMAGE = re.compile(r"corrupt|damage|repaired|replicas differ|salvaged")
 REJECTIONS = re.compile(r"rejected|refused|failed login")
+VIEW_GAPS = re.compile(r"have gaps in their history")
 KEPT_ROWS = re.compile(r"keeps|kept|edge lacks")
 TEST_MACHINE = re.compile(r"other machines can connect|synced write|open file limit|memory are avail")
 
@@ -140,6 +141,8 @@ async def check_doctor(installation: Installation, sessions: Sessions) -> None:
         justified.append(REJECTIONS)
     if installation.at_center.has_lost or installation.at_center.has_view_break or installation.at_center.own_rows:
         justified.append(KEPT_ROWS)
+    if installation.counts["clocks_set_back"]:  # after a restart in the past, the correction looks like a long outage
+        justified.append(VIEW_GAPS)
 
     def is_damaged(address: str) -> bool:
         node = installation.damaged_node

@@ -16,6 +16,7 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
+from iotdb_cluster.backup import capture
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
 from iotdb_cluster.cluster.replicas import CopyFailures
 from iotdb_cluster.common.precision import PER_MS
@@ -44,6 +45,7 @@ PORTS = {"meta": nodes.META_PORT, "client": nodes.CLIENT_PORT, "web": 18080, "mq
 CENTER_NODE = 51
 POWER_CUT_SHARE = 0.7  # of the crashes
 FORGET_FAILURES_MS = 30_000  # of maintenance work that is no longer attempted
+ABANDONED_BACKUP_MS = 60_000  # until the files that a crashed backup has pinned are released
 SAME_DAMAGE_MAX = 4  # failures of one transfer; the first should make the source verify its file
 SUMMARY_ZONES = ("UTC", "Asia/Kathmandu", "Asia/Dubai")  # the last two have a midnight within the history
 SETTINGS = {"web_plain_passwords": True, "ttl_grace_ms": GRACE_S * 1000, "disk_free_min_bytes": DISK_RESERVE_BYTES}
@@ -200,6 +202,7 @@ def simulate(plan: Plan) -> Outcome:
         cheap_passwords(),
         _rare_collections(),
         patch.object(job_activity, "FORGET_MS", FORGET_FAILURES_MS),
+        patch.object(capture, "COPY_IDLE_MS_MAX", ABANDONED_BACKUP_MS),
         use_thresholds(_thresholds(plan)),
         Simulation(plan.seed) as simulation,
         _failing_on_logged_bugs(simulation),

@@ -76,6 +76,7 @@ async def step_all_clocks(installation: Installation, rng: Random) -> None:
     cluster = installation.edge.cluster
     step_ms = rng.choice(CLOCK_STEPS_MS)
     installation.note(f"all clocks step by {step_ms // HOUR} h")
+    installation.counts["clocks_set_back"] += step_ms < 0
     with cluster.machines.wrong_clocks(cluster.members, step_ms):
         await _let_expiry_run(installation)
     installation.note("the clocks are corrected")
