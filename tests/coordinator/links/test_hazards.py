@@ -12,6 +12,7 @@ from iotdb_cluster.coordinator.links import sender
 from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.data import link_buffers
 from iotdb_cluster.links import messages
+from iotdb_cluster.operations.link_health import check_links
 from tests.support import simulated_wan as wan
 from tests.support.linked_clusters import PASSWORD, LinkedClusters
 from tests.support.linked_meters import (
@@ -141,6 +142,19 @@ def test_a_mass_delete_is_held_while_inserts_continue(pair: LinkedClusters, deci
     pair.flush()
     assert len(center_rows(pair)) == (12 if decision == "ACCEPT" else 50)
     assert (site_status(pair)["held_deletes"], link_status(pair.edge)["state"]) == (0, "CURRENT")
+
+
+def test_a_daily_verification_leaves_no_warning_about_deletes_that_were_held(pair: LinkedClusters) -> None:
+    insert(pair.edge, range(pair.now_ms - 20, pair.now_ms))
+    pair.flush()
+    pair.edge("DELETE FROM meters WHERE time > 9")
+    assert "holds the deletion of 40 rows" in flush_error(pair)
+    with patch.object(sender, "VERIFICATION_MS", 5_000):
+        pair.wait(10_000)
+    assert link_status(pair.edge)["last_verified"] is not None
+    pair.center("ALTER SITE north ACCEPT DELETES")
+    assert_equal(pair, 20)
+    assert "edge lacks" not in str(pair.run(check_links(pair.edge.nodes[pair.edge.members[0]].context)))
 
 
 def test_small_deletes_add_up_and_writing_the_rows_again_ends_the_hold(pair: LinkedClusters) -> None:
