@@ -7,7 +7,7 @@ import logging
 
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas import SKEW_MS_MAX, Gossip, NodeContext, median_time
-from iotdb_cluster.cluster.transport import messages
+from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import META_GROUP
 
@@ -27,6 +27,7 @@ class ClockKeeper:
         self._clock = node.clock
         self._is_first_comparison = True
         self._was_wrong = False
+        node.calls.serve(messages.CLUSTER_TIME, self._serve_time)
 
     async def run(self) -> None:
         """Check the clock every second, until cancelled."""
@@ -66,9 +67,14 @@ class ClockKeeper:
         # If there is a tie, prefer the time so far, then the recorded time, then the node that was running first.
         reference_ms: float | None = clock.wall_ms()
         if not clock.confirmed.is_set():
-            reference_ms = clock.trusted_ms(node.meta.state.grace) or (clocks_ms[0] if is_first and clocks_ms else None)
+            reference_ms = clock.trusted_ms(node.meta.state.grace)
+            if not reference_ms and is_first and clocks_ms:
+                reference_ms = clocks_ms[0]
+                if abs(reference_ms - own_ms) > SKEW_MS_MAX:  # that node may know that its own clock is wrong
+                    reference_ms = await self._time_of(min(responders - {node.id})) or reference_ms
         median_ms = median_time([own_ms, *clocks_ms], reference_ms or own_ms)
-        clock.follow(own_ms if abs(own_ms - median_ms) <= SKEW_MS_MAX else median_ms)
+        waited_ms = clock.elapsed_ms() - elapsed_ms
+        clock.follow(waited_ms + (own_ms if abs(own_ms - median_ms) <= SKEW_MS_MAX else median_ms))
         clock.confirmed.set()
 
     async def _offset_of(self, other: int) -> float | None:
@@ -83,6 +89,18 @@ class ClockKeeper:
         # The clock was read at some time during the call. A slow call must not make it seem to disagree.
         ended_ms = self._clock.elapsed_ms()
         return min(max(self._clock.machine.wall_ms() - ended_ms, remote_ms - ended_ms), remote_ms - began_ms)
+
+    async def _time_of(self, other: int) -> int | None:
+        """Return the time that another node uses, or None if it does not respond or runs an older release."""
+        timeout_ms = self._node.calls.patience_ms(CALL_TIMEOUT_MS)
+        try:
+            return await self._node.send(other, messages.CLUSTER_TIME, None, timeout_ms, Channel.META)
+        except CallerError as error:
+            logger.debug("cannot read the time of node %d: %s", other, error)
+            return None
+
+    async def _serve_time(self, _: None, __: Deadline) -> int:
+        return self._clock.wall_ms()
 
     def _log_change(self) -> None:
         error_ms = self._clock.error_ms

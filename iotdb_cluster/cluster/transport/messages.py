@@ -602,6 +602,7 @@ CLIENTS = PeerMethod("clients", ClientsRequest, NodeClients)
 LOAD = PeerMethod("load", NoneType, NodeLoad)
 HOTTEST = PeerMethod("hottest", NoneType, HottestDevices)
 CLOCK = PeerMethod("clock", NoneType, int)  # the node's Unix time in ms
+CLUSTER_TIME = PeerMethod("cluster_time", NoneType, int)  # the same, corrected if it knows its clock is wrong
 CHECKUP = PeerMethod("checkup", NoneType, CheckupReport)
 SIGNAL_BACKEND = PeerMethod("signal backend", SignalBackend, bool)
 LIST_BACKENDS = PeerMethod("list backends", ListBackends, list[BackendActivity])

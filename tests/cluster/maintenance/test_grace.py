@@ -464,3 +464,13 @@ def test_view_catches_up_with_a_device_that_a_mistake_has_hidden(plant: Plant, m
     advance_clocks(plant, -YEARS_5 if mistake == "clock" else 0)
     plant.wait(2_000)
     assert refreshed(plant.sql, "v") == [(plant.today, "a", 1), (plant.today, "b", 1)]
+
+
+def test_a_restarted_node_does_not_follow_a_clock_that_its_only_peer_knows_to_be_wrong() -> None:
+    with Trial(1, nodes=2, replication=2) as trial:
+        trial.nodes[1].context.clock.machine.jump(YEARS_5)
+        trial.crash(2)
+        trial.restart(2)
+        trial.until_serving()
+        true_ms = trial.nodes[2].context.clock.machine.wall_ms()
+        assert all(abs(node.context.clock.wall_ms() - true_ms) < 2_000 for node in trial.built())

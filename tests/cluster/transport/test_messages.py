@@ -210,6 +210,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("load", "null", None),
     ("hottest", "null", None),
     ("clock", "null", None),
+    ("cluster_time", "null", None),
     ("checkup", "null", None),
     ("kill query", '{"id":1000000000036}', m.KillQueryRequest(1000000000036)),
     ("list backends", '{"user":"u"}', m.ListBackends("u")),
@@ -469,6 +470,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     ),
     ("hottest", '{"seconds":1.5,"devices":[["root.a.d",7]]}', m.HottestDevices(1.5, [("root.a.d", 7)])),
     ("clock", "1700000000000", 1_700_000_000_000),
+    ("cluster_time", "1700000000000", 1_700_000_000_000),
     (
         "checkup",
         '{"version":"0.2.0","sync_ms":1.5,"disk_free_bytes":7,"disk_reserve_bytes":1,"unreached":[3],'
