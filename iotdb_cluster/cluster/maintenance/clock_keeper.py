@@ -7,7 +7,7 @@ import logging
 
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas import SKEW_MS_MAX, Gossip, NodeContext, median_time
-from iotdb_cluster.cluster.transport import Deadline, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import META_GROUP
 
@@ -71,7 +71,8 @@ class ClockKeeper:
             if not reference_ms and is_first and clocks_ms:
                 reference_ms = clocks_ms[0]
                 if abs(reference_ms - own_ms) > SKEW_MS_MAX:  # that node may know that its own clock is wrong
-                    reference_ms = await self._time_of(min(responders - {node.id})) or reference_ms
+                    other = min(responders - {node.id})
+                    reference_ms = await self._time_of(other, messages.CLUSTER_TIME) or reference_ms
         median_ms = median_time([own_ms, *clocks_ms], reference_ms or own_ms)
         waited_ms = clock.elapsed_ms() - elapsed_ms
         clock.follow(waited_ms + (own_ms if abs(own_ms - median_ms) <= SKEW_MS_MAX else median_ms))
@@ -80,23 +81,19 @@ class ClockKeeper:
     async def _offset_of(self, other: int) -> float | None:
         """Return another node's Unix time minus this node's elapsed time, or None without a response."""
         began_ms = self._clock.elapsed_ms()
-        timeout_ms = self._node.calls.patience_ms(CALL_TIMEOUT_MS)
-        try:
-            remote_ms = await self._node.send(other, messages.CLOCK, None, timeout_ms, Channel.META)
-        except CallerError as error:
-            logger.debug("cannot read the clock of node %d: %s", other, error)
+        if (remote_ms := await self._time_of(other, messages.CLOCK)) is None:
             return None
         # The clock was read at some time during the call. A slow call must not make it seem to disagree.
         ended_ms = self._clock.elapsed_ms()
         return min(max(self._clock.machine.wall_ms() - ended_ms, remote_ms - ended_ms), remote_ms - began_ms)
 
-    async def _time_of(self, other: int) -> int | None:
-        """Return the time that another node uses, or None if it does not respond or runs an older release."""
+    async def _time_of(self, other: int, method: PeerMethod[None, int]) -> int | None:
+        """Return a time that another node reports, or None if it does not respond or lacks the method."""
         timeout_ms = self._node.calls.patience_ms(CALL_TIMEOUT_MS)
         try:
-            return await self._node.send(other, messages.CLUSTER_TIME, None, timeout_ms, Channel.META)
+            return await self._node.send(other, method, None, timeout_ms, Channel.META)
         except CallerError as error:
-            logger.debug("cannot read the time of node %d: %s", other, error)
+            logger.debug("cannot read the clock of node %d: %s", other, error)
             return None
 
     async def _serve_time(self, _: None, __: Deadline) -> int:
