@@ -40,6 +40,11 @@ def intersect(parts: Sequence[Intervals]) -> Intervals:
     return complement(unite([complement(part) for part in parts]))
 
 
+def bounded(ranges: Intervals) -> Intervals:
+    """Return the ranges that have both a lower and an upper bound."""
+    return tuple((low, high) for low, high in ranges if low > INT64_MIN and high < INT64_MAX)
+
+
 def subtract(intervals: Intervals, removed: Intervals) -> Intervals:
     return complement(unite([complement(intervals), removed]))
 

@@ -15,7 +15,7 @@ from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, subtract, unite
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, bounded, subtract, unite
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope
 from iotdb_cluster.data.changed_devices import (
     BLOCK_DEVICES_MAX,
@@ -71,6 +71,7 @@ class TrackerDetail(msgspec.Struct):
     # The times at which rows may have left a group. A device's current attributes do not show which group that was.
     pending_removals: Intervals = ()
     claimed_removals: Intervals = ()
+    pending_inserts: Intervals = ()  # into the source; unlike deletes, they leave a gap if their windows freeze
 
 
 class ChangeTracker(msgspec.Struct):
@@ -90,12 +91,16 @@ class ChangeTracker(msgspec.Struct):
     detail: TrackerDetail | msgspec.UnsetType = msgspec.UNSET
 
     def summary(self) -> ChangeTracker:
-        """Return a copy in which all changes apply to all devices. Of the detail, it has only the pending removals."""
+        """Return a copy in which all changes apply to all devices. Of the detail, it has only the pending inserts."""
         detail = self.detail or TrackerDetail(0)
         pending = unite([self.pending, *(change.times for change in detail.pending)])
         claimed = unite([self.claimed, *(change.times for change in detail.claimed)])
-        removals = self.detail and TrackerDetail(detail.step, pending_removals=detail.pending_removals)
-        return msgspec.structs.replace(self, pending=pending, claimed=claimed, detail=removals)
+        inserts = self.detail and TrackerDetail(detail.step, pending_inserts=detail.pending_inserts)
+        return msgspec.structs.replace(self, pending=pending, claimed=claimed, detail=inserts)
+
+    def insert_times(self) -> Intervals:
+        """Return the pending times of new rows. Without the detail, those of deletes with two bounds count too."""
+        return self.detail.pending_inserts if self.detail else bounded(self.pending)
 
     def record(self, change: DataChange, *, is_own: bool) -> None:
         """Record a change of a source, or if it `is_own`, of the view's rows: an earlier refresh may still write."""
@@ -105,6 +110,9 @@ class ChangeTracker(msgspec.Struct):
                     self.add_rows(change.blocks)
                 if isinstance(change, RowsDeleted):
                     self.add_removals(with_rows((), change.blocks, self.source.width, self.source.origin))
+                elif not is_own and (detail := self.detail):
+                    grid = self.source.width, self.source.origin
+                    detail.pending_inserts = with_rows(detail.pending_inserts, change.blocks, *grid)
             case RangeDeleted():
                 self.add_selected(((change.low, change.high),), map(selector_of, change.patterns))
                 self.add_removals(((change.low, change.high),))
@@ -228,7 +236,8 @@ class ChangeTrackers:
             detail.replaced = tracker.claim
             detail.new_common, detail.new = tracker.pending, detail.pending
             detail.claimed_removals = merge_ranges(detail.claimed_removals, detail.pending_removals)
-            detail.pending, detail.pending_removals = [], ()
+            detail.pending = []
+            detail.pending_removals = detail.pending_inserts = ()
         tracker.claim = request.node, request.start, request.sequence
         tracker.claimed_devices = tuple(sorted({*tracker.claimed_devices, *tracker.pending_devices}))
         tracker.pending, tracker.pending_devices = (), ()
@@ -278,6 +287,7 @@ class ChangeTrackers:
         self._reindex()
         for view, other in imported.by_view.items():
             tracker = self.by_view.get(view) or self._start(view, other.source, stored)
+            inserts = merge_ranges(tracker.insert_times(), other.insert_times())
             tracker.add_ranges(other.pending)
             tracker.claimed = merge_ranges(tracker.claimed, other.claimed)
             tracker.add_devices(other.pending_devices + other.claimed_devices)
@@ -286,6 +296,8 @@ class ChangeTrackers:
                 tracker.add_removals(unite([other.detail.pending_removals, other.detail.claimed_removals]))
                 for change in other.detail.pending + other.detail.claimed:
                     tracker.add_selected(change.times, change.selectors)
+            if tracker.detail:
+                tracker.detail.pending_inserts = inserts
         for database_id in arriving:
             for view, tracker in self.watching.get(database_id, ()):
                 if view not in imported.by_view or imported.by_view[view].source != tracker.source:

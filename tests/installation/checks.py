@@ -141,7 +141,8 @@ async def check_doctor(installation: Installation, sessions: Sessions) -> None:
         justified.append(REJECTIONS)
     if installation.at_center.has_lost or installation.at_center.has_view_break or installation.at_center.own_rows:
         justified.append(KEPT_ROWS)
-    if installation.counts["clocks_set_back"]:  # after a restart in the past, the correction looks like a long outage
+    # After a restart in the past, the correction looks like a long outage. Its gaps stay in the catalog and in backups.
+    if installation.counts["clocks_set_back"]:
         justified.append(VIEW_GAPS)
 
     def is_damaged(address: str) -> bool:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs, shifted_cutoff
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
+from iotdb_cluster.common.time_ranges import Intervals, bounded, intersect, subtract, unite
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, current_view, frozen_before
 from iotdb_cluster.coordinator.views.health import is_stuck
@@ -36,11 +36,6 @@ class Interruption(NamedTuple):
 
 def _between(low: int, end: int) -> Intervals:
     return ((low, end - 1),) if low < end else ()
-
-
-def _bounded(changes: Intervals) -> Intervals:
-    """Return the ranges with two ends. The others cannot come from inserts."""
-    return tuple((low, high) for low, high in changes if low > INT64_MIN and high < INT64_MAX)
 
 
 class MissedWindows:
@@ -102,12 +97,11 @@ class MissedWindows:
             already_frozen = max(self._hidden(interruption.late_since_ms).latest, erased)
             starts = (already_frozen, self._hidden(now_ms).latest)
             lost.append(intersect([changed, _between(*map(self._windows.first_start_from, starts))]))
+        inserts = unite([tracker.insert_times() for tracker in trackers])
         if pending and (interruption.was_stopped or is_stuck(node, view, self._windows)):
-            lost.append(await self._new_windows(_bounded(pending), frozen_before(node, view)))
+            lost.append(await self._new_windows(unite([inserts, bounded(pending)]), frozen_before(node, view)))
         elif interruption.is_new_leader:
             # Elections are routine, so a delete that reaches into frozen times must not pass for new rows there.
-            removals = unite([tracker.detail.pending_removals for tracker in trackers if tracker.detail])
-            inserts = subtract(_bounded(pending), removals)
             lost.append(await self._new_windows(inserts, self._hidden(now_ms).earliest))
         if self._binding.rollup.lookback and (interruption.is_new_leader or interruption.was_stopped):
             lost.append(await self._unfinished_windows(changed))

@@ -239,14 +239,14 @@ def test_gap_ends_when_its_window_is_computed(trial: Trial, sql: SqlSession, is_
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("cause", ["stopped", "read-only", "down", "rejected writes", None])
+@pytest.mark.parametrize("cause", ["stopped", "read-only", "down", "down after a delete", "rejected writes", None])
 def test_rows_that_expire_before_a_refresh_leave_a_gap(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch, cause: str | None
 ) -> None:
     start = start_of_next_hour(trial)
     sql(f"ALTER TABLE meters SET PROPERTIES TTL={DAY}")
     create_user(trial, "anna", "CREATE, DROP, SELECT ON DATABASE plant")(CREATE_SUMS)
-    insert(sql, [(start - 5 * HOUR, "a", 1)])
+    insert(sql, [(start - 5 * HOUR, "a", 1), (start - 5 * HOUR, "b", 1)])
     assert state(sql) == "CURRENT"
     insert(sql, [(start - 3 * HOUR, "a", 1)])
     if cause == "stopped":
@@ -257,7 +257,9 @@ def test_rows_that_expire_before_a_refresh_leave_a_gap(
         sql("SET SYSTEM TO READONLY")
         advance_clocks(trial, DAY)
         sql("SET SYSTEM TO RUNNING")
-    elif cause == "down":
+    elif cause in ("down", "down after a delete"):
+        if cause != "down":
+            sql("DELETE FROM meters WHERE meter = 'b'")
         trial.crash(1)
         advance_clocks(trial, DAY)
         trial.restart(1)
