@@ -22,6 +22,7 @@ FIELDS = 10
 WINDOWS_MS = {"hourly": HOUR_MS, "daily": DAY_MS}
 WINDOW_AGE = 0.75  # the share of its current window that has passed when a view is created
 LAG_POLL_S = 2
+QUIET_S = 10  # after a load; a shard that is being written never gets the flush and the merges of an idle one
 METERS_START_MS = 1_741_219_200_000  # 6 March 2025, so that the four weeks include a clock change
 
 
@@ -47,7 +48,7 @@ def queries(options: argparse.Namespace) -> Figures:
     with fed_cluster(fleet, options) as (server, gateway):
         before_ms = cpu_ms(*server.pids)
         gateway.load(round(options.history_minutes * MINUTE_MS / fleet.interval_ms))
-        load_ms = cpu_ms(*server.pids) - before_ms + finish_background_work(server, options.quiet_s)
+        load_ms = cpu_ms(*server.pids) - before_ms + finish_background_work(server, options.quiet_s or QUIET_S)
         load = {
             "us_per_row": 1_000 * load_ms / gateway.rows,
             "bytes_per_point": sum(chunk_sizes(server).values()) / gateway.rows / FIELDS,
