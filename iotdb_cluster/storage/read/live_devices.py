@@ -65,6 +65,8 @@ def has_many_devices(readers: Sequence[SnapshotReader], key: SeriesKey, low: int
                     marks[names] = np.zeros(len(names), np.bool_)
                 total += len(numbers) - int(np.count_nonzero(marks[names][numbers]))
                 marks[names][numbers] = True
+                if total >= count and np.count_nonzero(marks[names]) >= count:  # one list has no name twice
+                    return True
         if total >= compared_from:
             if _cached_count(counted, marks) >= count:
                 return True
