@@ -53,7 +53,7 @@ class Features(NamedTuple):
     outvoted_remains: bool  # a salvage falls back on the files of outvoted replicas
     overwrite_checks: bool  # a backup records the shards whose overlapping files hold no overwritten value
     statement_remainders: bool  # the remainder of a truncated time records whether a SQL statement wrote the row
-    operands_without_nan: bool  # a fragment can remove NaN from counters without a query
+    numpy_fragments: bool  # a fragment can remove NaN from counters without a query, and tally variances
     tolerant_counters: bool  # a view can have options of counter_diff, and fragments look for doubtful resets
     copy_reports: bool  # a node reports its room for copies of files, and its stalled transfers
     limited_senders: bool  # a sender with grants by tag shares the tables that it claims, and has a quota of columns
@@ -83,7 +83,7 @@ FEATURE_LEVELS: Final = {
     "outvoted_remains": 10,
     "overwrite_checks": 10,
     "statement_remainders": 10,
-    "operands_without_nan": 10,
+    "numpy_fragments": 10,
     "tolerant_counters": 10,
     "copy_reports": 10,
     "limited_senders": 10,

@@ -2,6 +2,7 @@
 
 import math
 import random
+import statistics
 from collections import Counter
 from unittest.mock import PropertyMock, patch
 from zoneinfo import ZoneInfo
@@ -13,14 +14,14 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.shard_reads import rows as shard_rows
 from iotdb_cluster.table_sql.execute import fragment_execution
-from iotdb_cluster.table_sql.optimize.rules import RULES, tally_similar_rows
+from iotdb_cluster.table_sql.optimize.rules import RULES, RULES_OF_LEVEL_9, tally_similar_rows, tally_variances
 from iotdb_cluster.tables.scans import fragment_input, tallies, tally_keys
 from tests.support import memory_tables
 from tests.support.memory_tables import MemoryTables
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 
-RULES_WITHOUT_TALLIES = tuple(rule for rule in RULES if rule is not tally_similar_rows)
+RULES_WITHOUT_TALLIES = tuple(rule for rule in RULES if rule not in (tally_similar_rows, tally_variances))
 CLOCK_CHANGE = 1_698_541_200_000  # 2023-10-29, when Berlin repeated an hour
 WORDS = ["", "ok", "OK", "o\u212a", "\u0130dle", "\u0131dle", "Idle", "\u017ftop", "größe", "GRÖSSE", None]
 KEYS = """s; upper(s); length(s); coalesce(s, 'none'); k; k || s; n; n % 2; flag; x > 1; s IS NULL
@@ -114,6 +115,39 @@ def test_each_kind_of_key_condition_and_aggregate_is_tallied(dialect, tallied):
         assert outcome(query, text, zone=zone) == outcome(query, text, zone=zone, pushdown=False), text
         untallied += [text] * (not tallied or tallied[0][1] is None)
     assert not untallied
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(4))
+def test_generated_variances_agree_with_and_without_tallies(seed, tallied, monkeypatch):
+    rng = random.Random(seed)
+    monkeypatch.setattr(tallies, "RUN_ROWS_MIN", rng.choice((1, 12)))
+    tables = random_table(rng, has_extremes=seed > 1)
+    query = tables.postgres_query if seed % 2 else tables.query
+    for _ in range(20):
+        call = f"{rng.choice(('stddev', 'var_pop'))}({rng.choice(('x', 'y', 'f', 'n', 'x * y'))})"
+        kept, counted = (rng.choice((condition, "true")) for condition in rng.sample(listed(CONDITIONS), 2))
+        call = f"coalesce({call} FILTER (WHERE {counted}), -1)"
+        text = f"SELECT {rng.choice(listed(KEYS))}, {call} FROM m WHERE {kept} GROUP BY 1"
+        actual, expected = (
+            {key: float(value) for key, value in query(text, rules=rules)[1]}
+            for rules in (RULES, RULES_WITHOUT_TALLIES)
+        )
+        assert actual == pytest.approx(expected, rel=1e-12, abs=0, nan_ok=True), text
+    assert sum(classes is not None for _, classes in tallied) >= 5
+
+
+@pytest.mark.parametrize(("level", "noise"), [(0.1, 0), (0, 1), (1e9, 1), (-1e-9, 1e-12)])
+def test_tallied_variances_do_not_cancel(level, noise, tallied):
+    rng = random.Random(1)
+    rows = [(time, rng.choice((0, 1, 1, 1, 2)), rng.gauss(level, noise) if time % 7 else None) for time in range(500)]
+    query = MemoryTables().create("m", "n INT32, x DOUBLE", rows).query
+    text = "SELECT var_pop(x), var_pop(x) FILTER (WHERE n = 5) FROM m WHERE n % 3 <> 2"
+    variance = statistics.pvariance(x for _, n, x in rows if n != 2 and x is not None)
+    expected = [(pytest.approx(variance, rel=1e-7, abs=0), None)]
+    assert (query(text, rules=RULES_OF_LEVEL_9)[1], tallied) == (expected, [])
+    assert query(text)[1] == expected
+    assert {classes for _, classes in tallied} == {3}
 
 
 @pytest.mark.parametrize("product", ["x * 1e308 * 4", "x * 1e-300 * 1e-300", "x / y"])

@@ -248,7 +248,7 @@ class TableQueries:
             context,
             call.session.database,
             settings.table_query_pushdown,
-            rules=RULES if self._node.meta.state.features.operands_without_nan else RULES_OF_LEVEL_9,
+            rules=RULES if self._node.meta.state.features.numpy_fragments else RULES_OF_LEVEL_9,
             checks_resets=self._node.meta.state.features.tolerant_counters,
             **specific,
         )

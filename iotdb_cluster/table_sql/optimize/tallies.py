@@ -39,6 +39,8 @@ from iotdb_cluster.tables.scans.terms import Stored, Term
 KEYS_MAX = 12  # each at least doubles the possible classes
 AGGREGATES_MAX = 48  # with more, finding a row's group is a small part of the engine's work
 _KEY_TYPES = *STRING_TYPES, BOOLEAN, INT32, INT64
+_TOTALS = "count", "sum", "min", "max"
+_MOMENTS = "favg", "var_pop"
 
 
 class _NoTallyError(Exception):
@@ -52,13 +54,27 @@ def tally_similar_rows(plan: QueryPlan) -> None:
 
         SELECT kw > 5, count(*), sum(kw) FROM readings GROUP BY 1
     """
+    _add_tallies(plan, _TOTALS)
+
+
+def tally_variances(plan: QueryPlan) -> None:
+    """Give a tally to the fragments that also need variances, which DuckDB merges from those of the classes.
+
+    The data groups compute the mean and the variance of each class:
+
+        SELECT kw > 5, stddev(kw) FROM readings GROUP BY 1
+    """
+    _add_tallies(plan, _TOTALS + _MOMENTS)
+
+
+def _add_tallies(plan: QueryPlan, functions: Sequence[str]) -> None:
     for node in plan.top_down():
         if not isinstance(node, Aggregate) or node.step is not AggregateStep.MERGE:
             continue
         for scan in (part.scan for part in joined_parts(node.input) if isinstance(part, TableRead)):
-            if isinstance(scan.form, Reduction) and scan.neighbors is None:
+            if isinstance(scan.form, Reduction) and scan.form.tally is None and scan.neighbors is None:
                 try:
-                    scan.form.tally = _TallyBuilder(plan, scan).build(scan.form, node.calls)
+                    scan.form.tally = _TallyBuilder(plan, scan, functions).build(scan.form, node.calls)
                 except _NoTallyError:
                     scan.form.tally = None
 
@@ -70,7 +86,7 @@ class _CallOverClasses(SqlCall):
     over_classes: Callable[[SqlCall, str, Sql], Sql] = field(kw_only=True)
 
     def apply(self, function: str, *arguments: Sql) -> Sql:
-        if function not in ("count", "sum", "min", "max") or len(arguments) != 1:
+        if len(arguments) != 1:
             raise _NoTallyError
         return self.over_classes(self, function, arguments[0])
 
@@ -82,7 +98,8 @@ class _RequestedAggregates(list[Sql]):
         raise _NoTallyError(value)
 
     def window(self, window: GroupWindow) -> Sql:
-        raise _NoTallyError(window)
+        del window  # the coordinator computes it from the partial rows
+        return EMPTY
 
     def aggregate(self, sql: Sql | RowPick, kind: Type) -> Sql:
         if not isinstance(sql, Sql):
@@ -94,9 +111,10 @@ class _RequestedAggregates(list[Sql]):
 class _TallyBuilder:
     """Rewrites the expressions of one fragment, and collects the columns that they need of each class."""
 
-    def __init__(self, plan: QueryPlan, scan: ScanPlan) -> None:
+    def __init__(self, plan: QueryPlan, scan: ScanPlan, functions: Sequence[str]) -> None:
         self._plan = plan
         self._scan = scan
+        self._functions = functions
         self._tally = TallyPlan()
         self._test_names: dict[Sql, str] = {}
         self._measure_names: dict[Sql, str] = {}
@@ -140,14 +158,39 @@ class _TallyBuilder:
 
     def _aggregate(self, call: SqlCall, function: str, argument: Sql) -> Sql:
         """Return a placeholder for an aggregate of the rows that a call's FILTER keeps."""
-        part = self._of_class(function, argument, call.values[0].type)
-        if call.filter:
-            part = Sql("CASE WHEN {} THEN {} END", self._constant(call.filter), part)
+        if function not in self._functions:
+            raise _NoTallyError
+        if function in _MOMENTS:
+            total = self._moment(call, function, argument)
+        else:
+            part = self._filtered(call, self._of_class(function, argument, call.values[0].type))
+            is_count = function == "count"
+            total = Sql("CAST(coalesce(sum({}), 0) AS BIGINT)", part) if is_count else Sql("{}({})", function, part)
         name = f"aggregate{len(self._aggregates)}"
-        is_count = function == "count"
-        total = Sql("CAST(coalesce(sum({}), 0) AS BIGINT)", part) if is_count else Sql("{}({})", function, part)
         self._aggregates[name] = total
         return ColumnRef(name)
+
+    def _filtered(self, call: SqlCall, part: Sql) -> Sql:
+        return Sql("CASE WHEN {} THEN {} END", self._constant(call.filter), part) if call.filter else part
+
+    def _moment(self, call: SqlCall, function: str, argument: Sql) -> Sql:
+        """Return the mean or the population variance of a number, merged from those of the classes."""
+        if (number := numeric_term(self._scan, argument)) is None or number.type not in FLOATS:
+            raise _NoTallyError
+        count, mean, variance = (
+            self._filtered(call, self._measure(argument, number.term, name)) for name in ("count", "mean", "variance")
+        )
+        rows = Sql("nullif(sum({}), 0)", count)
+        # The bounds undo any rounding if all values are equal, so that their variance is exactly 0.
+        center = Sql("least(max({mean}), greatest(min({mean}), fsum({mean} * {}) / {}))", mean, count, rows)
+        if function == "favg":
+            return center
+
+        # Sums of squares would cancel, so the deviations take a second pass over the classes. DuckDB does not
+        # support aggregates inside a lambda, so each class is paired with the center.
+        pairs = Sql("list_zip(list([CAST({} AS DOUBLE), {}]), repeat([{}], count(*)))", count, mean, center)
+        between = Sql("list_sum(list_transform({}, lambda e: e[1][1] * pow(e[1][2] - e[2], 2)))", pairs)
+        return Sql("((sum({} * {}) + {}) / {})", count, variance, between, rows)
 
     def _of_class(self, function: str, argument: Sql, kind: Type) -> Sql:
         """Return the result of an aggregate function for the rows of one class."""

@@ -13,7 +13,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import Array, Column, Int64Array
+from iotdb_cluster.common.columns import Array, Column, Int64Array, offsets_of
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType, DataType
@@ -25,6 +25,8 @@ from iotdb_cluster.tables.scans.terms import Term, UnsuitableRowsError, evaluate
 
 ROWS = "class_rows"  # the column with the number of rows of each class
 ROWS_PER_CLASS_MIN = 4  # with fewer, DuckDB is as fast on the rows themselves
+VARIANCE_ROWS_PER_CLASS_MIN = 16  # DuckDB keeps a list of these classes
+VARIANCE_VALUE_MAX = 1e100  # no sum of the squares of such values overflows
 RUN_ROWS_MIN = tunable(12, tests=(1, 1_000))  # the average length from which runs of one class are added up first
 COMPARED_CLASSES_MAX = tunable(12, tests=(0,))  # this many are counted faster by a comparison for each
 
@@ -34,7 +36,8 @@ class Tally(msgspec.Struct, frozen=True):
 
     The rows of a class agree in their group of devices, their labels, the `keys` and their window of the `grid`. Its
     row has those columns, with any time of the window, and `ROWS`. For a measure `m`, it also has `m_count` and a
-    column such as `m_sum` for each listed function, which is "sum", "min" or "max".
+    column such as `m_sum` for each listed function, which is "sum", "min" or "max". Since cluster level 10, a
+    float may also have "mean" and "variance", but only together with its extremes.
     """
 
     sql: str
@@ -94,20 +97,19 @@ class _Classes:
         self._slot_count = math.prod(shape)
         if self._slot_count > INT64_MAX:
             raise UnsuitableRowsError
-        slot_type = code_type(self._slot_count)
-        if shape[0] == 1 and keys:
-            slots = keys[0].codes.astype(slot_type)
-            keys = keys[1:]
-        else:
-            slots = device_codes.astype(slot_type).repeat(counts) if shape[0] > 1 else np.zeros(counts.sum(), slot_type)
-        for key in keys:
-            slots *= len(key.values)
-            slots += key.codes.astype(slots.dtype, copy=False)
-        rows = len(slots)
+        rows = self._row_count = int(counts.sum())
         classes_max = max(FEW_ROWS, rows // ROWS_PER_CLASS_MIN)
-        are_runs_useful = has_measures or self._slot_count > COMPARED_CLASSES_MAX
-        self._run_starts = _long_run_starts(slots) if are_runs_useful else None
-        self._slots = slots if self._run_starts is None else slots[self._run_starts]
+        self._run_starts: Int64Array | None
+        if keys:
+            slots = _row_slots(device_codes, counts, keys, code_type(self._slot_count))
+            are_runs_useful = has_measures or self._slot_count > COMPARED_CLASSES_MAX
+            self._run_starts = _long_run_starts(slots) if are_runs_useful else None
+            self._slots = slots if self._run_starts is None else slots[self._run_starts]
+        else:  # the devices alone determine the runs
+            firsts = run_starts(device_codes)
+            self._run_starts = offsets_of(counts)[firsts]
+            self._slots = device_codes[firsts]
+
         combinations = None
         if self._slot_count > max(FEW_ROWS, rows):  # too many for an array of all, so those that occur are sorted
             if len(self._slots) > classes_max:
@@ -141,6 +143,26 @@ class _Classes:
         values = values if self._run_starts is None else function.reduceat(values, self._run_starts)
         return self._by_slot(function, values, neutral)[self._used]
 
+    def expand(self, by_class: Array) -> Array:
+        """Return a new array in which each row has the value of its class."""
+        by_slot = np.zeros(self._slot_count, by_class.dtype)
+        by_slot[self._used] = by_class
+        values = by_slot[self._slots]
+        return values if self._run_starts is None else values.repeat(np.diff(self._run_starts, append=self._row_count))
+
+
+def _row_slots(device_codes: Int64Array, counts: Int64Array, keys: Sequence[CodedKey], dtype: np.dtype[Any]) -> Array:
+    """Combine the codes of each row's device and of at least one key into a number."""
+    if device_codes.any():
+        slots = device_codes.astype(dtype).repeat(counts)
+    else:
+        slots = keys[0].codes.astype(dtype)
+        keys = keys[1:]
+    for key in keys:
+        slots *= len(key.values)
+        slots += key.codes.astype(dtype, copy=False)
+    return slots
+
 
 def _long_run_starts(slots: Array) -> Int64Array | None:
     """Return where each run of equal numbers starts, or None if the runs are short."""
@@ -161,15 +183,39 @@ def _measure(classes: _Classes, column: Column, functions: Sequence[str]) -> Ite
     counts = classes.sizes if column.valid is None else classes.reduce(np.add, column.valid.astype(np.int64), 0)
     yield "count", Column(DataType.INT64, counts)
     kind = DataType.DOUBLE if column.type in (DataType.FLOAT, DataType.DOUBLE) else DataType.INT64
-    for name in functions:
+    results = {}
+    for name in filter(_FUNCTIONS[kind].__contains__, functions):
         function, neutral = _FUNCTIONS[kind][name]
         values = np.asarray(column.values, kind.dtype)
         values = values if column.valid is None else np.where(column.valid, values, neutral)
         if name == "sum" and kind is DataType.INT64 and _may_overflow(values):
             raise UnsuitableRowsError
-        if name == "min" and kind is DataType.DOUBLE:
+        if name == "min" and kind is DataType.DOUBLE and "variance" not in functions:  # which refuses any NaN
             values = values * 1.0  # `fmin` need not skip a signaling NaN, which this makes quiet
-        yield name, Column(kind, classes.reduce(function, values, neutral), counts > 0)
+        results[name] = classes.reduce(function, values, neutral)
+    if "variance" in functions:
+        results["mean"], results["variance"] = _moments(classes, column, counts, results["min"], results["max"])
+    for name in functions:
+        yield name, Column(kind, results[name], counts > 0)
+
+
+def _moments(classes: _Classes, column: Column, counts: Int64Array, lows: Array, highs: Array) -> tuple[Array, Array]:
+    """Return the mean and the population variance of each class, given its count and its extremes."""
+    is_bounded = (counts == 0) | (np.maximum(-lows, highs) <= VARIANCE_VALUE_MAX)  # false for NaN
+    if not is_bounded.all() or len(counts) > max(FEW_ROWS, len(column) // VARIANCE_ROWS_PER_CLASS_MIN):
+        raise UnsuitableRowsError
+
+    def means_of(numbers: Array) -> Array:
+        present = numbers if column.valid is None else np.where(column.valid, numbers, 0.0)
+        return classes.reduce(np.add, present, 0.0) / counts
+
+    values = np.asarray(column.values, np.float64)
+    centers = means_of(values).clip(lows, highs)
+    deviations = classes.expand(centers)
+    np.subtract(values, deviations, out=deviations)
+    errors = means_of(deviations)  # what the first pass has lost by rounding
+    squares = means_of(np.square(deviations, out=deviations))
+    return centers + errors, np.maximum(squares - errors * errors, 0.0)
 
 
 def _may_overflow(integers: Int64Array) -> bool:
