@@ -102,6 +102,15 @@ class WithoutNan(_Unary):
         self._set(f"(nullif({HOLE}, CAST('NaN' AS FLOAT)))", (value,))
 
 
+class Finite(_Unary):
+    """A repeatable floating-point value, or null in place of NaN and the infinities."""
+
+    __slots__ = ()
+
+    def __init__(self, value: Sql) -> None:
+        self._set(f"(if(isfinite({HOLE}), {HOLE}, NULL))", (value, value))
+
+
 class Exists(_Unary):
     """True if a subquery has any rows."""
 

@@ -9,7 +9,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
 from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
-from iotdb_cluster.table_sql.expressions.nodes import Not, NullTest, is_choice
+from iotdb_cluster.table_sql.expressions.nodes import Finite, Not, NullTest, is_choice
 from iotdb_cluster.table_sql.expressions.picks import RowPick
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.temporal.zones import clock_changes, offset_at
@@ -160,6 +160,8 @@ class _TallyBuilder:
         """Return a placeholder for an aggregate of the rows that a call's FILTER keeps."""
         if function not in self._functions:
             raise _NoTallyError
+        if "var_pop" in self._functions:
+            argument = argument.rewritten(self._known_finite)
         if function in _MOMENTS:
             total = self._moment(call, function, argument)
         else:
@@ -169,6 +171,17 @@ class _TallyBuilder:
         name = f"aggregate{len(self._aggregates)}"
         self._aggregates[name] = total
         return ColumnRef(name)
+
+    def _known_finite(self, sql: Sql) -> Sql | None:
+        """Return a number without its test for finite values: a slice with others suits no tally of its variance."""
+        if (
+            not isinstance(test := sql.unwrapped(), Finite)
+            or (number := numeric_term(self._scan, test.operand)) is None
+        ):
+            return None
+        for function in ("min", "max", "variance"):
+            self._measure(test.operand, number.term, function)
+        return test.operand
 
     def _filtered(self, call: SqlCall, part: Sql) -> Sql:
         return Sql("CASE WHEN {} THEN {} END", self._constant(call.filter), part) if call.filter else part

@@ -23,6 +23,7 @@ from iotdb_cluster.table_sql.expressions.calls import (
     X,
     internal_aggregate,
 )
+from iotdb_cluster.table_sql.expressions.nodes import Finite
 from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_of, interval_parts
 from iotdb_cluster.table_sql.expressions.tree import Sql, SqlText, joined
 from iotdb_cluster.table_sql.expressions.types import (
@@ -161,7 +162,7 @@ def _variance(name: str, _rules: PostgresRules, value: SqlValue, apply: _Apply) 
     count = apply(_COUNT, value)
     freedom = computed_value(Sql("nullif(greatest({} - {}, 0), 0)", count, int(not name.endswith("_pop"))), INT64)
     if value.type in FLOATS:  # DuckDB fails for values that are not finite
-        finite = computed_value(evaluate_once([value], lambda x: Sql("if(isfinite({x}), {x}, NULL)", x)), value.type)
+        finite = computed_value(evaluate_once([value], lambda x: Finite(x.sql)), value.type)
         has_others = Sql("{} < {} AND {} > 0", apply(_COUNT, finite), count, freedom)
         return computed_value(
             Sql("if({}, CAST('nan' AS DOUBLE), {})", has_others, apply(AGGREGATES[name], finite)), DOUBLE
