@@ -19,6 +19,7 @@ from iotdb_cluster.query.functions.aggregates import SUM_OR_ZERO
 from iotdb_cluster.query.functions.registry import AGGREGATES
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.storage import DeviceRows
+from iotdb_cluster.storage.statistics import states as storage_states
 from iotdb_cluster.storage.statistics.states import Partials, dense, window_states
 
 ALL = Needs.SUM | Needs.EXTREMES | Needs.ENDS
@@ -229,3 +230,29 @@ def test_rows_of_short_windows_are_sorted_by_group_and_window(group_count: int, 
     runs = [run.tolist() for run in np.split(order, bounds[1:-1])]
     assert list(zip(keys.tolist(), runs, strict=True)) == sorted(expected.items())
     assert bin_by_group(rows, groups, starts, ends - 1) is None  # some rows are between the windows
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_pieces_of_states_add_up_exactly_with_and_without_sorting(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng = np.random.default_rng(seed)
+    points: dict[int, list[tuple[int, float]]] = {}
+    pieces = []
+    for _ in range(5):
+        keys = np.sort(rng.choice(np.arange(7, 60), 25, replace=seed % 4 == 1))
+        times = np.sort(rng.integers(-1_000, 1_000, 75))
+        values = rng.normal(0, 10.0 ** rng.integers(6), 75).round(2)
+        values[0] = math.inf if seed % 4 == 2 else 0
+        for key, time, value in zip(keys.repeat(3).tolist(), times.tolist(), values.tolist(), strict=True):
+            points.setdefault(key, []).append((time, value))
+        column = Column(DataType.DOUBLE, values)
+        pieces.append(storage_states.reduce_points(times, column, np.arange(0, 76, 3), keys, Needs.SUM))
+
+    expected = [
+        (key, len(pairs), min(pairs)[0], max(pairs)[0], math.fsum(value for _, value in pairs))
+        for key, pairs in sorted(points.items())
+    ]
+    for threshold in (1, 1_000):
+        monkeypatch.setattr(storage_states, "ADDED_STATES_MIN", threshold)
+        merged = storage_states.merge_pieces_of_states(pieces)
+        part = merged.partials
+        assert list(zip(merged.keys, part.count, part.first_time, part.last_time, part.sum_hi, strict=True)) == expected

@@ -19,8 +19,7 @@ from iotdb_cluster.storage.statistics.states import (
     Partials,
     StateKind,
     States,
-    concat_states,
-    merge_states,
+    merge_pieces_of_states,
     reduce_points,
     sparse,
 )
@@ -232,7 +231,7 @@ class StateCollector:
     def result(self) -> StatesByKind:
         """Merge, remove and return the collected states. The caller accounts for their memory."""
         pieces, self._pieces = self._pieces, {}
-        merged = {kind: merge_states(concat_states(states)) for kind, states in pieces.items()}
+        merged = {kind: merge_pieces_of_states(states) for kind, states in pieces.items()}
         self._reservation.release()
         return merged
 

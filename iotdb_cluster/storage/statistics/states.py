@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntFlag
+from itertools import pairwise
 from operator import attrgetter
 from typing import Any, TypeAlias
 
@@ -29,7 +30,7 @@ from iotdb_cluster.common.sparse_columns import ColumnStack
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.statistics.extremes import segment_bounds, segment_maximums, segment_minimums
-from iotdb_cluster.storage.statistics.sums import add_pairs, binned_sums, exact_sums, merged_sums
+from iotdb_cluster.storage.statistics.sums import HUGE, add_pairs, binned_sums, exact_sums, merged_sums
 
 
 class Needs(IntFlag):
@@ -82,6 +83,8 @@ class Partials:
 
 RARE_REPEAT_STATES = tunable(64, tests=(2,))  # with at most one repeated key in this many states, only those are merged
 BINNED_STATES_MIN = tunable(2_048, statistics=2)  # fewer states are sorted
+ADDED_STATES_MIN = tunable(1_024, statistics=1)  # the average size from which pieces are added up one by one, ...
+KEYS_PER_ADDED_STATE_MAX = 2  # ... in arrays with a place for every key of their range
 _arrays = attrgetter("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
 
 
@@ -249,6 +252,49 @@ def merge_states(states: States) -> States:
             return merged
         states = states.take(keys.argsort(kind="stable"))
     return merge_adjacent(states)
+
+
+def merge_pieces_of_states(pieces: Sequence[States]) -> States:
+    """Apply `merge_states` to the concatenation of non-empty pieces."""
+    return _add_pieces(pieces) or merge_states(concat_states(pieces))
+
+
+def _add_pieces(pieces: Sequence[States]) -> States | None:
+    """Merge large pieces of counts and finite sums, each with strictly ascending keys. Return None for other pieces.
+
+    An aggregate by device gets such a piece from each recent file. Sorting them would cost more than their few rows.
+    """
+    example = pieces[0].partials
+    total = sum(map(len, pieces))
+    has_values = example.low is not None or example.first is not None or example.last is not None
+    if has_values or total < ADDED_STATES_MIN * len(pieces):
+        return None
+    lowest = min(piece.keys.item(0) for piece in pieces)
+    size = max(piece.keys.item(-1) for piece in pieces) - lowest + 1
+    are_in_order = all(left.keys.item(-1) <= right.keys.item(0) for left, right in pairwise(pieces))
+    if are_in_order or size > KEYS_PER_ADDED_STATE_MAX * total or not all(map(_is_addable, pieces)):
+        return None
+
+    out = empty(example.type, Needs.COUNT, size)
+    highs, lows = np.zeros((2, size))
+    for piece in pieces:
+        part = piece.partials
+        places = piece.keys - lowest
+        counts = out.count[places]
+        out.count[places] = counts + part.count
+        np.minimum.at(out.first_time, places, part.first_time)
+        np.maximum.at(out.last_time, places, part.last_time)
+        if part.sum_hi is not None and part.sum_lo is not None:
+            sums = part.sum_hi, part.sum_lo
+            highs[places], lows[places] = add_pairs(highs[places], lows[places], *sums) if counts.any() else sums
+    if example.sum_hi is not None:
+        out.sum_hi, out.sum_lo = highs, lows
+    return sparse(np.arange(lowest, lowest + size), out)
+
+
+def _is_addable(piece: States) -> bool:
+    sums = piece.partials.sum_hi
+    return bool((piece.keys[1:] > piece.keys[:-1]).all() and (sums is None or (np.abs(sums) < HUGE).all()))
 
 
 def _merge_in_bins(states: States) -> States | None:
