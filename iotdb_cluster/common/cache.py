@@ -66,6 +66,7 @@ _caches: weakref.WeakValueDictionary[tuple[str, int], Clearable] = weakref.WeakV
 _functions: list[tuple[str, functools._lru_cache_wrapper[Any]]] = []
 _growth = 1
 _size_factors: dict[str, int] = {}
+_essential_names: set[str] = set()
 
 
 def grown(bytes_max: int) -> int:
@@ -76,6 +77,11 @@ def grown(bytes_max: int) -> int:
 def keep_longer(name: str, factor: int) -> None:
     """Let the caches of this name stay `factor` times as large as others while memory is short."""
     _size_factors[name] = factor
+
+
+def mark_essential(name: str) -> None:
+    """Let the caches of this name shrink last, because continuous work would at once fill them again."""
+    _essential_names.add(name)
 
 
 def register(name: str, cache: Clearable) -> CacheStatistics:
@@ -295,6 +301,9 @@ class NoCaches:
     def used_bytes(self) -> int:
         return 0
 
+    def essential_bytes(self) -> int:
+        return 0
+
     def shrink(self, _bytes_max: int, /) -> int:
         """Take one step towards a total size, and return the bytes evicted."""
         return 0
@@ -309,6 +318,10 @@ class ProcessCaches(NoCaches):
     def used_bytes(self) -> int:
         return sum(cache.bytes for cache in _registered())
 
+    def essential_bytes(self) -> int:
+        with _registry_lock:
+            return sum(cache.bytes for (name, _), cache in _caches.items() if name in _essential_names)
+
     def shrink(self, bytes_max: int, /) -> int:
         """Shrink the largest cache by at most half, so that small caches keep their entries. Return the bytes freed."""
         with _registry_lock:
@@ -316,6 +329,8 @@ class ProcessCaches(NoCaches):
         excess = sum(cache.bytes for _, cache in caches) - bytes_max
         if excess <= 0:
             return 0
+        if self.essential_bytes() <= bytes_max:
+            caches = [(key, cache) for key, cache in caches if key[0] not in _essential_names] or caches
         _, largest = max(caches, key=lambda item: item[1].bytes / _size_factors.get(item[0][0], 1))
         before = largest.bytes
         largest.shrink(max(before // 2, before - excess))

@@ -29,6 +29,8 @@ LARGE_CACHE_SHARE = 1 / 3  # ... at the expense of what the caches hold beyond t
 CACHE_MARGINS = 1.5
 BUFFER_MARGINS = 1.5  # buffers still displace caches, whose memory counts as room for them
 GARBAGE_MARGINS = 1.25
+ESSENTIAL_MARGINS = 1  # filling essential caches again takes more memory than they hold, so they stay until then ...
+ESSENTIAL_SHARE_MAX = 1 / 2  # ... within this share of the caches' limit
 MEMTABLE_MARGINS = 0.75
 SHRINK_BUDGET_SHARE = 15 / 16  # the rest absorbs the growth between two checks
 CACHE_GROWTH_MAX = 8  # growing caches get a multiple of their size for each GiB of the node, up to this
@@ -107,7 +109,8 @@ class MemoryPressure:
         over_budget = used - int(memory.root.limit() * SHRINK_BUDGET_SHARE)
         surplus = cached - int(memory.caches.limit() * LARGE_CACHE_SHARE)
         early = min(surplus, -room_bytes(LARGE_CACHE_MARGINS))
-        freed = self._reclaim(cached, max(over_budget, early, -room_bytes(CACHE_MARGINS)))
+        urgent = max(over_budget, -room_bytes(ESSENTIAL_MARGINS))
+        freed = self._reclaim(cached, max(urgent, early, -room_bytes(CACHE_MARGINS)), urgent)
         self.reclaimed_bytes += freed
         if freed:
             cached = memory.caches.measure()
@@ -142,10 +145,17 @@ class MemoryPressure:
             self._released_ms = now_ms
             self._node.query_budget.on_pressure()
 
-    def _reclaim(self, cached: int, excess: int) -> int:
-        """Evict up to `excess` bytes from the caches, or else from the log's memory. Return the bytes evicted."""
+    def _reclaim(self, cached: int, excess: int, urgent: int) -> int:
+        """Evict up to `excess` bytes from the caches, or else from the log's memory. Return the bytes evicted.
+
+        Essential caches shrink only for the `urgent` part of the excess.
+        """
         caches, log = self._node.memory.caches, self._node.memory.log
-        target = min(caches.limit(), max(caches.guaranteed_bytes, cached - excess))
+        spared = 0
+        if excess > 0:
+            essential = self._node.world.caches.essential_bytes()
+            spared = min(essential + caches.guaranteed_bytes // 2, int(caches.limit() * ESSENTIAL_SHARE_MAX))
+        target = min(caches.limit(), max(caches.guaranteed_bytes, cached - excess, min(spared, cached - urgent)))
         if cached > target:
             return self._node.world.caches.shrink(target)
         if excess > 0:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.cache import Cache, keep_longer
+from iotdb_cluster.common.cache import Cache, keep_longer, mark_essential
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 SLICES_RUNNING_MAX = 2
 STATES_BYTES_MAX = tunable(112 * MIB, tests=(0,), tiny_views=4_000)  # of all open windows, per GiB of the node
 STATES_CACHE = "view_states"
+mark_essential(STATES_CACHE)
 keep_longer(STATES_CACHE, 16)  # an entry saves reading a whole window
 
 

@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeAlias
 from weakref import WeakValueDictionary
 
 from iotdb_cluster.common.blocks import Shape
-from iotdb_cluster.common.cache import Cache, register
+from iotdb_cluster.common.cache import Cache, mark_essential, register
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import SERIES_CACHE_MAX
 from iotdb_cluster.common.value_types import ClientType
@@ -26,6 +26,8 @@ from iotdb_cluster.coordinator.schema.resolved_series import (
 )
 from iotdb_cluster.schema.text_conversion import becomes_text
 
+CACHE_NAME = "series"
+mark_essential(CACHE_NAME)  # an evicted device costs a schema lookup at its next row
 DEVICES_MAX = 1_000_000  # the oldest are evicted
 NAME_CHARS_MAX = 64 << 20  # total length of all cached device names
 _DEVICE_BYTES = 100  # estimated memory per device, besides its name
@@ -102,7 +104,7 @@ class SeriesCache:
         self._epochs = Cache[int, int]("schema_epochs", entries_max=DATABASES_MAX)  # the newest one by database
         self._unswept = 0  # devices at the front that may have been removed from their schemas
         self._added = 0  # devices added since the last sweep
-        self._counters = register("series", self)
+        self._counters = register(CACHE_NAME, self)
 
     def __len__(self) -> int:
         return len(self.profiles)

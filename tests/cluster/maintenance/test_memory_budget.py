@@ -18,6 +18,8 @@ from iotdb_cluster.cluster.log.replica_log import EntryCache
 from iotdb_cluster.cluster.maintenance.memory_pressure import MemoryPressure
 from iotdb_cluster.common import cache
 from iotdb_cluster.common.limits import GIB, MIB
+from iotdb_cluster.coordinator.views.services import STATES_CACHE
+from iotdb_cluster.coordinator.write import series_cache
 from iotdb_cluster.query.budget import NodeBudget
 from iotdb_cluster.raft import Entries
 from iotdb_cluster.server import arguments
@@ -137,6 +139,28 @@ def test_memory_outside_the_accounts_also_shrinks_them() -> None:
         node.resident_mb = 300
         await node.settled_mb()
         assert node.memory.memtables.allowed_bytes == 256 * MIB
+
+    run_virtual(main)
+
+
+@pytest.mark.parametrize("name", [STATES_CACHE, series_cache.CACHE_NAME])
+@pytest.mark.parametrize("shortage", ["resident", "budget"])
+def test_essential_caches_shrink_last(name: str, shortage: str) -> None:
+    async def main() -> None:
+        node = Node()
+        essential = cache.Cache[int, int](name, bytes_max=GIB)
+        for number in range(120):
+            essential.put(number, number, MIB)
+        node.resident_mb = 800
+        assert (await node.settled_mb(), len(essential)) == ((22, 10, 31), 120)
+
+        if shortage == "resident":
+            node.resident_mb = 830
+        else:
+            node.query_budget.reserved_bytes = 384 * MIB
+            node.memtable_mb = 256
+        await node.settled_mb()
+        assert node.world.caches.used_bytes() == 64 * MIB
 
     run_virtual(main)
 
