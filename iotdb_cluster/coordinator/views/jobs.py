@@ -303,6 +303,12 @@ class RollupJobs:
             return None
         return defect._replace(message=f"its source is {defect.state}: repair that materialized view")
 
+    def _is_failing(self, progress: ViewProgress | None) -> bool:
+        """Return whether a view, or one from which it is computed, has an error that needs a user's action."""
+        if progress is None:
+            return False
+        return bool(progress.failure and progress.failure.is_lasting) or self._is_failing(self._upstream(progress))
+
     def status(self, progress: ViewProgress) -> RollupStatus:
         lag_ms = max(0, self._clock.wall_ms() - progress.current_ms)
         failure = progress.failure
@@ -317,4 +323,6 @@ class RollupJobs:
             state = "CURRENT"
         else:
             state = "REFRESHING"
+        if failure is None and self._is_failing(self._upstream(progress)):
+            failure = RefreshFailure("its source cannot be refreshed: see that materialized view", is_lasting=True)
         return RollupStatus(progress.view.id, state, lag_ms, failure)

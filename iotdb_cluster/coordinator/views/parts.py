@@ -51,6 +51,7 @@ class SliceProgress:
     suspects: list[GroupScope] = field(default_factory=list)  # the divisions of its parts that have failed
     failed: dict[str, CallerError] = field(default_factory=dict)  # by key; passes leave these groups out
     unconfined: CallerError | None = None  # an error that was not traced to single groups
+    has_new_changes: bool = False  # since the groups outside the suspects were last computed
     passes: int = 0  # that have begun
     load: float = 0  # the highest of any part
     has_rows: bool = False
@@ -61,7 +62,12 @@ class SliceProgress:
 
     @property
     def error(self) -> CallerError | None:
-        return self.unconfined or (self.failed[min(self.failed)] if self.failed else None)
+        if self.unconfined or not self.failed:
+            return self.unconfined
+        error = self.failed[min(self.failed)]
+        if len(self.failed) == 1:
+            return error
+        return CallerError(error.code, f"{error.message}; {len(self.failed)} groups have failed so far")
 
 
 class SliceParts:
@@ -131,6 +137,7 @@ class SliceParts:
         for progress in self.unfinished:
             for item in clipped(stale, ((progress.low, progress.high),)):
                 progress.changed |= item.groups
+                progress.has_new_changes = True
             if len(progress.changed) > KEPT_KEYS_MAX // len(self.unfinished):
                 progress.changed = EVERYTHING
 
@@ -161,6 +168,8 @@ class SliceParts:
                 # A slice that changes during every pause would never be finished.
                 if deadline.passed and (progress.error or (may_pause and progress.passes == 1)):
                     break
+            if progress.suspects and progress.has_new_changes and not progress.parts:
+                await self._compute_cleared(progress)
             await self._retry(progress, failed_before, deadline)
             is_resumable = True
         finally:
@@ -178,7 +187,21 @@ class SliceParts:
         cuts = self._cuts if groups.is_all or devices > self._part_devices else []
         progress.parts = GroupScope(groups).divided(cuts)
         progress.changed = NOTHING
+        progress.has_new_changes = False
         progress.passes += 1
+
+    async def _compute_cleared(self, progress: SliceProgress) -> None:
+        """Compute the changed groups that a long search for failing ones has passed. The next pass repeats them."""
+        progress.has_new_changes = False
+        for part in GroupScope(progress.changed, excluded=frozenset(progress.failed)).divided(self._cuts):
+            stop = min((item.first for item in progress.suspects if item.may_overlap(part)), default=part.stop)
+            if stop is not None and stop <= part.first:
+                continue
+            try:
+                await self._compute(progress, replace(part, stop=stop), recurs=stop == part.stop)
+            except CallerError as error:
+                if not is_caused_by_rows(error):  # otherwise the next pass finds and reports the group
+                    raise
 
     async def _compute_next(self, progress: SliceProgress) -> None:
         # A pass ends before the next begins, or constant changes would keep its last parts from being computed.

@@ -148,6 +148,34 @@ def test_failing_groups_do_not_stop_the_others(sql: SqlSession, monkeypatch: pyt
     assert status(sql)["state"] == "CURRENT"
 
 
+def test_changes_do_not_wait_for_the_end_of_a_search_for_failing_groups(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ranges, "PHASE_MS", 50)
+    slow_down(monkeypatch, 0.1)
+    insert(sql, [(0, meter, int(meter in "ai")) for meter in METERS])
+    sql(CREATE_RATIOS)
+    trial.poll(lambda: metric(trial, "failing") == 1)
+    insert(sql, [(1, "a", 2)])
+    trial.poll(lambda: metric(trial, "written_rows_total") >= 2)
+    assert stored(sql) == [(0, "a", 3)]
+    trial.poll(lambda: metric(trial, "written_rows_total") == 3)
+    refuses(sql, REFRESH, "in the group 'b'.*7 groups have failed")
+    assert stored(sql) == [(0, "a", 3), (0, "i", 6)]
+
+
+def test_view_of_a_failing_view_names_the_cause(sql: SqlSession) -> None:
+    insert(sql, [(0, "a", 0)])
+    sql(CREATE_RATIOS)
+    sql("CREATE MATERIALIZED VIEW daily AS SELECT date_bin(1d, time) AS time, count(*) AS n FROM hourly GROUP BY 1")
+    refuses(sql, REFRESH, "in the group 'a'")
+    error = "SELECT last_error FROM information_schema.materialized_views WHERE table_name = 'daily'"
+    assert sql(error) == [("its source cannot be refreshed: see that materialized view",)]
+    insert(sql, [(0, "a", 1)])
+    sql("REFRESH MATERIALIZED VIEW daily")
+    assert sql(error) == [(None,)]
+
+
 def test_large_window_pauses_between_its_parts_and_misses_no_change(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
