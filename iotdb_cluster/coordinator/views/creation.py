@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -33,6 +34,20 @@ from iotdb_cluster.tables.errors import semantic_error
 
 if TYPE_CHECKING:
     from iotdb_cluster.table_sql.views.analysis import RollupPlan
+
+
+def _property_warnings(statement: st.CreateMaterializedView, plan: RollupPlan, precision: str) -> Iterator[str]:
+    """Yield a warning for each property that probably does not have the intended effect."""
+    if statement.zone is not None and plan.windows.is_aligned_only_to_utc():
+        yield (
+            "The windows are aligned to UTC, although time_zone is set. For local windows, use date_trunc, or pass "
+            "the zone to time_bucket."
+        )
+    if statement.ttl_ms is not None and from_ms(statement.ttl_ms, precision) < plan.windows.length:
+        yield (
+            f"The view's TTL of {statement.ttl_ms} ms is shorter than its windows, so each row expires before it is "
+            "complete. Raise the TTL, and give it a unit, as in TTL=30d."
+        )
 
 
 class RollupStatements:
@@ -103,7 +118,10 @@ class RollupStatements:
         if old is not None:
             warning = f"{warning} {await self._saved_queries.review_readers(old)}".strip()
         doubt = inherited.warning and f"Warning: {inherited.warning}."
-        warning = " ".join(filter(None, [warning, doubt, await view_warning(node.meta.state, statement.table)]))
+        mistakes = _property_warnings(statement, plan, context.precision)
+        warning = " ".join(
+            filter(None, [warning, *mistakes, doubt, await view_warning(node.meta.state, statement.table)])
+        )
         return Completion(warning or EXECUTED, warnings=plan.warnings) if warning or plan.warnings else None
 
     def _erasure_warning(self, view: Table, source: Table) -> str:

@@ -13,6 +13,7 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, subtract, unite
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.views.changes import StaleRange, clipped
+from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.coordinator.views.parts import SliceParts, SliceProgress, is_caused_by_rows
 from iotdb_cluster.coordinator.views.slices import SliceWriter
 
@@ -38,9 +39,9 @@ class RefreshResult:
         if low <= high:
             self.refreshed = unite([self.refreshed, ((low, high),)])
 
-    def add_failed(self, low: int, high: int, error: CallerError) -> None:
+    def add_failed(self, low: int, high: int, error: CallerError, precision: str) -> None:
         self.failed = unite([self.failed, ((low, high),)])
-        text = f"the window that starts at {low} cannot be computed: {error.message}"
+        text = f"the window that starts at {low} ({time_text(low, precision)}) cannot be computed: {error.message}"
         self.window_error = self.window_error or CallerError(error.code, text)
 
 
@@ -123,7 +124,7 @@ class RangeRefresher:
     def _record(self, progress: SliceProgress, phase: _Phase) -> None:
         if (error := progress.error) is not None:
             phase.failures += phase.is_retry or not progress.has_rows
-            phase.result.add_failed(progress.low, progress.high, error)
+            phase.result.add_failed(progress.low, progress.high, error, self._node.settings.timestamp_precision)
         elif not progress.has_work:
             phase.result.add_refreshed(progress.valid_from, progress.high)
 

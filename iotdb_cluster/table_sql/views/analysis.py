@@ -86,7 +86,8 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         time = scan.table.time.name
         raise semantic_error(
             f"a materialized view must GROUP BY exactly one time window, such as date_bin(1h, {time}) or "
-            f"date_trunc('day', {time})"
+            f"date_trunc('day', {time}, 'Europe/Berlin'). Name it by its position, as in GROUP BY 1: "
+            f"GROUP BY {time} means the source's column"
         )
     select, window = windows[0]
     read = dict.fromkeys((*scan.columns.values(), *(hold.columns if hold else ())))

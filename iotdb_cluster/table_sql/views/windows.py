@@ -9,6 +9,7 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_ranges import Intervals, intersect, unite
 from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.table_sql.expressions.temporal.bins import LISTED_YEARS_MAX, Bins
+from iotdb_cluster.table_sql.expressions.temporal.zones import offset_at
 from iotdb_cluster.tables.errors import semantic_error
 
 _YEAR_S = 366 * DAY_S
@@ -51,6 +52,15 @@ class RollupWindows:
         cuts = starts[1:][(earlier < starts[1:]) & (starts[1:] <= later)]
         index = int(cuts.searchsorted(time, "right"))
         return cuts.item(index - 1), cuts.item(index) - 1
+
+    def is_aligned_only_to_utc(self) -> bool:
+        """Return whether the windows start at multiples of their width in UTC, but not in the view's time zone."""
+        bins = self._bins
+        calendar = bins.calendar
+        if not bins.width or bins.origin % bins.width:
+            return False
+        offsets_us = (offset_at(calendar.zone, time_s * 1_000_000) for time_s in _SAMPLE_TIMES_S)
+        return any(calendar.units_of(offset_us) % bins.width for offset_us in offsets_us)
 
     def first_start_from(self, time: int) -> int:
         """Return the start of the first window that does not begin before `time`."""

@@ -181,7 +181,7 @@ def test_view_over_the_tree_has_only_the_series_that_its_owner_may_read(trial: T
 def test_failing_window_is_reported_and_does_not_block_the_others(trial: Trial, sql: SqlSession) -> None:
     sql(f"INSERT INTO meters (time, note) VALUES (0, '1'), ({HOUR}, 'private'), ({2 * HOUR}, '3')")
     sql(f"CREATE MATERIALIZED VIEW hourly AS SELECT {WINDOW}, max(CAST(note AS INT32)) AS n FROM meters GROUP BY 1")
-    refuses(sql, "REFRESH MATERIALIZED VIEW hourly", f"window that starts at {HOUR}.*private")
+    refuses(sql, "REFRESH MATERIALIZED VIEW hourly", f"window that starts at {HOUR} .1970-01-01T01:00:00Z.*private")
     assert stored(sql) == [(0, 1), (2 * HOUR, 3)]
     refuses(sql, f"ALTER TABLE meters SET PROPERTIES TTL={WEEK}", "has not read all rows")
     advance_clocks(trial, HOUR)
@@ -201,3 +201,22 @@ def test_failing_window_is_reported_and_does_not_block_the_others(trial: Trial, 
 def test_shell_keeps_the_lines_of_a_definition_together() -> None:
     lines = ["CREATE MATERIALIZED VIEW hourly", "WITH (TTL=5) AS", HOURLY_QUERY, "REFRESH MATERIALIZED VIEW hourly"]
     assert list(split_statements(lines)) == ["\n".join(lines[:3]), lines[3]]
+
+
+@pytest.mark.parametrize(
+    ("properties", "window", "warning"),
+    [
+        ("time_zone='Europe/London'", "time_bucket(1d, time)", "aligned to UTC"),
+        ("time_zone='Asia/Kolkata'", "date_bin(1h, time)", "aligned to UTC"),
+        ("time_zone='Europe/Berlin'", "date_bin(1h, time)", ""),
+        ("time_zone='+08:00'", "date_trunc('day', time)", ""),
+        ("TTL=30", "date_bin(1d, time)", "TTL of 30 ms"),
+        ("TTL=30d", "date_bin(1d, time)", ""),
+    ],
+)
+def test_properties_without_their_likely_intent_get_a_warning(
+    sql: SqlSession, properties: str, window: str, warning: str
+) -> None:
+    query = f"SELECT {window} AS time, count(*) AS n FROM meters GROUP BY 1"
+    message = sql.message(f"CREATE MATERIALIZED VIEW v WITH ({properties}) AS {query}")
+    assert warning in message if warning else not message
