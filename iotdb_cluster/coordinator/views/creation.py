@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -36,18 +35,20 @@ if TYPE_CHECKING:
     from iotdb_cluster.table_sql.views.analysis import RollupPlan
 
 
-def _property_warnings(statement: st.CreateMaterializedView, plan: RollupPlan, precision: str) -> Iterator[str]:
-    """Yield a warning for each property that probably does not have the intended effect."""
-    if statement.zone is not None and plan.windows.is_aligned_only_to_utc():
-        yield (
+def _property_warnings(statement: st.CreateMaterializedView, plan: RollupPlan, precision: str) -> list[str]:
+    """Return a warning for each property that probably does not have the intended effect."""
+    warnings = []
+    if statement.zone is not None and plan.windows.ignores_zone(zone_info(checked_zone(statement.zone))):
+        warnings.append(
             "The windows are aligned to UTC, although time_zone is set. For local windows, use date_trunc, or pass "
             "the zone to time_bucket."
         )
-    if statement.ttl_ms is not None and from_ms(statement.ttl_ms, precision) < plan.windows.length:
-        yield (
+    if statement.ttl_ms is not None and 0 <= from_ms(statement.ttl_ms, precision) < plan.windows.length:
+        warnings.append(
             f"The view's TTL of {statement.ttl_ms} ms is shorter than its windows, so each row expires before it is "
             "complete. Raise the TTL, and give it a unit, as in TTL=30d."
         )
+    return warnings
 
 
 class RollupStatements:
@@ -84,6 +85,7 @@ class RollupStatements:
         await self._services.queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)
         windows = await node.world.workers.run(plan.windows.signature, pool=Pool.SHORT)
+        mistakes = await node.world.workers.run(_property_warnings, statement, plan, context.precision, pool=Pool.SHORT)
         session.require_open()
         owner = None if session.user == node.meta.state.auth.administrator else session.user
         source = plan.source.database, plan.source.id, plan.source_columns
@@ -118,7 +120,6 @@ class RollupStatements:
         if old is not None:
             warning = f"{warning} {await self._saved_queries.review_readers(old)}".strip()
         doubt = inherited.warning and f"Warning: {inherited.warning}."
-        mistakes = _property_warnings(statement, plan, context.precision)
         warning = " ".join(
             filter(None, [warning, *mistakes, doubt, await view_warning(node.meta.state, statement.table)])
         )

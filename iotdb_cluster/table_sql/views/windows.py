@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from datetime import tzinfo
+
 import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_ranges import Intervals, intersect, unite
-from iotdb_cluster.common.time_units import DAY_S
+from iotdb_cluster.common.time_units import DAY_S, SECOND_US
 from iotdb_cluster.table_sql.expressions.temporal.bins import LISTED_YEARS_MAX, Bins
 from iotdb_cluster.table_sql.expressions.temporal.zones import offset_at
 from iotdb_cluster.tables.errors import semantic_error
@@ -53,14 +55,17 @@ class RollupWindows:
         index = int(cuts.searchsorted(time, "right"))
         return cuts.item(index - 1), cuts.item(index) - 1
 
-    def is_aligned_only_to_utc(self) -> bool:
-        """Return whether the windows start at multiples of their width in UTC, but not in the view's time zone."""
-        bins = self._bins
-        calendar = bins.calendar
-        if not bins.width or bins.origin % bins.width:
-            return False
-        offsets_us = (offset_at(calendar.zone, time_s * 1_000_000) for time_s in _SAMPLE_TIMES_S)
-        return any(calendar.units_of(offset_us) % bins.width for offset_us in offsets_us)
+    def ignores_zone(self, zone: tzinfo) -> bool:
+        """Return whether the windows start at round times in UTC, but not in a time zone."""
+        calendar = self._bins.calendar
+        differs = False
+        for time_s in _SAMPLE_TIMES_S:
+            first, last = self.bounds(time_s * calendar.per_second)
+            period = min(last - first + 1, DAY_S * calendar.per_second)
+            if first % period:
+                return False
+            differs |= calendar.units_of(offset_at(zone, time_s * SECOND_US)) % period != 0
+        return differs
 
     def first_start_from(self, time: int) -> int:
         """Return the start of the first window that does not begin before `time`."""
