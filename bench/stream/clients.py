@@ -87,6 +87,7 @@ class Gateway(TableSession):
     def __init__(self, server: Server, fleet: Fleet, retry_s: float = 0) -> None:
         super().__init__(server, retry_s)
         self.fleet = fleet
+        self.mirror: Gateway | None = None  # that of another cluster, which gets the same rows
         self.tick = 0
         self.rows = 0
         self.slowest_s = 0.0
@@ -117,6 +118,8 @@ class Gateway(TableSession):
         self.slowest_s = max(self.slowest_s, time.monotonic() - began)
         self.rows += len(rows)
         self._last_field_total += float(rows.values[self.fleet.fields[-1]].sum())
+        if self.mirror is not None:
+            self.mirror.send(rows)
 
     def calls(self, ticks: int, *, with_late_rows: bool = False) -> Iterator[Rows]:
         """Yield the calls of the next ticks."""

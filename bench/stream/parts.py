@@ -22,6 +22,8 @@ FIELDS = 10
 WINDOWS_MS = {"hourly": HOUR_MS, "daily": DAY_MS}
 WINDOW_AGE = 0.75  # the share of its current window that has passed when a view is created
 LAG_POLL_S = 2
+MERGING_CORES_MIN = 0.5
+SETTLING_TICKS_MAX = 180
 QUIET_S = 10  # after a load; a shard that is being written never gets the flush and the merges of an idle one
 METERS_START_MS = 1_741_219_200_000  # 6 March 2025, so that the four weeks include a clock change
 
@@ -61,33 +63,52 @@ def queries(options: argparse.Namespace) -> Figures:
         return load | {"queries": costs}
 
 
+def _wait_for_merges(gateway: Gateway, pids: list[int]) -> None:
+    """Keep the fleet's pace until the merges that a load has left behind have ended."""
+    for _ in range(SETTLING_TICKS_MAX):
+        began, before_ms = time.monotonic(), cpu_ms(*pids)
+        gateway.keep_pace(0, with_late_rows=False)
+        if cpu_ms(*pids) - before_ms < 1_000 * MERGING_CORES_MIN * (time.monotonic() - began):
+            return
+    raise TimeoutError("the nodes are still merging the history")
+
+
 def views(options: argparse.Namespace) -> Figures:
-    """Send rows at the fleet's pace: alone, and with each view, without and with late rows."""
+    """Send rows at the fleet's pace to a node with each view, without and with late rows, and to a node without one.
+
+    Merges make the cost of ingest vary widely between phases, so that of the second node is its mean over all of them.
+    """
     fleet = fleet_since(options.history_minutes, options)
     figures: Figures = {}
-    with fed_cluster(fleet, options) as (server, gateway), closing(TableSession(server)) as observer:
+    with (
+        fed_cluster(fleet, options) as (server, gateway),
+        fed_cluster(fleet, options) as (control, mirror),
+        closing(TableSession(server)) as observer,
+    ):
 
-        def measure(phase: str, *, with_late_rows: bool = False) -> None:
-            lags_s = [observer.lag_s()]
-            gateway.slowest_s = 0
-            with profiling(options.profile, server.pids[0], phase):
-                began, before_ms = time.monotonic(), cpu_ms(*server.pids)
-                with repeating(lambda: phase == "alone" or lags_s.append(observer.lag_s()), LAG_POLL_S):
-                    gateway.keep_pace(options.phase_s, with_late_rows=with_late_rows)
-                cores = (cpu_ms(*server.pids) - before_ms) / 1_000 / (time.monotonic() - began)
+        @contextmanager
+        def measured(phase: str, node: Server, sender: Gateway) -> Iterator[list[float]]:
+            lags_s = [0.0]
+            sender.slowest_s = 0
+            with profiling(options.profile, node.pids[0], phase):
+                began, before_ms = time.monotonic(), cpu_ms(*node.pids)
+                yield lags_s
+                cores = (cpu_ms(*node.pids) - before_ms) / 1_000 / (time.monotonic() - began)
             figures[phase] = {
                 "cores": cores,
                 "lag_s": max(lags_s),
-                "slowest_s": gateway.slowest_s,
-                "peak_mb": peak_mb(server),
+                "slowest_s": sender.slowest_s,
+                "peak_mb": peak_mb(node),
             }
             print_row(phase, *figures[phase].values())
 
-        gateway.catch_up()
-        gateway.keep_pace(options.phase_s / 2, with_late_rows=False)  # the merges of the load end meanwhile
-        print_heading("at the fleet's pace", "cores", "largest lag, s", "slowest write, s", "peak MB")
-        measure("alone")
-        for name in options.views:
+        def measure(phase: str, *, with_late_rows: bool = False) -> None:
+            with measured(phase, server, gateway) as lags_s:
+                lags_s.append(observer.lag_s())
+                with repeating(lambda: lags_s.append(observer.lag_s()), LAG_POLL_S):
+                    gateway.keep_pace(options.phase_s, with_late_rows=with_late_rows)
+
+        def measure_view(name: str) -> None:
             # The origin makes it late in the window, whatever the time of the run.
             origin_ms = round(1_000 * time.time() - WINDOW_AGE * WINDOWS_MS[name]) // MINUTE_MS * MINUTE_MS
             query = means_query(f"date_bin({WINDOWS_MS[name]}ms, time, {origin_ms})", fleet)
@@ -99,7 +120,16 @@ def views(options: argparse.Namespace) -> Figures:
             gateway.check_view(name, query, [fleet.fields[0], fleet.fields[-1]])
             gateway.execute(f"DROP MATERIALIZED VIEW {name}")
             gateway.catch_up()
+
+        gateway.mirror = mirror
+        gateway.catch_up()
+        _wait_for_merges(gateway, [*server.pids, *control.pids])
+        print_heading("at the fleet's pace", "cores", "largest lag, s", "slowest write, s", "peak MB")
+        with measured("alone", control, mirror):
+            for name in options.views:
+                measure_view(name)
         gateway.check_table()
+        mirror.check_table()
     return figures
 
 
