@@ -174,10 +174,8 @@ class _TallyBuilder:
 
     def _known_finite(self, sql: Sql) -> Sql | None:
         """Return a number without its test for finite values: a slice with others suits no tally of its variance."""
-        if (
-            not isinstance(test := sql.unwrapped(), Finite)
-            or (number := numeric_term(self._scan, test.operand)) is None
-        ):
+        test = sql.unwrapped()
+        if not isinstance(test, Finite) or (number := numeric_term(self._scan, test.operand)) is None:
             return None
         for function in ("min", "max", "variance"):
             self._measure(test.operand, number.term, function)

@@ -13,7 +13,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from iotdb_cluster.common.columns import Array, Column, Int64Array, offsets_of
+from iotdb_cluster.common.columns import Array, Column, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType, DataType
@@ -97,19 +97,20 @@ class _Classes:
         self._slot_count = math.prod(shape)
         if self._slot_count > INT64_MAX:
             raise UnsuitableRowsError
-        rows = self._row_count = int(counts.sum())
+        slot_type = code_type(self._slot_count)
+        if shape[0] == 1 and keys:
+            slots = keys[0].codes.astype(slot_type)
+            keys = keys[1:]
+        else:
+            slots = device_codes.astype(slot_type).repeat(counts) if shape[0] > 1 else np.zeros(counts.sum(), slot_type)
+        for key in keys:
+            slots *= len(key.values)
+            slots += key.codes.astype(slots.dtype, copy=False)
+        rows = self._row_count = len(slots)
         classes_max = max(FEW_ROWS, rows // ROWS_PER_CLASS_MIN)
-        self._run_starts: Int64Array | None
-        if keys:
-            slots = _row_slots(device_codes, counts, keys, code_type(self._slot_count))
-            are_runs_useful = has_measures or self._slot_count > COMPARED_CLASSES_MAX
-            self._run_starts = _long_run_starts(slots) if are_runs_useful else None
-            self._slots = slots if self._run_starts is None else slots[self._run_starts]
-        else:  # the devices alone determine the runs
-            firsts = run_starts(device_codes)
-            self._run_starts = offsets_of(counts)[firsts]
-            self._slots = device_codes[firsts]
-
+        are_runs_useful = has_measures or self._slot_count > COMPARED_CLASSES_MAX
+        self._run_starts = _long_run_starts(slots) if are_runs_useful else None
+        self._slots = slots if self._run_starts is None else slots[self._run_starts]
         combinations = None
         if self._slot_count > max(FEW_ROWS, rows):  # too many for an array of all, so those that occur are sorted
             if len(self._slots) > classes_max:
@@ -149,19 +150,6 @@ class _Classes:
         by_slot[self._used] = by_class
         values = by_slot[self._slots]
         return values if self._run_starts is None else values.repeat(np.diff(self._run_starts, append=self._row_count))
-
-
-def _row_slots(device_codes: Int64Array, counts: Int64Array, keys: Sequence[CodedKey], dtype: np.dtype[Any]) -> Array:
-    """Combine the codes of each row's device and of at least one key into a number."""
-    if device_codes.any():
-        slots = device_codes.astype(dtype).repeat(counts)
-    else:
-        slots = keys[0].codes.astype(dtype)
-        keys = keys[1:]
-    for key in keys:
-        slots *= len(key.values)
-        slots += key.codes.astype(dtype, copy=False)
-    return slots
 
 
 def _long_run_starts(slots: Array) -> Int64Array | None:
