@@ -54,7 +54,7 @@ def tally_similar_rows(plan: QueryPlan) -> None:
 
         SELECT kw > 5, count(*), sum(kw) FROM readings GROUP BY 1
     """
-    _add_tallies(plan, _TOTALS)
+    _add_tallies(plan, with_variances=False)
 
 
 def tally_variances(plan: QueryPlan) -> None:
@@ -64,17 +64,19 @@ def tally_variances(plan: QueryPlan) -> None:
 
         SELECT kw > 5, stddev(kw) FROM readings GROUP BY 1
     """
-    _add_tallies(plan, _TOTALS + _MOMENTS)
+    _add_tallies(plan, with_variances=True)
 
 
-def _add_tallies(plan: QueryPlan, functions: Sequence[str]) -> None:
+def _add_tallies(plan: QueryPlan, *, with_variances: bool) -> None:
     for node in plan.top_down():
         if not isinstance(node, Aggregate) or node.step is not AggregateStep.MERGE:
             continue
         for scan in (part.scan for part in joined_parts(node.input) if isinstance(part, TableRead)):
             if isinstance(scan.form, Reduction) and scan.form.tally is None and scan.neighbors is None:
                 try:
-                    scan.form.tally = _TallyBuilder(plan, scan, functions).build(scan.form, node.calls)
+                    scan.form.tally = _TallyBuilder(plan, scan, with_variances=with_variances).build(
+                        scan.form, node.calls
+                    )
                 except _NoTallyError:
                     scan.form.tally = None
 
@@ -111,10 +113,10 @@ class _RequestedAggregates(list[Sql]):
 class _TallyBuilder:
     """Rewrites the expressions of one fragment, and collects the columns that they need of each class."""
 
-    def __init__(self, plan: QueryPlan, scan: ScanPlan, functions: Sequence[str]) -> None:
+    def __init__(self, plan: QueryPlan, scan: ScanPlan, *, with_variances: bool) -> None:
         self._plan = plan
         self._scan = scan
-        self._functions = functions
+        self._with_variances = with_variances
         self._tally = TallyPlan()
         self._test_names: dict[Sql, str] = {}
         self._measure_names: dict[Sql, str] = {}
@@ -138,6 +140,8 @@ class _TallyBuilder:
             partials[first_time] = Sql("min({})", self._of_class("min", time, INT64))
         if not all(sql in partials for sql in reduction.aggregates):
             raise _NoTallyError
+        if any("variance" in functions for functions in tally.functions.values()) != self._with_variances:
+            raise _NoTallyError
         tally.aggregates = {name: partials[sql] for sql, name in reduction.aggregates.items()}
         self._add_stored_keys(joined(self._constants))
         return tally
@@ -158,9 +162,9 @@ class _TallyBuilder:
 
     def _aggregate(self, call: SqlCall, function: str, argument: Sql) -> Sql:
         """Return a placeholder for an aggregate of the rows that a call's FILTER keeps."""
-        if function not in self._functions:
+        if function not in _TOTALS + _MOMENTS:
             raise _NoTallyError
-        if "var_pop" in self._functions:
+        if self._with_variances:
             argument = argument.rewritten(self._known_finite)
         if function in _MOMENTS:
             total = self._moment(call, function, argument)
