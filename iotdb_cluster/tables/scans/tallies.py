@@ -148,7 +148,7 @@ class _Classes:
         """Return a new array in which each row has the value of its class."""
         by_slot = np.zeros(self._slot_count, by_class.dtype)
         by_slot[self._used] = by_class
-        values = by_slot[self._slots]
+        values: Array = by_slot[self._slots]
         return values if self._run_starts is None else values.repeat(np.diff(self._run_starts, append=self._row_count))
 
 
