@@ -245,7 +245,6 @@ GAINS = {
     "unroll_calendar_windows": searches_clock_changes,
     "join_lookups": lambda query: "ASOF" in query.sql,
     "tally_similar_rows": lambda query: query.scans[0].form.tally is not None,
-    "tally_variances": lambda query: query.scans[0].form.tally is not None,
     "unroll_zone_offsets": searches_clock_changes,
     "run_by_devices": lambda query: query.staged is not None,
     "skip_nan_without_engine": lambda query: bool(query.scans[0].neighbors.without_nan),

@@ -14,14 +14,14 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.shard_reads import rows as shard_rows
 from iotdb_cluster.table_sql.execute import fragment_execution
-from iotdb_cluster.table_sql.optimize.rules import RULES, RULES_OF_LEVEL_9, tally_similar_rows, tally_variances
+from iotdb_cluster.table_sql.optimize.rules import RULES, RULES_OF_LEVEL_9, tally_similar_rows
 from iotdb_cluster.tables.scans import fragment_input, tallies, tally_keys
 from tests.support import memory_tables
 from tests.support.memory_tables import MemoryTables
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 
-RULES_WITHOUT_TALLIES = tuple(rule for rule in RULES if rule not in (tally_similar_rows, tally_variances))
+RULES_WITHOUT_TALLIES = tuple(rule for rule in RULES if rule is not tally_similar_rows)
 CLOCK_CHANGE = 1_698_541_200_000  # 2023-10-29, when Berlin repeated an hour
 WORDS = ["", "ok", "OK", "o\u212a", "\u0130dle", "\u0131dle", "Idle", "\u017ftop", "größe", "GRÖSSE", None]
 KEYS = """s; upper(s); length(s); coalesce(s, 'none'); k; k || s; n; n % 2; flag; x > 1; s IS NULL

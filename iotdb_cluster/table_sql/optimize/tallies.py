@@ -48,23 +48,18 @@ class _NoTallyError(Exception):
 
 
 def tally_similar_rows(plan: QueryPlan) -> None:
-    """Give a grouped fragment a second query over classes of rows, if it only counts, adds and finds extremes.
+    """Give a grouped fragment a second query over classes of rows, if its aggregates can be merged from theirs.
 
     DuckDB gets one weighted row for each outcome of the comparison, instead of all rows:
 
         SELECT kw > 5, count(*), sum(kw) FROM readings GROUP BY 1
     """
-    _add_tallies(plan, with_variances=False)
-
-
-def tally_variances(plan: QueryPlan) -> None:
-    """Give a tally to the fragments that also need variances, which DuckDB merges from those of the classes.
-
-    The data groups compute the mean and the variance of each class:
-
-        SELECT kw > 5, stddev(kw) FROM readings GROUP BY 1
-    """
     _add_tallies(plan, with_variances=True)
+
+
+def tally_without_variances(plan: QueryPlan) -> None:
+    """Replace `tally_similar_rows` below cluster level 10, where data groups cannot compute a class's variance."""
+    _add_tallies(plan, with_variances=False)
 
 
 def _add_tallies(plan: QueryPlan, *, with_variances: bool) -> None:
@@ -72,7 +67,7 @@ def _add_tallies(plan: QueryPlan, *, with_variances: bool) -> None:
         if not isinstance(node, Aggregate) or node.step is not AggregateStep.MERGE:
             continue
         for scan in (part.scan for part in joined_parts(node.input) if isinstance(part, TableRead)):
-            if isinstance(scan.form, Reduction) and scan.form.tally is None and scan.neighbors is None:
+            if isinstance(scan.form, Reduction) and scan.neighbors is None:
                 try:
                     scan.form.tally = _TallyBuilder(plan, scan, with_variances=with_variances).build(
                         scan.form, node.calls
@@ -140,8 +135,6 @@ class _TallyBuilder:
             partials[first_time] = Sql("min({})", self._of_class("min", time, INT64))
         if not all(sql in partials for sql in reduction.aggregates):
             raise _NoTallyError
-        if any("variance" in functions for functions in tally.functions.values()) != self._with_variances:
-            raise _NoTallyError
         tally.aggregates = {name: partials[sql] for sql, name in reduction.aggregates.items()}
         self._add_stored_keys(joined(self._constants))
         return tally
@@ -162,7 +155,7 @@ class _TallyBuilder:
 
     def _aggregate(self, call: SqlCall, function: str, argument: Sql) -> Sql:
         """Return a placeholder for an aggregate of the rows that a call's FILTER keeps."""
-        if function not in _TOTALS + _MOMENTS:
+        if function not in _TOTALS and not (self._with_variances and function in _MOMENTS):
             raise _NoTallyError
         if self._with_variances:
             argument = argument.rewritten(self._known_finite)
