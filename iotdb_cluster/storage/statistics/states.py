@@ -84,7 +84,7 @@ class Partials:
 RARE_REPEAT_STATES = tunable(64, tests=(2,))  # with at most one repeated key in this many states, only those are merged
 BINNED_STATES_MIN = tunable(2_048, statistics=2)  # fewer states are sorted
 ADDED_STATES_MIN = tunable(1_024, statistics=1)  # the average size from which pieces are added up one by one, ...
-KEYS_PER_ADDED_STATE_MAX = 2  # ... in arrays with a place for every key of their range
+KEYS_PER_ADDED_STATE_MAX = 1.25  # ... in arrays with a place for every key of their range
 _arrays = attrgetter("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
 
 
