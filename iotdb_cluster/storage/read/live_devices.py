@@ -84,8 +84,6 @@ def _cached_count(groups: Sequence[MultiDeviceGroup], marks: dict[DeviceNames, B
 
 def _distinct_count(marks: dict[DeviceNames, BoolArray]) -> int:
     """Count the distinct hashes of the marked names, of which there is at least one."""
-    if len(marks) == 1:
-        return int(np.count_nonzero(next(iter(marks.values()))))
     hashes = np.concatenate([names.hashes(marked) for names, marked in interruptible(marks.items())])
     hashes.sort()
     return len(group_starts(hashes)) - 1
