@@ -35,10 +35,10 @@ if TYPE_CHECKING:
     from iotdb_cluster.table_sql.views.analysis import RollupPlan
 
 
-def _property_warnings(statement: st.CreateMaterializedView, plan: RollupPlan, precision: str) -> list[str]:
+def _property_warnings(statement: st.CreateMaterializedView, plan: RollupPlan, zone: str, precision: str) -> list[str]:
     """Return a warning for each property that probably does not have the intended effect."""
     warnings = []
-    if statement.zone is not None and plan.windows.ignores_zone(zone_info(checked_zone(statement.zone))):
+    if statement.zone is not None and plan.windows.ignores_zone(zone_info(zone)):
         warnings.append(
             "The windows are aligned to UTC, although time_zone is set. For local windows, use date_trunc, or pass "
             "the zone to time_bucket."
@@ -85,7 +85,9 @@ class RollupStatements:
         await self._services.queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)
         windows = await node.world.workers.run(plan.windows.signature, pool=Pool.SHORT)
-        mistakes = await node.world.workers.run(_property_warnings, statement, plan, context.precision, pool=Pool.SHORT)
+        mistakes = await node.world.workers.run(
+            _property_warnings, statement, plan, zone, context.precision, pool=Pool.SHORT
+        )
         session.require_open()
         owner = None if session.user == node.meta.state.auth.administrator else session.user
         source = plan.source.database, plan.source.id, plan.source_columns
@@ -114,7 +116,7 @@ class RollupStatements:
         await change_catalog(node, structs.replace(change, granted_tags=inherited.bindings or UNSET), deadline)
         await node.meta.settle(deadline)
         ttls_ms = plan.source.ttl_ms, *SourceTtls.of(node.meta.state, plan.source).by_path.values()
-        warning = short_ttl_warning(rollup, ttls_ms, node.settings.timestamp_precision)
+        warning = short_ttl_warning(name, rollup, ttls_ms, node.settings.timestamp_precision)
         if old is None and (view := node.meta.state.tables.get(database, name)) is not None:
             warning = warning or self._erasure_warning(view, plan.source)
         if old is not None:

@@ -64,6 +64,8 @@ def _ttl(properties: Properties, default: int | None) -> int | None:
 
 
 def _table_ttl(properties: Properties) -> int | None:
+    if _ZONE in properties:
+        raise semantic_error(f"the property '{_ZONE}' can only be set when a view is created")
     _check_properties(properties, ("ttl", _LAST_CACHE))
     return _ttl(properties, changes.DEFAULT_TTL)
 

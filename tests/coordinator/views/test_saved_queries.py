@@ -59,6 +59,7 @@ def test_invalid_definitions_are_refused_with_a_reason(high: SqlSession) -> None
         "VIEW v (a) RESTRICT AS SELECT kw FROM meters": "RESTRICT",
         "VIEW v WITH (ttl=1) AS SELECT kw FROM meters": "unknown property",
         "VIEW v WITH (time_zone='Mars') AS SELECT kw FROM meters": "time_zone must be",
+        "TABLE v (kw DOUBLE) WITH (time_zone='UTC')": "only be set when a view is created",
         "VIEW v AS SELECT nothing FROM meters": "nothing",
         "VIEW v AS SELECT * FROM v": "does not exist",
         "VIEW v AS SELECT 1 AS a) UNION (SELECT 2": "syntax error",
