@@ -228,3 +228,10 @@ def test_ttl_of_a_device_freezes_only_the_rows_that_it_contributes_to(trial: Tri
     trial.restart_all()
     tree("DELETE FROM root.grid.**")
     assert counts() == frozen
+
+
+def test_the_warning_about_a_short_ttl_names_the_view(sql: SqlSession) -> None:
+    sql(CREATE_HOURLY)
+    warning = "not longer than the windows of the view 'hourly'"
+    assert warning not in sql.message("ALTER TABLE meters SET PROPERTIES TTL=2h")
+    assert warning in sql.message("ALTER TABLE meters SET PROPERTIES TTL=1h")
