@@ -13,6 +13,7 @@ from iotdb_cluster.common.cache import Cache, keep_longer, mark_essential
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
+from iotdb_cluster.coordinator.jobs.time_shares import SharedClock
 from iotdb_cluster.coordinator.read.queries import QueryExecutor
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
@@ -52,6 +53,7 @@ class RefreshServices:
     writes: WriteService
     next_query_id: Callable[[], int]
     permits: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(SLICES_RUNNING_MAX))
+    work_clock: SharedClock = field(default_factory=SharedClock)
     states: WindowCache = field(default_factory=lambda: Cache(STATES_CACHE, bytes_max=STATES_BYTES_MAX, grows=True))
     _locks: WeakValueDictionary[int, SliceLock] = field(default_factory=WeakValueDictionary)
 

@@ -89,14 +89,14 @@ class SliceWriter:
 
     @asynccontextmanager
     async def working(self) -> AsyncIterator[None]:
-        """Wait for the view's turn, and count the duration of a block as its work."""
+        """Wait for the view's turn, and count its part of a block's duration as its work."""
         clock = self._node.world.clock
         async with self._services.permits:
-            began_ms = clock.monotonic_ms()
+            began_ms = self._services.work_clock.begin(clock.monotonic_ms())
             try:
                 yield
             finally:
-                self.busy_ms += clock.monotonic_ms() - began_ms
+                self.busy_ms += self._services.work_clock.end(clock.monotonic_ms()) - began_ms
 
     async def refresh(self, low: int, high: int, scope: GroupScope, *, recurs: bool) -> SliceOutcome:
         """Recompute some groups in the windows [low, high]. Raises CallerError or `RefreshSuperseded`.

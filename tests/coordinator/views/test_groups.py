@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
-from iotdb_cluster.coordinator.jobs.time_shares import fair_share
+from iotdb_cluster.coordinator.jobs.time_shares import SharedClock, fair_share
 from iotdb_cluster.coordinator.views import parts, ranges
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.trackers import TrackerClient
@@ -204,6 +204,30 @@ def test_costly_view_rests_and_reports_its_lag(trial: Trial, sql: SqlSession, mo
     assert len(queries) == 1
     assert max(lags) > 60
     assert status(sql)["state"] == "REFRESHING"
+
+
+def test_views_that_work_at_once_are_charged_that_time_once(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("hourly", "twin"):
+        sql(CREATE_HOURLY.replace("avg", "median").replace("hourly", name))
+        refreshed(sql, name)
+    queries = slow_down(monkeypatch, 30)
+    counts = []
+    for step in range(18):
+        insert(sql, [(step, "a", step)])
+        trial.run(asyncio.sleep(10))
+        counts.append(len(queries))
+    assert (counts[7], counts[-1]) == (2, 4)  # charged all 30 s, the second view would rest for 150 s
+
+
+def test_the_times_of_overlapping_jobs_add_up_to_the_busy_time() -> None:
+    clock = SharedClock()
+    first_ms, second_ms = clock.begin(100), clock.begin(110)
+    assert clock.end(130) - first_ms == 10 + 20 / 2
+    assert clock.end(135) - second_ms == 20 / 2 + 5
+    third_ms = clock.begin(500)
+    assert clock.end(507) - third_ms == 7
 
 
 @pytest.mark.parametrize(("others", "share"), [([], 12), ([1, 2], 9), ([50, 2], 5), ([5, 50], 4)])
