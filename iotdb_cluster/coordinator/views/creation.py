@@ -116,7 +116,7 @@ class RollupStatements:
         await change_catalog(node, structs.replace(change, granted_tags=inherited.bindings or UNSET), deadline)
         await node.meta.settle(deadline)
         ttls_ms = plan.source.ttl_ms, *SourceTtls.of(node.meta.state, plan.source).by_path.values()
-        warning = short_ttl_warning(name, rollup, ttls_ms, node.settings.timestamp_precision)
+        warning = short_ttl_warning("this view", rollup, ttls_ms, node.settings.timestamp_precision)
         if old is None and (view := node.meta.state.tables.get(database, name)) is not None:
             warning = warning or self._erasure_warning(view, plan.source)
         if old is not None:

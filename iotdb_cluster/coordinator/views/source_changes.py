@@ -86,7 +86,7 @@ def _view_types(view: Table, rollup: Rollup, source: Table, precision: str) -> I
             raise _ViewWouldFail(view, f"'{column.name}' would change from {column.type.name} to {result.type.name}")
 
 
-def short_ttl_warning(name: str, rollup: Rollup, ttls_ms: Iterable[int | None], precision: str) -> str:
+def short_ttl_warning(label: str, rollup: Rollup, ttls_ms: Iterable[int | None], precision: str) -> str:
     """Return a warning if one of the source's TTLs is too short for a view's windows, or an empty string."""
     first, last, *_ = rollup.windows
     ttl_ms = min((ttl for ttl in ttls_ms if ttl is not None), default=None)
@@ -94,11 +94,11 @@ def short_ttl_warning(name: str, rollup: Rollup, ttls_ms: Iterable[int | None], 
         return ""
     if rollup.lookback:
         return (
-            f"The source's TTL of {ttl_ms} ms is not longer than a window of the view '{name}' plus twice its "
+            f"The source's TTL of {ttl_ms} ms is not longer than a window of {label} plus twice its "
             "MAX_AGE, so windows can freeze before they are complete. Raise the TTL, or lower MAX_AGE."
         )
     return (
-        f"The source's TTL of {ttl_ms} ms is not longer than the windows of the view '{name}', so each window "
+        f"The source's TTL of {ttl_ms} ms is not longer than the windows of {label}, so each window "
         "freezes before it is complete. Raise the TTL, or compute the view from one with shorter windows."
     )
 
@@ -118,7 +118,8 @@ class SourceChangeGuard:
             if view.rollup is None or view.rollup.source_id != table.id:
                 continue
             if ttl_ms is not None and (table.ttl_ms is None or ttl_ms < table.ttl_ms):
-                warning = short_ttl_warning(view.name, view.rollup, [ttl_ms], self._precision) or warning
+                label = view_label(TableAccess(self._node, call.session), view)
+                warning = short_ttl_warning(label, view.rollup, [ttl_ms], self._precision) or warning
                 warning = await self._refresh(call, view) or warning
             elif _stops_view(change, table, view.rollup):
                 warning = "Materialized views depended on this. They keep their rows, but are no longer refreshed."
@@ -140,7 +141,8 @@ class SourceChangeGuard:
             if await node.world.workers.run(SourceTtls.of(state, source).is_shortened_by, paths, ttl_ms):
                 text = f"refresh before a change of the TTL of {statement.path}"
                 call = StatementCall(session, text, UTC, 0, 0, self._next_query_id())
-                warning = short_ttl_warning(view.name, view.rollup, [ttl_ms], self._precision) or warning
+                label = view_label(TableAccess(node, session), view)
+                warning = short_ttl_warning(label, view.rollup, [ttl_ms], self._precision) or warning
                 warning = await self._refresh(call, view) or warning
         return warning
 

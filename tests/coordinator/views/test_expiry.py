@@ -14,6 +14,7 @@ from tests.coordinator.views.support import (
     WEEK,
     advance_clocks,
     create_meters,
+    create_user,
     insert,
     refreshed,
     start_of_next_hour,
@@ -230,8 +231,12 @@ def test_ttl_of_a_device_freezes_only_the_rows_that_it_contributes_to(trial: Tri
     assert counts() == frozen
 
 
-def test_the_warning_about_a_short_ttl_names_the_view(sql: SqlSession) -> None:
+def test_the_warning_about_a_short_ttl_names_the_view_only_if_it_is_visible(trial: Trial, sql: SqlSession) -> None:
     sql(CREATE_HOURLY)
-    warning = "not longer than the windows of the view 'hourly'"
+    warning = "not longer than the windows of the materialized view 'plant.hourly'"
     assert warning not in sql.message("ALTER TABLE meters SET PROPERTIES TTL=2h")
     assert warning in sql.message("ALTER TABLE meters SET PROPERTIES TTL=1h")
+    keeper = create_user(trial, "keeper", "ALL ON TABLE plant.meters")
+    message = keeper.message("ALTER TABLE plant.meters SET PROPERTIES TTL=30m")
+    assert "windows of a materialized view on which you have no privilege" in message
+    assert "hourly" not in message
