@@ -118,9 +118,7 @@ class SourceChangeGuard:
             if view.rollup is None or view.rollup.source_id != table.id:
                 continue
             if ttl_ms is not None and (table.ttl_ms is None or ttl_ms < table.ttl_ms):
-                label = view_label(TableAccess(self._node, call.session), view)
-                warning = short_ttl_warning(label, view.rollup, [ttl_ms], self._precision) or warning
-                warning = await self._refresh(call, view) or warning
+                warning = await self._before_shorter_ttl(call, view, view.rollup, ttl_ms) or warning
             elif _stops_view(change, table, view.rollup):
                 warning = "Materialized views depended on this. They keep their rows, but are no longer refreshed."
         return warning
@@ -141,10 +139,12 @@ class SourceChangeGuard:
             if await node.world.workers.run(SourceTtls.of(state, source).is_shortened_by, paths, ttl_ms):
                 text = f"refresh before a change of the TTL of {statement.path}"
                 call = StatementCall(session, text, UTC, 0, 0, self._next_query_id())
-                label = view_label(TableAccess(node, session), view)
-                warning = short_ttl_warning(label, view.rollup, [ttl_ms], self._precision) or warning
-                warning = await self._refresh(call, view) or warning
+                warning = await self._before_shorter_ttl(call, view, view.rollup, ttl_ms) or warning
         return warning
+
+    async def _before_shorter_ttl(self, call: StatementCall, view: Table, rollup: Rollup, ttl_ms: int | None) -> str:
+        label = view_label(TableAccess(self._node, call.session), view)
+        return await self._refresh(call, view) or short_ttl_warning(label, rollup, [ttl_ms], self._precision)
 
     async def _refresh(self, call: StatementCall, view: Table) -> str:
         """Refresh a view before its source rows expire.
