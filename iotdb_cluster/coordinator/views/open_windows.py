@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from itertools import accumulate
@@ -32,6 +32,7 @@ ASSUMED_DELAY_MS = 60_000  # of rows, if the changes do not show it
 AWAITED_DELAY_MS_MAX = 600_000  # of a tenth of the devices; with more, they lose their states instead
 CLOSING_MS = 180_000  # after which a window that is neither the current nor the newest one loses its states
 DELAY_MEMORY_MS = 3_600_000  # for which a delay is expected again after it has cost all states twice
+ADDED_CUTS_MAX = 64  # of one window, because each part adds to the cost of every refresh
 
 WindowCache: TypeAlias = Cache[Hashable, SettledStates | list[RowBatch]]
 
@@ -41,12 +42,14 @@ class _OpenWindow:
     """A window whose rows before `settled_before` are unlikely to change.
 
     `keys` are those of its cached states. `written` has the keys of the cached rows of the view, with their scopes.
+    `added_cuts` divide its parts that have timed out.
     """
 
     settled_before: int
     wanted_ms: float = 0
     keys: set[Hashable] = field(default_factory=set)
     written: dict[Hashable, GroupScope] = field(default_factory=dict)
+    added_cuts: list[str] = field(default_factory=list)
     is_unsuitable: bool = False
 
 
@@ -179,6 +182,17 @@ class OpenWindows:
     def _key(self, low: int, scope: GroupScope) -> Hashable:
         # The states of a few changed groups must not replace those of all.
         return self._owner, low, scope.first, scope.stop, scope.chosen.is_all
+
+    def added_cuts(self, low: int, high: int) -> Sequence[str]:
+        return self._open[low, high].added_cuts if (low, high) in self._open else ()
+
+    def divide(self, low: int, high: int, scope: GroupScope, cuts: Sequence[str]) -> None:
+        """Keep a part divided while its window is open. As a whole, it would lack states and time out again."""
+        if (window := self._open.get((low, high))) is None or len(window.added_cuts) + len(cuts) > ADDED_CUTS_MAX:
+            return
+        window.added_cuts += cuts
+        window.keys.discard(key := self._key(low, scope))
+        self._states.pop(key)
 
     def settlement(self, low: int, high: int, scope: GroupScope) -> Settlement | None:
         """Return the states for a query of some groups in [low, high], if that is an open window."""

@@ -110,6 +110,9 @@ class SliceParts:
         if self._writer.binding.source.view is not None:
             self._recount_ms = now_ms + RECOUNT_MS
 
+    def _cuts_of(self, progress: SliceProgress) -> list[str]:
+        return sorted({*self._cuts, *self._writer.open_windows.added_cuts(progress.low, progress.high)})
+
     async def share_of(self, groups: LabelChoice) -> float:
         """Return the size of some groups relative to a part of all groups. It is above 0 and at most 1."""
         if groups.is_all:
@@ -184,7 +187,7 @@ class SliceParts:
         devices = await self._devices_in(groups) if is_open or self._cuts else 0
         if is_open and devices >= max(BUSY_DEVICES_MIN, BUSY_SHARE_MIN * self._device_count):
             groups = EVERYTHING  # devices that take turns would otherwise lose their states
-        cuts = self._cuts if groups.is_all or devices > self._part_devices else []
+        cuts = self._cuts_of(progress) if groups.is_all or devices > self._part_devices else []
         progress.parts = GroupScope(groups).divided(cuts)
         progress.changed = NOTHING
         progress.has_new_changes = False
@@ -193,7 +196,7 @@ class SliceParts:
     async def _compute_cleared(self, progress: SliceProgress) -> None:
         """Compute the changed groups that a long search for failing ones has passed. The next pass repeats them."""
         progress.has_new_changes = False
-        for part in GroupScope(progress.changed, excluded=frozenset(progress.failed)).divided(self._cuts):
+        for part in GroupScope(progress.changed, excluded=frozenset(progress.failed)).divided(self._cuts_of(progress)):
             stop = min((item.first for item in progress.suspects if item.may_overlap(part)), default=part.stop)
             if stop is not None and stop <= part.first:
                 continue
@@ -218,7 +221,10 @@ class SliceParts:
                 raise
             if not is_caused_by_rows(error):
                 if patience.passed:  # smaller parts may finish within the timeout of a query
-                    queue[:1] = queue[0].divided((await self._reads.spaced_keys(scope, DIVISIONS))[1:])
+                    cuts = (await self._reads.spaced_keys(scope, DIVISIONS))[1:]
+                    queue[:1] = queue[0].divided(cuts)
+                    if cuts and queue is progress.parts and scope.chosen.is_all:
+                        self._writer.open_windows.divide(progress.low, progress.high, scope, cuts)
                 raise
             await self._writer.confirm_binding()
             divisions = await self._isolate(progress, scope, error, is_first=queue is progress.parts)

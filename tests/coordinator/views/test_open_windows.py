@@ -1,11 +1,13 @@
 """An open window reads only its new rows, and its states in memory never outlive a change."""
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
+from iotdb_cluster.coordinator.views import parts
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.recomputation import RangeRecomputer
 from iotdb_cluster.coordinator.views.slices import SliceWriter
@@ -70,6 +72,29 @@ def test_only_new_rows_and_changed_devices_are_read(
     assert [devices for low, devices in reads if low < stream.at(29)] == [3]
     sql(f"DELETE FROM meters WHERE time = {stream.at(10)}")
     assert stream.send() == [9, 11, 13, *[9] * 37]
+
+
+def test_window_that_was_divided_after_a_timeout_keeps_its_parts(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    computed_rows = RollupReads.computed_rows
+    timeouts = []
+
+    async def time_out_without_states(reads: RollupReads, *arguments: Any) -> Any:
+        batches = await computed_rows(reads, *arguments)
+        settlement = arguments[-1]
+        if (settlement is None or settlement.earlier is None) and sum(map(len, batches)) > len(METERS) / 4:
+            timeouts.append(arguments)
+            await asyncio.sleep(25)
+            raise OutcomeUnknown("the query timed out")
+        return batches
+
+    monkeypatch.setattr(parts, "PART_DEVICES_MAX", len(METERS))
+    monkeypatch.setattr(parts, "PARTS_MAX", 4)
+    monkeypatch.setattr(RollupReads, "computed_rows", time_out_without_states)
+    stream = Stream(trial, sql)
+    assert [stream.send() for _ in range(3)] == [[total] * 40 for total in (3, 4, 5)]
+    assert len(timeouts) == 1
 
 
 def test_sums_stay_exact(trial: Trial, sql: SqlSession) -> None:
