@@ -28,12 +28,14 @@ class RefreshResult:
     """The outcome of one refresh. If it `is_complete`, it has attempted all changes that preceded it.
 
     `window_error` is the error of the first window that could not be computed for all of its groups.
+    `current_busy_ms` is the time that it had worked when the current windows were done.
     """
 
     is_complete: bool
     refreshed: Intervals = ()
     failed: Intervals = ()
     window_error: CallerError | None = None
+    current_busy_ms: float = 0
 
     def add_refreshed(self, low: int, high: int) -> None:
         if low <= high:

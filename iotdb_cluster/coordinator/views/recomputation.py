@@ -131,7 +131,7 @@ class RangeRecomputer(SliceWriter):
     async def _lacks_first_rows(self, first: int, cutoff: int, last: int) -> bool:
         """Return whether a window has rows, but the source has none before `cutoff` for the window or for a group."""
         node = self._node
-        async with self._services.permits:
+        async with self.working():
             with closing(MemoryAccount(node.query_budget, node.settings)) as account:
                 restored = await self.reads.computed_rows(first, cutoff - 1, account)
                 if not sum(map(len, restored)):

@@ -206,6 +206,22 @@ def test_costly_view_rests_and_reports_its_lag(trial: Trial, sql: SqlSession, mo
     assert status(sql)["state"] == "REFRESHING"
 
 
+@pytest.mark.parametrize(("age", "count"), [(0, 2), (WEEK, 1)], ids=["current window", "backlog"])
+def test_first_refresh_of_a_leader_rests_only_for_a_backlog(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch, age: int, count: int
+) -> None:
+    start = start_of_next_hour(trial) - age
+    sql(CREATE_HOURLY)
+    refreshed(sql)
+    queries = slow_down(monkeypatch, 30)
+    insert(sql, [(start, "a", 0)])
+    trial.restart_all()
+    for step in range(11):
+        insert(sql, [(start + step, "a", step)])
+        trial.run(asyncio.sleep(10))
+    assert len(queries) == count  # each rest lasts 60 s
+
+
 def test_views_that_work_at_once_are_charged_that_time_once(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
