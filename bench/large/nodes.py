@@ -12,7 +12,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from bench.harness.launcher import Server, this_server
+from bench.harness.processes import Processes
 from bench.harness.resources import MIB, cpu_ms, memory_mb
+from bench.harness.thrift import RequestFailed
 from bench.history.run import IDLE_CORES
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster
 
@@ -42,6 +44,22 @@ def copied(directory: Path, scratch: Path) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="copy-", dir=scratch) as copy:
         shutil.copytree(directory, copy, dirs_exist_ok=True)
         yield Path(copy)
+
+
+def nodetool(cluster: Processes, *arguments: str) -> str:
+    """Run a command that may take long, and return its output. Raises RequestFailed."""
+    run = cluster.nodetool(*arguments, timeout_s=SETTLE_S_MAX)
+    if run.returncode:
+        raise RequestFailed(f"nodetool {' '.join(arguments)}: {run.stdout[-400:]}{run.stderr[-400:]}")
+    return run.stdout
+
+
+def replicate(cluster: Processes, nodes: int) -> None:
+    """Grow a cluster to this many nodes, and wait until each has all data."""
+    while len(cluster.members) < nodes:
+        cluster.add(SETTLE_S_MAX)
+    nodetool(cluster, "set-replication", str(nodes))
+    nodetool(cluster, "migration", "--wait")
 
 
 def peak_mb(server: Server) -> float:

@@ -14,12 +14,21 @@ from bench.harness.launcher import Server
 from bench.harness.processes import Processes
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import MIB, cpu_ms, io_bytes, profiling
-from bench.harness.thrift import RequestFailed, execute_as_0_12
+from bench.harness.thrift import execute_as_0_12
 from bench.history.clients import TabletClient
 from bench.history.run import Figures
 from bench.large.contents import ExpectedContents
 from bench.large.data import REQUEST_ROWS, TABLES
-from bench.large.nodes import POLL_S, SETTLE_S_MAX, chunk_sizes, compaction_delay_s, copied, started
+from bench.large.nodes import (
+    POLL_S,
+    SETTLE_S_MAX,
+    chunk_sizes,
+    compaction_delay_s,
+    copied,
+    nodetool,
+    replicate,
+    started,
+)
 from bench.large.run import Run
 from bench.large.writers import TableWriter
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
@@ -48,21 +57,20 @@ class Operations:
     def backup(self) -> None:
         self._finish_background_work()
         with self._measured("backup"):
-            self._nodetool("backup", "--repository", str(self._repository))
+            nodetool(self._cluster, "backup", "--repository", str(self._repository))
 
     def restore(self) -> None:
         self._execute("DROP TABLE t")
         self._finish_background_work()
         with self._measured("restore"):
             database = self._expected.table.database
-            self._nodetool("restore", "--repository", str(self._repository), "--database", database, "--table", "t")
+            nodetool(
+                self._cluster, "restore", "--repository", str(self._repository), "--database", database, "--table", "t"
+            )
 
     def grow(self) -> None:
         with self._measured("grow"):
-            while len(self._cluster.members) < NODES:
-                self._cluster.add(SETTLE_S_MAX)
-            self._nodetool("set-replication", str(NODES))
-            self._nodetool("migration", "--wait")
+            replicate(self._cluster, NODES)
 
     def outage(self) -> None:
         """Let a node miss a 28th of the table's standard history, with a log that is too short for these rows."""
@@ -117,8 +125,8 @@ class Operations:
 
     def backup_again(self) -> None:
         with self._measured("backup_again"):
-            self._nodetool("backup", "--repository", str(self._repository))
-        self._nodetool("verify", "--repository", str(self._repository))
+            nodetool(self._cluster, "backup", "--repository", str(self._repository))
+        nodetool(self._cluster, "verify", "--repository", str(self._repository))
 
     @contextmanager
     def _measured(self, step: str, *, awaits_compaction: bool = False, note: str = "") -> Iterator[None]:
@@ -184,15 +192,9 @@ class Operations:
         with closing(TabletClient(self._server(), self._expected.table.database)) as client:
             client.execute(*statements)
 
-    def _nodetool(self, *arguments: str) -> str:
-        run = self._cluster.nodetool(*arguments, timeout_s=SETTLE_S_MAX)
-        if run.returncode:
-            raise RequestFailed(f"nodetool {' '.join(arguments)}: {run.stdout[-400:]}{run.stderr[-400:]}")
-        return run.stdout
-
     def _replicas(self) -> list[dict[str, Any]]:
         """Return nodetool's row for each replica of a data group."""
-        return [row for row in json.loads(self._nodetool("--json", "groups"))["groups"] if row["group"] > 0]
+        return [row for row in json.loads(nodetool(self._cluster, "--json", "groups"))["groups"] if row["group"] > 0]
 
     def _is_on_last_node(self, replica: dict[str, Any]) -> bool:
         return bool(replica["node"].endswith(f":{self._cluster.ports[-1]}"))

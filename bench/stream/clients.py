@@ -27,7 +27,7 @@ class TableSession:
     """A table session. For up to `retry_s`, it repeats a failed request on the next node."""
 
     def __init__(self, server: Server, retry_s: float = 0) -> None:
-        self._ports = list(server.ports)
+        self._cluster = server.processes
         self._retry_s = retry_s
         self._session: Session | None = None
         self.retries = 0
@@ -42,7 +42,8 @@ class TableSession:
         while True:
             try:
                 if self._session is None:
-                    self._session = Session(self._ports[self.retries % len(self._ports)], TIMEOUT_S)
+                    ports = self._cluster.ports
+                    self._session = Session(ports[self.retries % len(ports)], TIMEOUT_S)
                     for sql in ("SET SQL_DIALECT = TABLE", "CREATE DATABASE IF NOT EXISTS {}", "USE {}"):
                         self._session.execute(sql.format(DATABASE))
                 return send(self._session)

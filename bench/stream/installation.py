@@ -14,10 +14,9 @@ from bench.harness.http import metrics
 from bench.harness.processes import Processes
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import cpu_ms, memory_mb
-from bench.harness.thrift import RequestFailed
 from bench.history.run import Figures
-from bench.large.nodes import chunk_sizes
-from bench.stream.clients import TIMEOUT_S, TableSession, means_query, repeating
+from bench.large.nodes import chunk_sizes, nodetool, replicate
+from bench.stream.clients import TableSession, means_query, repeating
 from bench.stream.parts import FIELDS, LAG_POLL_S, fed_cluster, fleet_since
 from bench.stream.queries import PANELS, query_text
 
@@ -37,9 +36,7 @@ HEADINGS = {
 def _disturb(period: str, cluster: Processes, duration_s: float) -> None:
     if period == "backup":
         with tempfile.TemporaryDirectory(prefix="stream-") as directory:
-            run = cluster.nodetool("backup", "--repository", f"{directory}/repository", timeout_s=TIMEOUT_S)
-        if run.returncode:
-            raise RequestFailed(f"the backup failed: {run.stdout[-400:]}{run.stderr[-400:]}")
+            nodetool(cluster, "backup", "--repository", f"{directory}/repository")
     elif period == "killed_leader":  # that of the meta group, which has the views' states
         leads = [metrics(member)['iotdb_raft_leader{group="0"}'] for member in cluster.members]
         leader = leads.index(1) + 1
@@ -78,7 +75,7 @@ def installation(options: argparse.Namespace) -> Figures:
     duration_s = 60 * options.installation_minutes / len(PERIODS)
     runs = count()
     with (
-        fed_cluster(fleet, options, NODES, RETRY_S) as (server, gateway),
+        fed_cluster(fleet, options, RETRY_S) as (server, gateway),
         closing(TableSession(server, RETRY_S)) as observer,
         closing(TableSession(server, RETRY_S)) as dashboard,
         ThreadPoolExecutor(1) as operator,
@@ -106,6 +103,9 @@ def installation(options: argparse.Namespace) -> Figures:
             print_row(period, *cells)
             return dict(zip(HEADINGS, cells, strict=True))
 
+        # Copying the history takes a fraction of the time that three nodes need to store its rows.
+        gateway.catch_up()
+        replicate(server.processes, NODES)
         gateway.catch_up()
         for name, query in views.items():
             gateway.create_view(name, query)

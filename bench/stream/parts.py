@@ -29,11 +29,9 @@ METERS_START_MS = 1_741_219_200_000  # 6 March 2025, so that the four weeks incl
 
 
 @contextmanager
-def fed_cluster(
-    fleet: Fleet, options: argparse.Namespace, nodes: int = 1, retry_s: float = 0
-) -> Iterator[tuple[Server, Gateway]]:
+def fed_cluster(fleet: Fleet, options: argparse.Namespace, retry_s: float = 0) -> Iterator[tuple[Server, Gateway]]:
     with (
-        this_server(nodes, checkout=options.checkout, node_memory_mb=NODE_MEMORY_MB) as server,
+        this_server(checkout=options.checkout, node_memory_mb=NODE_MEMORY_MB) as server,
         closing(Gateway(server, fleet, retry_s)) as gateway,
     ):
         yield server, gateway
