@@ -37,7 +37,7 @@ def print_row(label: str, *cells: str | float | None, missed: bool = False, note
     """Print a row of a table. A cell of None was not measured."""
     if len(label) > LABEL_WIDTH:
         label += "\n" + " " * LABEL_WIDTH
-    columns = "".join(f"{_format_cell(cell):>{CELL_WIDTH}}" for cell in cells)
+    columns = "".join(f" {_format_cell(cell):>{CELL_WIDTH - 1}}" for cell in cells)
     print(f"{label:{LABEL_WIDTH}}{columns}{'  MISSED' if missed else ''}  {note}".rstrip(), flush=True)
 
 
