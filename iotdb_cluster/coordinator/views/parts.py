@@ -9,7 +9,7 @@ from itertools import islice
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.time_ranges import Intervals, intersect
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
@@ -24,6 +24,7 @@ PART_CELLS_MAX = 700_000  # devices times the columns of the view
 PARTS_MAX = tunable(256, tests=(3,))  # into which a slice is divided before any of them has failed
 RECOUNT_MS = 300_000  # between counts of a source in the tree, which must list its devices
 DIVISIONS = 4  # of a part that has failed
+SILENT_TIMEOUTS_MAX = 2  # in succession; further ones are reported, because their cause may be a node
 UNFINISHED_SLICES_MAX = tunable(256, tiny_views=2)
 FAILED_GROUPS_MAX = 1_000  # that are set aside in one window
 RETRIED_GROUPS_MAX = 16  # of those, one by one in each refresh
@@ -53,6 +54,7 @@ class SliceProgress:
     unconfined: CallerError | None = None  # an error that was not traced to single groups
     has_new_changes: bool = False  # since the groups outside the suspects were last computed
     passes: int = 0  # that have begun
+    failures: int = 0  # such as timeouts, since a part last succeeded
     load: float = 0  # the highest of any part
     has_rows: bool = False
 
@@ -220,18 +222,27 @@ class SliceParts:
             if not progress.is_one_window:
                 raise
             if not is_caused_by_rows(error):
-                if patience.passed:  # smaller parts may finish within the timeout of a query
-                    cuts = (await self._reads.spaced_keys(scope, DIVISIONS))[1:]
-                    queue[:1] = queue[0].divided(cuts)
-                    if cuts and queue is progress.parts and scope.chosen.is_all:
-                        self._writer.open_windows.divide(progress.low, progress.high, scope, cuts)
+                progress.failures += 1
+                is_timeout = error.code is Status.TIME_OUT
+                is_divided = (is_timeout or patience.passed) and await self._divide_slow_part(progress, queue, scope)
+                if is_timeout and is_divided and progress.failures <= SILENT_TIMEOUTS_MAX:
+                    return
                 raise
             await self._writer.confirm_binding()
             divisions = await self._isolate(progress, scope, error, is_first=queue is progress.parts)
             del queue[0]
             progress.suspects[:0] = divisions
         else:
+            progress.failures = 0
             del queue[0]
+
+    async def _divide_slow_part(self, progress: SliceProgress, queue: list[GroupScope], scope: GroupScope) -> bool:
+        """Replace a queue's first part by smaller ones, which may finish in time. Return False if it is one group."""
+        cuts = (await self._reads.spaced_keys(scope, DIVISIONS))[1:]
+        queue[:1] = queue[0].divided(cuts)
+        if cuts and queue is progress.parts and scope.chosen.is_all:
+            self._writer.open_windows.divide(progress.low, progress.high, scope, cuts)
+        return bool(cuts)
 
     async def _compute(self, progress: SliceProgress, scope: GroupScope, *, recurs: bool = False) -> None:
         outcome = await self._writer.refresh(progress.low, progress.high, scope, recurs=recurs)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from iotdb_cluster.cluster.replicas import NodeContext, confirm_databases
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, subtract, unite
@@ -104,7 +104,7 @@ class RangeRefresher:
             except CallerError as error:
                 span = max(1, (length - 1) // SLICE_GROWTH)
                 self._span = max(1, int(span * share))
-                if not is_caused_by_rows(error):
+                if not (is_caused_by_rows(error) or error.code is Status.TIME_OUT):
                     raise
                 await self._writer.confirm_binding()
                 if progress.is_one_window:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.common.errors import OutcomeUnknown
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.coordinator.views import parts
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.recomputation import RangeRecomputer
@@ -86,7 +86,7 @@ def test_window_that_was_divided_after_a_timeout_keeps_its_parts(
         if (settlement is None or settlement.earlier is None) and sum(map(len, batches)) > len(METERS) / 4:
             timeouts.append(arguments)
             await asyncio.sleep(25)
-            raise OutcomeUnknown("the query timed out")
+            raise CallerError(Status.TIME_OUT, "the query timed out")
         return batches
 
     monkeypatch.setattr(parts, "PART_DEVICES_MAX", len(METERS))

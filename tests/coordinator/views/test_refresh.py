@@ -9,6 +9,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.coordinator.views import ranges
 from iotdb_cluster.coordinator.views.reads import RollupReads
@@ -154,6 +155,47 @@ def test_refresh_through_rest_outlasts_the_query_timeout(
     sql(CREATE_HOURLY)
     trial.run(calls.update(sql.service, sql.session, "REFRESH MATERIALIZED VIEW hourly"), limit_ms=HOUR)
     assert stored(sql) == [(0, "a", 1)]
+
+
+@pytest.mark.parametrize(("hours", "meters"), [(1, "abcdefgh"), (9, "a")], ids=["groups", "windows"])
+def test_refresh_outlasts_the_timeout_of_a_slice_that_can_be_divided(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch, hours: int, meters: str
+) -> None:
+    computed_rows = RollupReads.computed_rows
+    timeouts = []
+
+    async def query(*arguments: Any) -> Any:
+        batches = await computed_rows(*arguments)
+        if sum(map(len, batches)) > 2:
+            timeouts.append(arguments)
+            await asyncio.sleep(60)
+            raise CallerError(Status.TIME_OUT, "the query timed out")
+        if timeouts:
+            await asyncio.sleep(40)
+        return batches
+
+    monkeypatch.setattr(RollupReads, "computed_rows", query)
+    rows = [(hour * HOUR, meter, 1) for hour in range(hours) for meter in meters]
+    sql(CREATE_HOURLY)
+    refreshed(sql)
+    insert(sql, rows)
+    trial.run(calls.update(sql.service, sql.session, "REFRESH MATERIALIZED VIEW hourly"), limit_ms=HOUR)
+    assert timeouts
+    assert stored(sql) == rows
+
+
+def test_timeouts_that_no_division_ends_are_reported(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def time_out(*_: Any) -> None:
+        await asyncio.sleep(60)
+        raise CallerError(Status.TIME_OUT, "the query timed out")
+
+    monkeypatch.setattr(RollupReads, "computed_rows", time_out)
+    insert(sql, [(0, f"m{number}", 1) for number in range(1_000)])
+    sql(CREATE_HOURLY)
+    trial.poll(lambda: metric(trial, "failing") == 1, limit_ms=200_000)
+    assert status(sql)["last_error"] == "the query timed out"
 
 
 def test_row_written_during_a_refresh_is_not_missed(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
