@@ -9,13 +9,13 @@ from itertools import islice
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.time_ranges import Intervals, intersect
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.views.changes import StaleRange, clipped
 from iotdb_cluster.coordinator.views.health import current_time
-from iotdb_cluster.coordinator.views.slices import SLICE_MS, SliceWriter
+from iotdb_cluster.coordinator.views.slices import SLOW_SLICE_MS, ReadTimeout, SliceWriter
 from iotdb_cluster.query.budget import is_over_budget
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, EVERYTHING, NOTHING, SEPARATOR, GroupScope, LabelChoice
 
@@ -215,7 +215,7 @@ class SliceParts:
 
         queue = progress.parts or progress.suspects
         scope = replace(queue[0], excluded=queue[0].excluded.union(progress.failed))
-        patience = self._node.deadline(4 * SLICE_MS)
+        patience = self._node.deadline(SLOW_SLICE_MS)
         try:
             await self._compute(progress, scope, recurs=queue is progress.parts)
         except CallerError as error:
@@ -223,7 +223,7 @@ class SliceParts:
                 raise
             if not is_caused_by_rows(error):
                 progress.failures += 1
-                is_timeout = error.code is Status.TIME_OUT
+                is_timeout = isinstance(error, ReadTimeout)
                 is_divided = (is_timeout or patience.passed) and await self._divide_slow_part(progress, queue, scope)
                 if is_timeout and is_divided and progress.failures <= SILENT_TIMEOUTS_MAX:
                     return

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from iotdb_cluster.cluster.replicas import NodeContext, confirm_databases
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, subtract, unite
@@ -15,7 +15,7 @@ from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.views.changes import StaleRange, clipped
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.coordinator.views.parts import SliceParts, SliceProgress, is_caused_by_rows
-from iotdb_cluster.coordinator.views.slices import SliceWriter
+from iotdb_cluster.coordinator.views.slices import ReadTimeout, SliceWriter
 
 PHASE_MS = 10_000  # of each refresh, for current windows, other new changes, the backlog, and windows that failed
 FAILED_WINDOWS_MAX = 8  # per phase; those in which other groups succeed count only when they are retried
@@ -104,7 +104,7 @@ class RangeRefresher:
             except CallerError as error:
                 span = max(1, (length - 1) // SLICE_GROWTH)
                 self._span = max(1, int(span * share))
-                if not (is_caused_by_rows(error) or error.code is Status.TIME_OUT):
+                if not (is_caused_by_rows(error) or isinstance(error, ReadTimeout)):
                     raise
                 await self._writer.confirm_binding()
                 if progress.is_one_window:

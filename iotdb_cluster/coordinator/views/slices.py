@@ -9,7 +9,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from iotdb_cluster.common.cutoffs import Cutoffs
-from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.coordinator.tables.steps import range_steps
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
@@ -25,7 +25,15 @@ from iotdb_cluster.table_sql.views.differences import RowDifferences, compare_ro
 from iotdb_cluster.table_sql.views.scopes import GroupScope
 
 SLICE_BYTES, SLICE_MS = 48 * MIB, 5_000  # the targets for the rows that are computed together
+SLOW_SLICE_MS = 4 * SLICE_MS  # a slice that fails after this time is probably too large
 DELETES_RUNNING_MAX = 8  # concurrent deletes share their log syncs
+
+
+class ReadTimeout(CallerError):
+    """Raised if a slice times out before it has written anything, so that smaller slices can replace it at once.
+
+    After a write has timed out, they must wait for the next claim. Only then is that write noticed if it arrives late.
+    """
 
 
 class SliceOutcome(NamedTuple):
@@ -117,9 +125,16 @@ class SliceWriter:
         node = self._node
         timer = node.deadline(SLICE_MS)
         settlement = self.open_windows.settlement(low, high, scope) if recurs else None
-        computed = await self.reads.computed_rows(low, high, account, scope, settlement)
-        if (stored := self.open_windows.take_written(low, high, scope)) is None:
-            stored = await self.reads.stored_rows(low, high, account, scope)
+        try:
+            computed = await self.reads.computed_rows(low, high, account, scope, settlement)
+            if (stored := self.open_windows.take_written(low, high, scope)) is None:
+                stored = await self.reads.stored_rows(low, high, account, scope)
+        except CallerError as error:
+            # A lost leader has the same code, but sooner.
+            patience_ms = min(SLOW_SLICE_MS, node.settings.query_timeout_ms / 2)
+            if error.code is Status.TIME_OUT and timer.elapsed_ms >= patience_ms:
+                raise ReadTimeout(error.code, error.message) from error
+            raise
         bytes_max = min(SLICE_BYTES, node.settings.query_memory_bytes // 2)
         load = max(account.used_bytes / bytes_max, timer.elapsed_ms / SLICE_MS)
 

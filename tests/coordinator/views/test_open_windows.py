@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
@@ -95,6 +96,35 @@ def test_window_that_was_divided_after_a_timeout_keeps_its_parts(
     stream = Stream(trial, sql)
     assert [stream.send() for _ in range(3)] == [[total] * 40 for total in (3, 4, 5)]
     assert len(timeouts) == 1
+
+
+def test_write_that_arrives_after_its_timeout_is_corrected(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    stream = Stream(trial, sql)
+    apply = SliceWriter._apply
+    claim = TrackerClient.claim
+    delayed = []
+
+    async def time_out(*arguments: Any) -> int:
+        if delayed:
+            return await apply(*arguments)
+        delayed.append(partial(apply, *arguments))
+        await asyncio.sleep(2)
+        raise OutcomeUnknown("the write timed out")
+
+    async def arrive_before_claim(*arguments: Any) -> Any:
+        if delayed:
+            monkeypatch.undo()
+            await delayed[0]()
+        return await claim(*arguments)
+
+    monkeypatch.setattr(SliceWriter, "_apply", time_out)
+    monkeypatch.setattr(TrackerClient, "claim", arrive_before_claim)
+    insert(sql, [(stream.at(30), meter, 1) for meter in METERS])
+    trial.until(lambda: bool(delayed))
+    insert(sql, [(stream.at(30), meter, 5) for meter in METERS])
+    assert [row[2] for row in refreshed(sql)] == [7] * 40
 
 
 def test_sums_stay_exact(trial: Trial, sql: SqlSession) -> None:
