@@ -102,24 +102,24 @@ def test_write_that_arrives_after_its_timeout_is_corrected(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stream = Stream(trial, sql)
-    apply = SliceWriter._apply
+    write = WriteService.write_table_rows
     claim = TrackerClient.claim
     delayed = []
 
-    async def time_out(*arguments: Any) -> int:
-        if delayed:
-            return await apply(*arguments)
-        delayed.append(partial(apply, *arguments))
+    async def time_out(*arguments: Any, **options: Any) -> Any:
+        if delayed or "ignores_ttl" not in options:  # only a refresh passes it
+            return await write(*arguments, **options)
+        delayed.append(partial(write, *arguments, **options))
         await asyncio.sleep(2)
         raise OutcomeUnknown("the write timed out")
 
     async def arrive_before_claim(*arguments: Any) -> Any:
         if delayed:
             monkeypatch.undo()
-            await delayed[0]()
+            assert not await delayed[0]()
         return await claim(*arguments)
 
-    monkeypatch.setattr(SliceWriter, "_apply", time_out)
+    monkeypatch.setattr(WriteService, "write_table_rows", time_out)
     monkeypatch.setattr(TrackerClient, "claim", arrive_before_claim)
     insert(sql, [(stream.at(30), meter, 1) for meter in METERS])
     trial.until(lambda: bool(delayed))
