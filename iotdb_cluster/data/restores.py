@@ -47,6 +47,4 @@ def install_shard(
     state.ensure_open(header, body.opening).installed = body.counts
     directory, reason = _staged_directory(stage, header, body)
     store.adopt_shard(shard_id, header.slot_epoch, index, directory, reason)
-    if store.corrupt.get(shard_id) == NOT_STAGED:  # in a replay, a later entry may have removed the files
-        store.missing.add(shard_id)
     return True

@@ -74,7 +74,7 @@ class Store:
         self.current_partition: float = -math.inf  # by the clock; earlier time partitions get only late rows or imports
         self.last_points = LatestCache()
         self.corrupt: dict[ShardId, str] = {}
-        self.missing: set[ShardId] = set()  # the corrupt shards of which no manifest was found at startup
+        self.missing: set[ShardId] = set()  # the corrupt shards of which no manifest was found at startup or adoption
         self.disputed: list[ShardId] = []  # shards that release 0.7.0 has outvoted, until they are compared again
         # Each is called with a shard and a log index, before that entry first changes the shard.
         self.change_observers: list[Callable[[ShardId, int], None]] = []
@@ -313,6 +313,8 @@ class Store:
         if shard_id not in self.corrupt:
             adopted.files.extend(ChunkFile(self.files, info, self.cache) for info in state.files.values())
             adopted.sort_files()
+        else:  # in a replay, a later entry may have removed the files
+            self.missing.add(shard_id)
         self._register(adopted)
 
     def drop_shard(self, shard_id: ShardId, position: Position | None = None) -> None:

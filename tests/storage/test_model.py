@@ -460,6 +460,14 @@ def test_recreated_shard_is_unaffected_by_repairs_and_readers_of_its_dropped_pre
     pinned.release()
 
 
+def test_replayed_adoption_without_files_counts_as_missing_until_the_drop() -> None:
+    store = Store.open(SimulatedDisk(random.Random(1)), "/data/store", OPTIONS)
+    store.adopt_shard(SHARD, 3, 7, "/data/moves/removed")
+    assert store.missing == store.corrupt.keys() == {SHARD}
+    store.drop_shard(SHARD, (4, 9))
+    assert store.missing == store.corrupt.keys() == set()
+
+
 @pytest.mark.parametrize("when", ["before it is opened", "before it takes its place"])
 def test_stale_repair_does_not_replace_a_newly_adopted_shard(when: str) -> None:
     """An outdated repair does not replace a shard that the store has adopted since it began.
