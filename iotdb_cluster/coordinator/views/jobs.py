@@ -75,7 +75,7 @@ class ViewProgress:
     prompted: int = 0  # the first refresh that begins after the last one of its source
     demand: float = 0  # the share of time that would keep it current
     rested_ms: float = 0  # when its last work is within its share
-    is_taking_over: bool = True  # until a refresh on this leader has returned a result
+    is_taking_over: bool = True  # until this leader has refreshed a current window
     failure: RefreshFailure | None = None
     refresher: ViewRefresher | None = None
     counters: Counter[str] = field(default_factory=Counter)
@@ -188,9 +188,9 @@ class RollupJobs:
             progress.demand = 1 if result is not None and not result.is_complete else refresher.busy_ms / LAG_TARGET_MS
             share = fair_share(TIME_SHARE, (other.demand for other in self.progress.values() if other is not progress))
             charged_ms = refresher.busy_ms
-            if result is not None and progress.is_taking_over:  # it has read the current window from its start
+            if progress.is_taking_over and result is not None and result.current_busy_ms is not None:
                 progress.is_taking_over = False
-                charged_ms -= result.current_busy_ms
+                charged_ms -= result.current_busy_ms  # only this read begins at the start of the window
             rest_ms = min(charged_ms * (1 / share - 1), self._pause_ms_max(refresher))
             if result is None:  # it has probably waited for another node, and not worked
                 rest_ms = min(rest_ms, refresher.busy_ms)

@@ -222,6 +222,7 @@ class SliceParts:
             if not progress.is_one_window:
                 raise
             if not is_caused_by_rows(error):
+                # Any slow failure divides the part, but only after a read may its divisions follow at once.
                 progress.failures += 1
                 is_timeout = isinstance(error, ReadTimeout)
                 is_divided = (is_timeout or patience.passed) and await self._divide_slow_part(progress, queue, scope)

@@ -28,14 +28,14 @@ class RefreshResult:
     """The outcome of one refresh. If it `is_complete`, it has attempted all changes that preceded it.
 
     `window_error` is the error of the first window that could not be computed for all of its groups.
-    `current_busy_ms` is the time that it had worked when the current windows were done.
+    `current_busy_ms` is the time that it had worked when the current windows were done, or None if none had changed.
     """
 
     is_complete: bool
     refreshed: Intervals = ()
     failed: Intervals = ()
     window_error: CallerError | None = None
-    current_busy_ms: float = 0
+    current_busy_ms: float | None = None
 
     def add_refreshed(self, low: int, high: int) -> None:
         if low <= high:

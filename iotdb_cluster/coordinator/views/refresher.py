@@ -237,8 +237,9 @@ class ViewRefresher:
 
         now = current_time(node)
         current = ((now - from_ms(CURRENT_MS, node.settings.timestamp_precision), now),)
-        await ranges.refresh(clipped(stale, await self._windows_of(current)), result)
-        result.current_busy_ms = self.busy_ms
+        if stale_current := clipped(stale, await self._windows_of(current)):
+            await ranges.refresh(stale_current, result)
+            result.current_busy_ms = self.busy_ms
         await ranges.refresh(clipped(stale, new), result)
         is_done = await ranges.refresh(clipped(stale, complement(self._failed)), result)
         result.is_complete &= is_done and await ranges.refresh(stale, result, is_retry=True)

@@ -206,16 +206,20 @@ def test_costly_view_rests_and_reports_its_lag(trial: Trial, sql: SqlSession, mo
     assert status(sql)["state"] == "REFRESHING"
 
 
+@pytest.mark.parametrize("is_idle_at_first", [False, True], ids=["pending rows", "idle at first"])
 @pytest.mark.parametrize(("age", "count"), [(0, 2), (WEEK, 1)], ids=["current window", "backlog"])
 def test_first_refresh_of_a_leader_rests_only_for_a_backlog(
-    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch, age: int, count: int
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch, age: int, count: int, is_idle_at_first: bool
 ) -> None:
     start = start_of_next_hour(trial) - age
     sql(CREATE_HOURLY)
     refreshed(sql)
     queries = slow_down(monkeypatch, 30)
-    insert(sql, [(start, "a", 0)])
+    if not is_idle_at_first:
+        insert(sql, [(start, "a", 0)])
     trial.restart_all()
+    if is_idle_at_first:
+        refreshed(sql)
     for step in range(11):
         insert(sql, [(start + step, "a", step)])
         trial.run(asyncio.sleep(10))
