@@ -241,15 +241,29 @@ class ClusterNode:
         self._known_nodes.recall(identity.identifier, self._logged_state, startup.joined is not None)
         self._guard_against_rollback(disk)
         await self._build(identity, disk.log, machine, calls, startup.joined)
-        await world.workers.run(warm_up)  # otherwise the first statement would block the loop
-        if world.workers.has_threads:  # the first query after a restart should not wait for these
-            if self.context.meta.state.databases():
-                await world.workers.run(warm_up, CURRENT_DIALECT)
-            await self.coordinator.table_queries.warm_up()
+        await self._warm_up()
         self._exit_stack.push_async_callback(ports.close)
         await self.coordinator.port.open(identity.start_number)
         self.serving = True
         on_serving()
+
+    async def _warm_up(self) -> None:
+        """Load the parsers and the query engine that the first statements are likely to need."""
+        workers = self._world.workers
+        await workers.run(warm_up)  # otherwise the first statement would block the loop
+        if not workers.has_threads:
+            return
+        state = self._latest_meta_state()
+        if state.databases():
+            await workers.run(warm_up, CURRENT_DIALECT)
+        if next(state.tables.all_tables(), None) is not None:
+            await self.coordinator.table_queries.warm_up()
+
+    def _latest_meta_state(self) -> MetaState:
+        """Return the applied meta state, or the one at the end of the log until that log has been applied again."""
+        if self.built and self.context.meta.state.applied >= self._logged_state.applied:
+            return self.context.meta.state
+        return self._logged_state
 
     def _guard_against_rollback(self, disk: OwnDisk) -> None:
         """Record this start, and keep the node from contacting any peer that has not checked it."""
@@ -455,8 +469,4 @@ class ClusterNode:
             self._fault(error)
 
     async def _describe(self, _: None, __: Deadline) -> messages.NodeInfo:
-        """Describe this node. Until it has applied its meta log again, the members come from the end of that log."""
-        state = self._logged_state
-        if self.built and self.context.meta.state.applied >= state.applied:
-            state = self.context.meta.state
-        return describe_node(self._settings, self._identity, state, self._witness.positions)
+        return describe_node(self._settings, self._identity, self._latest_meta_state(), self._witness.positions)

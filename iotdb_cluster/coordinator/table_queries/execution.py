@@ -134,9 +134,8 @@ class TableQueries:
         return result
 
     async def warm_up(self) -> None:
-        """Start the query engine if the cluster has tables, so that the first query after a restart is not slow."""
-        if next(self._node.meta.state.tables.all_tables(), None) is not None:
-            await self._engines.warm_up()
+        """Start the query engine, so that the first query is not slow."""
+        await self._engines.warm_up()
 
     async def load(self) -> None:
         """Import the query engine's libraries on a worker, unless that is done."""
