@@ -17,7 +17,7 @@ from typing import Any
 from unittest.mock import patch
 
 from iotdb_cluster.backup import capture
-from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
+from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved, NotAMember
 from iotdb_cluster.cluster.replicas import CopyFailures
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.runtime import job_activity
@@ -208,7 +208,8 @@ def simulate(plan: Plan) -> Outcome:
         _failing_on_logged_bugs(simulation),
         _failing_on_ignored_damage(simulation),
     ):
-        simulation.expected = lambda _, error: isinstance(error, NodeRemoved)
+        # An added node restarts as one that joins, so it gets the second error if it was removed while it was down.
+        simulation.expected = lambda _, error: isinstance(error, NodeRemoved | NotAMember)
         center_settings = plan.center_settings | {"partition_interval_ms": 5 * HOUR}
         center = SimulatedNodes(simulation, CENTER_NODE, plan.choice("center_nodes"), center_settings)
         line = Line(simulation, center, plan.choice("round_trip_ms"))

@@ -43,6 +43,10 @@ class SettingsMismatch(SystemFault):
     """Raised if the configuration contradicts what is fixed in the data directories. The process exits with code 4."""
 
 
+class NotAMember(SettingsMismatch):
+    """Raised if a node is started to join with directories of a removed node, or of another cluster."""
+
+
 def check_stored_settings(settings: Settings, stored: Mapping[str, Any]) -> None:
     """Raise `SettingsMismatch`, listing the differences, if the cluster was bootstrapped with other settings."""
     stored = {"slot_strategy": "hash", **stored}  # clusters that predate this setting lack it

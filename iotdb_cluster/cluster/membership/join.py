@@ -24,7 +24,7 @@ from iotdb_cluster.cluster.log import Identity, set_identifier
 from iotdb_cluster.cluster.membership.bootstrap import (
     REPORT_MS,
     NodeRejected,
-    SettingsMismatch,
+    NotAMember,
     agree_with_seeds,
     comparable_settings,
     poll_seeds,
@@ -258,7 +258,7 @@ async def check_still_member(
 ) -> None:
     """Check that a node that was started to join, but already has an id, is a member of the seeds' cluster.
 
-    `send` returns a seed's response to `CURRENT_MEMBERS`. Raises `SettingsMismatch` if the node is not a member. If no
+    `send` returns a seed's response to `CURRENT_MEMBERS`. Raises `NotAMember` if the node is not a member. If no
     seed completes its read barrier, the stored membership is trusted.
     """
     denying: list[str] = []  # one of these may be another cluster's node at the address of a stopped member
@@ -277,7 +277,7 @@ async def check_still_member(
             return
         denying.append(seed.name)
     if denying:
-        raise SettingsMismatch(
+        raise NotAMember(
             f"these directories belong to node {identity.identifier} of another cluster, or to a removed node: "
             f"the cluster of {denying[0]} has no such member. To join it, start with empty directories"
         )
