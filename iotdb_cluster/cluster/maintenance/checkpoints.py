@@ -112,7 +112,7 @@ class _GroupStatus:
     checkpointed_ms: float  # time of the last checkpoint, or when the group was first seen
     not_before_ms: float = 0.0  # no flush until then, because the disk was full
     spilled_ms: float = -math.inf  # when `spill_if_due` last began a checkpoint
-    bytes: int = 0  # size of the group's memtables in the last round
+    bytes: int = 0  # size of the group's unflushed memtables in the last round
     changed_ms: float = 0.0  # when that size last changed
     low_water: int = 0  # all members have the entries up to this index
     reachable_low_water: int = 0  # all reachable members have the entries up to this index
@@ -232,9 +232,17 @@ class Checkpointer:
             self._released_bytes = self.flushed_bytes
             await self._node.world.workers.run(self._node.world.release_memory)
 
+    def _pinned_bytes(self) -> int:
+        return sum(machine.data.store.pinned_bytes() for machine in self._node.machines.values())
+
+    def _is_memory_low(self) -> bool:
+        """Return whether the unflushed memtables exceed their share of what the pinned ones leave."""
+        pinned = self._pinned_bytes()
+        return self.memory_bytes() - pinned > BUDGET_SHARE * (self._node.memory.memtables.allowed_bytes - pinned)
+
     def _free_pinned(self) -> None:
         """Close the oldest cursor if memory is low because cursors pin flushed memtables."""
-        pinned = sum(machine.data.store.pinned_bytes() for machine in self._node.machines.values())
+        pinned = self._pinned_bytes()
         budget = self._node.memory.memtables.allowed_bytes
         if pinned > PINNED_SHARE * budget and self.memory_bytes() > CURSOR_SHARE * budget:
             logger.warning("cursors pin %d bytes of flushed memtables, closing the oldest cursor", pinned)
@@ -286,9 +294,11 @@ class Checkpointer:
         If the log is too long, the group that pins its oldest entries comes first, because that frees segments;
         otherwise the largest.
         """
-        sizes = {group_id: machine.data.store.memory_bytes() for group_id, machine in self._node.machines.items()}
+        # No flush frees what queries pin. If that counted, each round would write a tiny file until they end.
+        stores = {group_id: machine.data.store for group_id, machine in self._node.machines.items()}
+        sizes = {group_id: store.memory_bytes() - store.pinned_bytes() for group_id, store in stores.items()}
         due = []
-        memory_is_low = sum(sizes.values()) > BUDGET_SHARE * self._node.memory.memtables.allowed_bytes
+        memory_is_low = self._is_memory_low()
         log_full = (
             max(self._log_usage.values(), default=0.0) > 1
             or self._node.log.bytes_pinned() > self._node.settings.log_bytes_max
@@ -456,8 +466,7 @@ class Checkpointer:
             return False
         held_bytes = sum(map(data.store.shard_memory, list(data.store.corrupt)))
         bytes_max = min(IDLE_FLUSH_BYTES_MIN, self._node.settings.memtable_flush_bytes)
-        memory_is_low = self.memory_bytes() > BUDGET_SHARE * self._node.memory.memtables.allowed_bytes
-        if held_bytes > (0 if memory_is_low else bytes_max):
+        if held_bytes > (0 if self._is_memory_low() else bytes_max):
             return True
         return data.applied - data.published > (0 if self._usage_of(data.number) > 1 else REPLAY_ENTRIES_MAX)
 

@@ -372,6 +372,25 @@ def test_oldest_cursor_is_closed_when_cursors_pin_too_much_memtable_memory(
     run_virtual(main)
 
 
+@pytest.mark.parametrize(
+    ("unflushed", "pinned", "is_flushed"),
+    [(0.01, 0.6, False), (0.15, 0.6, False), (0.17, 0.6, True), (0.31, 0, True), (0, 1.2, False), (0.01, 1.2, True)],
+)
+def test_memtables_that_queries_pin_cause_no_tiny_flushes(unflushed: float, pinned: float, is_flushed: bool) -> None:
+    async def main() -> None:
+        budget = SETTINGS.memtable_bytes_max
+        pinned_bytes = int(pinned * budget)
+        data = SimpleNamespace(applied=0, published=0)
+        machine = machine_of(data, int(unflushed * budget) + pinned_bytes, pinned_bytes)
+        harness = CheckpointHarness({7: machine}, {}, replace(SETTINGS, memtable_flush_bytes=int(0.3 * budget)))
+        flushed: list[int] = []
+        harness.keeper.checkpoint = checkpointed(flushed)  # type: ignore[method-assign]
+        await harness.keeper.run_once()
+        assert flushed == ([7] if is_flushed else [])
+
+    run_virtual(main)
+
+
 def test_a_flush_is_closed_if_the_check_of_free_space_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         harness = CheckpointHarness({7: SimpleNamespace()}, {})
