@@ -185,6 +185,17 @@ def test_totals_cover_late_rows_but_not_overwrites_deletes_or_partial_ranges(his
     assert history.summarized() == [12, 0, 0, 12, 0, 12]
 
 
+def test_only_the_device_of_a_late_row_is_searched_for_overwrites(history: History) -> None:
+    history.fill()
+    history.write([(3, 55, 3.0, 4.0), *((number, 120, 1.0, 2.0) for number in range(6))])
+    history.flush()
+    group = multi_device_reader.MultiDeviceGroup
+    with patch.object(group, "rows_around", autospec=True, side_effect=group.rows_around) as rows_around:
+        assert history.summarized() == [12] * 6
+    searches = [call.args[1].tolist() for call in rows_around.call_args_list if call.args[2:] == (55, 110)]
+    assert searches == [[3], [3]]  # in both files
+
+
 def test_counts_subtract_deleted_rows_without_decoding_times_again(history: History) -> None:
     history.fill()
     for pattern, low, high in ((".*", 20, 30), (".*", 50, 50), (r".*d[12]\..*", 30, 70), (r".*d4\..*", 0, END)):

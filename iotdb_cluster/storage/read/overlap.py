@@ -68,10 +68,7 @@ def _split_by_overlap(members: list[LocatedDevices]) -> OverlapGroup:
     if all(left[1] < right[0] for left, right in pairwise(ranges)):  # as in the groups of one file
         independent = [item for item in members if item.source.distinct]
         return OverlapGroup(independent, [item for item in members if not item.source.distinct])
-    spans = []
-    for item in interruptible(members):
-        with reporting_corruption(item.source.readers):
-            spans.append(_Spans(item, *item.source.device_set.spans(item.indexes)))
+    spans = [_Spans(item, *_spans_of(item.source, item.indexes)) for item in interruptible(members)]
     masks = _overlaps_earlier(spans)
     if not any(map(np.count_nonzero, masks)) and all(item.source.distinct for item in members):
         return OverlapGroup(members, [])
@@ -88,6 +85,11 @@ def _split_by_overlap(members: list[LocatedDevices]) -> OverlapGroup:
         group.independent.extend(item.where(~needs_merge))
         group.overlapping.extend(item.where(needs_merge))
     return group
+
+
+def _spans_of(source: ScanSource, indexes: Int64Array) -> tuple[Int64Array, Int64Array]:
+    with reporting_corruption(source.readers):
+        return source.device_set.spans(indexes)
 
 
 def possible_overlaps(located: Sequence[LocatedDevices]) -> Iterator[list[int]]:
@@ -151,6 +153,13 @@ def _common_times(left: ScanSource, right: ScanSource) -> tuple[BoolArray, int]:
     (listed,) = (numbers >= 0).nonzero()
     in_listed, in_second = intersection(numbers[listed], second.devices)
     in_first = listed[in_listed]
+
+    # One late row makes its whole file overlap earlier ones, but only its own device needs to be compared.
+    left_firsts, left_lasts = _spans_of(left, in_first)
+    right_firsts, right_lasts = _spans_of(right, in_second)
+    overlaps = (left_firsts <= right_lasts) & (left_lasts >= right_firsts)
+    in_first, in_second = in_first[overlaps], in_second[overlaps]
+
     low, high = max(first.first_time, second.first_time), min(first.last_time, second.last_time)
     rows = np.diff(first.starts)[in_first] + np.diff(second.starts)[in_second]
     for begin, end in pairwise(group_starts(rows.cumsum() // COMPARED_ROWS_PER_STEP).tolist()):
