@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import count
 from statistics import median
@@ -16,8 +16,8 @@ from bench.harness.report import print_heading, print_row
 from bench.harness.resources import cpu_ms, memory_mb
 from bench.history.run import Figures
 from bench.large.nodes import chunk_sizes, nodetool, replicate
-from bench.stream.clients import TableSession, means_query, repeating
-from bench.stream.parts import FIELDS, LAG_POLL_S, fed_cluster, fleet_since
+from bench.stream.clients import Gateway, TableSession, means_query, repeating
+from bench.stream.parts import FIELDS, LAG_POLL_S, fed_cluster, fleet_since, wait_for_merges
 from bench.stream.queries import PANELS, query_text
 
 NODES = 3
@@ -44,6 +44,12 @@ def _disturb(period: str, cluster: Processes, duration_s: float) -> None:
         time.sleep(OUTAGE_SHARE * duration_s)
         cluster.launch(leader)
         cluster.wait_for(leader)
+
+
+def _keep_pace_until(gateway: Gateway, task: Future[None], *, with_late_rows: bool) -> None:
+    while not task.done():
+        gateway.keep_pace(0, with_late_rows=with_late_rows)
+    task.result()
 
 
 class _NodeSamples:
@@ -96,19 +102,22 @@ def installation(options: argparse.Namespace) -> Figures:
             ):
                 disturbance = operator.submit(_disturb, period, server.processes, duration_s)
                 gateway.keep_pace(duration_s, with_late_rows=True)
-                while not disturbance.done():
-                    gateway.keep_pace(0, with_late_rows=True)
-                disturbance.result()
+                _keep_pace_until(gateway, disturbance, with_late_rows=True)
             cells = nodes.cores(), max(lags_s), nodes.memory_mb, median(panels_ms), gateway.slowest_s
             print_row(period, *cells)
             return dict(zip(HEADINGS, cells, strict=True))
 
-        # Copying the history takes a fraction of the time that three nodes need to store its rows.
+        def prepare() -> None:
+            for name, query in views.items():
+                observer.create_view(name, query)
+            replicate(server.processes, NODES)  # this takes far less time than three nodes need to store the rows
+            for name in views:
+                observer.execute(f"REFRESH MATERIALIZED VIEW {name}")
+
+        # The fleet never pauses, so that the files are those of an installation that has run all the time.
         gateway.catch_up()
-        replicate(server.processes, NODES)
-        gateway.catch_up()
-        for name, query in views.items():
-            gateway.create_view(name, query)
+        wait_for_merges(gateway, server.pids)
+        _keep_pace_until(gateway, operator.submit(prepare), with_late_rows=False)
         gateway.catch_up()
         print_heading("installation", *HEADINGS.values())
         figures = {period: measure(period) for period in PERIODS}

@@ -61,7 +61,7 @@ def queries(options: argparse.Namespace) -> Figures:
         return load | {"queries": costs}
 
 
-def _wait_for_merges(gateway: Gateway, pids: list[int]) -> None:
+def wait_for_merges(gateway: Gateway, pids: list[int]) -> None:
     """Keep the fleet's pace until the merges that a load has left behind have ended."""
     for _ in range(SETTLING_TICKS_MAX):
         began, before_ms = time.monotonic(), cpu_ms(*pids)
@@ -121,7 +121,7 @@ def views(options: argparse.Namespace) -> Figures:
 
         gateway.mirror = mirror
         gateway.catch_up()
-        _wait_for_merges(gateway, [*server.pids, *control.pids])
+        wait_for_merges(gateway, [*server.pids, *control.pids])
         print_heading("at the fleet's pace", "cores", "largest lag, s", "slowest write, s", "peak MB")
         with measured("alone", control, mirror):
             for name in options.views:
