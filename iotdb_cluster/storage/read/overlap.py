@@ -149,17 +149,7 @@ def _common_times(left: ScanSource, right: ScanSource) -> tuple[BoolArray, int]:
     """
     first, second = left.device_set, right.device_set
     common = np.zeros(len(first.devices), np.bool_)
-    numbers = second.names.find_all(names_at(first.names.names, first.devices))
-    (listed,) = (numbers >= 0).nonzero()
-    in_listed, in_second = intersection(numbers[listed], second.devices)
-    in_first = listed[in_listed]
-
-    # One late row makes its whole file overlap earlier ones, but only its own device needs to be compared.
-    left_firsts, left_lasts = _spans_of(left, in_first)
-    right_firsts, right_lasts = _spans_of(right, in_second)
-    overlaps = (left_firsts <= right_lasts) & (left_lasts >= right_firsts)
-    in_first, in_second = in_first[overlaps], in_second[overlaps]
-
+    in_first, in_second = _overlapping_devices(left, right)
     low, high = max(first.first_time, second.first_time), min(first.last_time, second.last_time)
     rows = np.diff(first.starts)[in_first] + np.diff(second.starts)[in_second]
     for begin, end in pairwise(group_starts(rows.cumsum() // COMPARED_ROWS_PER_STEP).tolist()):
@@ -175,6 +165,33 @@ def _common_times(left: ScanSource, right: ScanSource) -> tuple[BoolArray, int]:
             positions = keys[intersection(keys, others)[0]] // width
         common[in_first[begin + positions]] = True
     return common, common.nbytes + ENTRY_BYTES
+
+
+def _overlapping_devices(left: ScanSource, right: ScanSource) -> tuple[Int64Array, Int64Array]:
+    """Return the indexes in both sources of the devices whose time ranges in them overlap.
+
+    One late row makes its whole file overlap earlier ones, but only its own device must be looked up and compared.
+    """
+    first, second = left.device_set, right.device_set
+    left_firsts, left_lasts = _spans_of(left, np.arange(first.device_count))
+    right_firsts, right_lasts = _spans_of(right, np.arange(second.device_count))
+    in_first = np.flatnonzero((left_firsts <= second.last_time) & (left_lasts >= second.first_time))
+    in_second = np.flatnonzero((right_firsts <= first.last_time) & (right_lasts >= first.first_time))
+
+    if len(in_first) <= len(in_second):
+        in_first, in_second = _find_devices(first, in_first, second)
+    else:
+        in_second, in_first = _find_devices(second, in_second, first)
+    overlaps = (left_firsts[in_first] <= right_lasts[in_second]) & (left_lasts[in_first] >= right_firsts[in_second])
+    return in_first[overlaps], in_second[overlaps]
+
+
+def _find_devices(rows: DeviceSetRows, indexes: Int64Array, other: DeviceSetRows) -> tuple[Int64Array, Int64Array]:
+    """Return those of the indexes whose devices `other` has too, and their indexes there."""
+    numbers = other.names.find_all(names_at(rows.names.names, rows.devices[indexes]))
+    (listed,) = (numbers >= 0).nonzero()
+    in_listed, in_other = intersection(numbers[listed], other.devices)
+    return indexes[listed[in_listed]], in_other
 
 
 def _rows_per_device(rows: DeviceSetRows) -> float:
