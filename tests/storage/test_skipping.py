@@ -196,6 +196,20 @@ def test_only_the_device_of_a_late_row_is_searched_for_overwrites(history: Histo
     assert searches == [[3], [3]]  # in both files
 
 
+@pytest.mark.parametrize("overwritten", [0, 110])
+@pytest.mark.parametrize("late_devices", [(), (0, 1, 2, 4)])
+def test_overwrite_at_the_edge_of_a_file_counts_once(
+    history: History, overwritten: int, late_devices: tuple[int, ...]
+) -> None:
+    history.write([(number, time, 1.0, 2.0) for number in range(6) for time in TIMES if number == 3 or time % 110])
+    history.flush()
+    history.write(
+        [(3, overwritten, 3.0, 4.0), (5, 120, 3.0, 4.0), *((number, 55, 3.0, 4.0) for number in late_devices)]
+    )
+    history.flush()
+    assert history.summarized() == [10, 10, 10, 0, 10, 10]
+
+
 def test_counts_subtract_deleted_rows_without_decoding_times_again(history: History) -> None:
     history.fill()
     for pattern, low, high in ((".*", 20, 30), (".*", 50, 50), (r".*d[12]\..*", 30, 70), (r".*d4\..*", 0, END)):
