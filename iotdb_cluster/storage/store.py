@@ -683,6 +683,10 @@ class Store:
         """Return the size of the flushed memtables that only readers keep in memory."""
         return self._pinned
 
+    def unflushed_bytes(self) -> int:
+        """Return the size of the memtables that still have to be written to files."""
+        return self._bytes - self._pinned
+
     def sealed_count(self) -> int:
         """Return the number of sealed memtables that are being flushed or waiting for a flush."""
         self._sealing = {shard_id for shard_id in self._sealing if self._shards[shard_id].sealed}

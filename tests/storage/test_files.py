@@ -275,6 +275,7 @@ def test_shard_drop_keeps_open_readers_valid_and_its_replay_spares_a_recreated_s
     store.collect_garbage()
     assert reader.digest() == digest
     assert store.memory_bytes() == store.pinned_bytes() > 0  # by the reader
+    assert store.unflushed_bytes() == 0
     reader.close()
     assert store.pinned_bytes() == 0
     assert store.memory_bytes() == 0

@@ -237,8 +237,8 @@ class Checkpointer:
 
     def _is_memory_low(self) -> bool:
         """Return whether the unflushed memtables exceed their share of what the pinned ones leave."""
-        pinned = self._pinned_bytes()
-        return self.memory_bytes() - pinned > BUDGET_SHARE * (self._node.memory.memtables.allowed_bytes - pinned)
+        unflushed = sum(machine.data.store.unflushed_bytes() for machine in self._node.machines.values())
+        return unflushed > BUDGET_SHARE * (self._node.memory.memtables.allowed_bytes - self._pinned_bytes())
 
     def _free_pinned(self) -> None:
         """Close the oldest cursor if memory is low because cursors pin flushed memtables."""
@@ -295,8 +295,7 @@ class Checkpointer:
         otherwise the largest.
         """
         # No flush frees what queries pin. If that counted, each round would write a tiny file until they end.
-        stores = {group_id: machine.data.store for group_id, machine in self._node.machines.items()}
-        sizes = {group_id: store.memory_bytes() - store.pinned_bytes() for group_id, store in stores.items()}
+        sizes = {group_id: machine.data.store.unflushed_bytes() for group_id, machine in self._node.machines.items()}
         due = []
         memory_is_low = self._is_memory_low()
         log_full = (

@@ -92,6 +92,13 @@ def _spans_of(source: ScanSource, indexes: Int64Array) -> tuple[Int64Array, Int6
         return source.device_set.spans(indexes)
 
 
+def _ranges_overlap(
+    firsts: Int64Array, lasts: Int64Array, other_firsts: Int64Array | int, other_lasts: Int64Array | int
+) -> BoolArray:
+    """Return a mask of the time ranges that overlap their counterparts. Both bounds are inclusive."""
+    return (firsts <= other_lasts) & (lasts >= other_firsts)
+
+
 def possible_overlaps(located: Sequence[LocatedDevices]) -> Iterator[list[int]]:
     """Yield for each source the numbers of all that overlap it in their ranges of times and of devices."""
     lows = np.array([(item.source.device_set.first_time, item.positions.item(0)) for item in located])
@@ -115,7 +122,7 @@ def _overlaps_earlier(spans: Sequence[_Spans]) -> list[BoolArray]:
     lows, highs, masks = np.full(size, INT64_MAX), np.full(size, INT64_MIN), []
     for (_, positions, _), firsts, lasts in spans:
         low, high = lows[positions], highs[positions]
-        masks.append((firsts <= high) & (lasts >= low))
+        masks.append(_ranges_overlap(firsts, lasts, low, high))
         lows[positions], highs[positions] = np.minimum(low, firsts), np.maximum(high, lasts)
     return masks
 
@@ -133,7 +140,7 @@ def _is_worth_comparing(located: LocatedDevices) -> bool:
 def _conflicts(left: _Spans, right: _Spans) -> tuple[Int64Array, Int64Array]:
     """Return the devices that may have the same timestamp in both sources, as indexes into each selection."""
     in_left, in_right = intersection(left.located.positions, right.located.positions)
-    overlaps = (left.firsts[in_left] <= right.lasts[in_right]) & (left.lasts[in_left] >= right.firsts[in_right])
+    overlaps = _ranges_overlap(left.firsts[in_left], left.lasts[in_left], right.firsts[in_right], right.lasts[in_right])
     first, second = left.located.source.device_set, right.located.source.device_set
     if isinstance(first, MultiDeviceGroup) and isinstance(second, MultiDeviceGroup) and overlaps.any():
         key = first.pages.path, "common times", first.number, second.pages.path, second.number
@@ -175,14 +182,16 @@ def _overlapping_devices(left: ScanSource, right: ScanSource) -> tuple[Int64Arra
     first, second = left.device_set, right.device_set
     left_firsts, left_lasts = _spans_of(left, np.arange(first.device_count))
     right_firsts, right_lasts = _spans_of(right, np.arange(second.device_count))
-    in_first = np.flatnonzero((left_firsts <= second.last_time) & (left_lasts >= second.first_time))
-    in_second = np.flatnonzero((right_firsts <= first.last_time) & (right_lasts >= first.first_time))
+    in_first = np.flatnonzero(_ranges_overlap(left_firsts, left_lasts, second.first_time, second.last_time))
+    in_second = np.flatnonzero(_ranges_overlap(right_firsts, right_lasts, first.first_time, first.last_time))
 
     if len(in_first) <= len(in_second):
         in_first, in_second = _find_devices(first, in_first, second)
     else:
         in_second, in_first = _find_devices(second, in_second, first)
-    overlaps = (left_firsts[in_first] <= right_lasts[in_second]) & (left_lasts[in_first] >= right_firsts[in_second])
+    overlaps = _ranges_overlap(
+        left_firsts[in_first], left_lasts[in_first], right_firsts[in_second], right_lasts[in_second]
+    )
     return in_first[overlaps], in_second[overlaps]
 
 

@@ -341,7 +341,12 @@ class CheckpointHarness:
 
 def machine_of(data: Any, memory_bytes: int = 0, pinned_bytes: int = 0) -> Any:
     """Build a fake state machine whose memtables have the given size."""
-    data.store = SimpleNamespace(memory_bytes=lambda: memory_bytes, pinned_bytes=lambda: pinned_bytes, corrupt={})
+    data.store = SimpleNamespace(
+        memory_bytes=lambda: memory_bytes,
+        unflushed_bytes=lambda: memory_bytes - pinned_bytes,
+        pinned_bytes=lambda: pinned_bytes,
+        corrupt={},
+    )
     data.last_drop = 0
     data.needs_checkpoint = False
     return SimpleNamespace(data=data, replaced=[])
@@ -509,7 +514,9 @@ def test_flush_completes_after_its_caller_is_cancelled() -> None:
     async def main() -> None:
         jobs = [FakeJob() for _ in range(5)]
         published: list[int] = []
-        store = SimpleNamespace(memory_bytes=lambda: 0, pinned_bytes=lambda: 0, collect_garbage=lambda: 0)
+        store = SimpleNamespace(
+            memory_bytes=lambda: 0, unflushed_bytes=lambda: 0, pinned_bytes=lambda: 0, collect_garbage=lambda: 0
+        )
         store.corrupt, store.is_repairing = {}, False
         checkpoint = SimpleNamespace(jobs=list(jobs), index=1)
         data = SimpleNamespace(
