@@ -31,6 +31,7 @@ class Machines:
 
     def __init__(self, simulation: Simulation) -> None:
         self.nodes: dict[int, ClusterNode] = {}  # as of their last start
+        self.leaving: set[int] = set()  # the nodes whose removal has been requested
         self._simulation = simulation
 
     def is_running(self, node: int) -> bool:

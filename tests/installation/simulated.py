@@ -120,6 +120,11 @@ class SimulatedNodes:
         self.members.append(node)
         return node
 
+    def has_left(self, name: str, error: BaseException) -> bool:
+        """Return whether a requested removal explains the error with which a node has exited."""
+        # An added node restarts as one that joins, so it gets the second error if it was removed while it was down.
+        return name in map(node_name, self.machines.leaving) and isinstance(error, NodeRemoved | NotAMember)
+
     def wipe(self) -> None:
         self.members = list(self.founders)
         for node in self.members:
@@ -208,12 +213,11 @@ def simulate(plan: Plan) -> Outcome:
         _failing_on_logged_bugs(simulation),
         _failing_on_ignored_damage(simulation),
     ):
-        # An added node restarts as one that joins, so it gets the second error if it was removed while it was down.
-        simulation.expected = lambda _, error: isinstance(error, NodeRemoved | NotAMember)
         center_settings = plan.center_settings | {"partition_interval_ms": 5 * HOUR}
         center = SimulatedNodes(simulation, CENTER_NODE, plan.choice("center_nodes"), center_settings)
         line = Line(simulation, center, plan.choice("round_trip_ms"))
         edge = SimulatedNodes(simulation, 1, plan.nodes, plan.settings, line)
+        simulation.expected = lambda name, error: edge.has_left(name, error) or center.has_left(name, error)
         scenario = Scenario(plan, edge, center, line)
         try:
             simulation.run(scenario.run(), LIMIT_MS)

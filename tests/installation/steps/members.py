@@ -54,6 +54,8 @@ async def _resize(installation: Installation, sessions: Sessions, rng: Random) -
             raise RequestFailed(f"node {node} is still a member")
 
     installation.note(f"node {node} leaves")
+    if machines := sessions.cluster.machines:
+        machines.leaving.add(node)
     await retry("the removal of a node", remove)
     members.remove(node)
     await _until_settled(sessions)
