@@ -198,6 +198,25 @@ def test_timeouts_that_no_division_ends_are_reported(
     assert status(sql)["last_error"] == "the query timed out"
 
 
+def test_refresh_that_may_no_longer_write_ends_at_its_first_timeout(
+    trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reads = []
+
+    async def time_out(*arguments: Any) -> None:
+        reads.append(arguments)
+        await asyncio.sleep(60)
+        raise CallerError(Status.TIME_OUT, "the query timed out")
+
+    monkeypatch.setattr(RollupReads, "computed_rows", time_out)
+    insert(sql, [(0, f"m{number}", 1) for number in range(100)])
+    sql(CREATE_HOURLY)
+    trial.poll(lambda: bool(reads))
+    sql("SET SYSTEM TO READONLY")
+    trial.run(asyncio.sleep(200), limit_ms=HOUR)
+    assert len(reads) == 1
+
+
 def test_row_written_during_a_refresh_is_not_missed(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
     stored_rows = RollupReads.stored_rows
 
