@@ -6,6 +6,7 @@ import math
 import random
 from collections.abc import Iterator
 from contextlib import nullcontext
+from itertools import permutations
 from typing import Any
 from unittest.mock import patch
 
@@ -34,6 +35,10 @@ from iotdb_cluster.storage import (
 from iotdb_cluster.storage.chunk import layout, multi_device_reader, multi_device_statistics, summary_writer
 from iotdb_cluster.storage.codecs.numbers import decode_numbers, encode_lines
 from iotdb_cluster.storage.read import computed_totals, shard_scan, summarizer
+from iotdb_cluster.storage.read.device_scan import MultiDeviceScan
+from iotdb_cluster.storage.read.overlap import overlap_groups
+from iotdb_cluster.storage.read.selection import ScanSelection
+from iotdb_cluster.storage.read.skipping import PageSkipper
 from iotdb_cluster.storage.statistics.states import Needs
 from tests.storage import store_model
 from tests.storage.old_files import OldFormat, old_files
@@ -208,6 +213,33 @@ def test_overwrite_at_the_edge_of_a_file_counts_once(
     )
     history.flush()
     assert history.summarized() == [10, 10, 10, 0, 10, 10]
+
+
+@pytest.mark.parametrize("late_times", list(permutations((-1, -2, -3))))
+def test_late_rows_cause_no_merge_of_other_devices(history: History, late_times: tuple[int, ...]) -> None:
+    for first, late_time in zip((0, 20, 40), late_times, strict=True):
+        history.write([(0, late_time, 3.0, 4.0), *((n, first + step, 1.0, 2.0) for n in range(6) for step in (0, 10))])
+        history.flush()
+    with history.store.reader(SHARD) as reader:
+        scan = MultiDeviceScan.of(
+            [reader], ScanSelection(DEVICES), PageSkipper.of(ShardRead([reader], DEVICES, WANTED)), END
+        )
+        (group,) = overlap_groups(scan.located)
+    assert [item.positions.tolist() for item in group.overlapping] == [[0]] * 3
+    history.summarized(-3)
+
+
+@pytest.mark.parametrize("late_times", list(permutations((-1, -2, -3))))
+def test_overwrite_among_reordered_files_counts_once(history: History, late_times: tuple[int, ...]) -> None:
+    for first, late_time in zip((0, 20, 40), late_times, strict=True):
+        rows = [(number, first + step, 1.0, 2.0) for number in range(1, 6) for step in (0, 10)]
+        overwrite = [(2, 30, 5.0, 6.0)] if first == 40 else []
+        history.write([(0, late_time, 3.0, 4.0), *rows, *overwrite])
+        history.flush()
+    with patch.object(shard_scan, "SMALL_PIECE_CELLS", 0):
+        cells, _ = history.scan()
+        history.summarized(-3)
+    assert [cells[2, time][0] for time in range(0, 60, 10)] == [1.0, 1.0, 1.0, 5.0, 1.0, 1.0]
 
 
 def test_counts_subtract_deleted_rows_without_decoding_times_again(history: History) -> None:

@@ -29,6 +29,7 @@ COMPARED_PAIRS_PER_SOURCE = 6  # ... if they form at most this many overlapping 
 # A query for fewer of a source's devices merges them instead of comparing all timestamps.
 COMPARED_SHARE_MIN = tunable(1 / 32, tests=(0, 2))
 COMPARED_ROWS_PER_STEP = tunable(1 << 18, tiny_pages=10)
+SAMPLED_DEVICES = 16  # of a source, whose first times decide its place among the others
 
 
 class OverlapGroup(NamedTuple):
@@ -69,11 +70,10 @@ def _split_by_overlap(members: list[LocatedDevices]) -> OverlapGroup:
         independent = [item for item in members if item.source.distinct]
         return OverlapGroup(independent, [item for item in members if not item.source.distinct])
     spans = [_Spans(item, *_spans_of(item.source, item.indexes)) for item in interruptible(members)]
-    masks = _overlaps_earlier(spans)
-    if not any(map(np.count_nonzero, masks)) and all(item.source.distinct for item in members):
-        return OverlapGroup(members, [])
-    masks = list(map(np.logical_or, masks, _overlaps_earlier(spans[::-1])[::-1]))
+    masks = _possibly_overlapping(spans)
     suspects = [number for number, mask in enumerate(masks) if mask.any()]
+    if not suspects and all(item.source.distinct for item in members):
+        return OverlapGroup(members, [])
     if pairs := _pairs_to_compare(members, suspects):
         masks = [np.zeros_like(mask) for mask in masks]
         for left, right in interruptible(pairs):
@@ -114,6 +114,26 @@ def _pairs_to_compare(members: Sequence[LocatedDevices], suspects: list[int]) ->
     partners = enumerate(possible_overlaps([members[number] for number in suspects]))
     pairs = [(suspects[left], suspects[right]) for left, others in partners for right in others if left < right]
     return pairs if len(pairs) <= COMPARED_PAIRS_PER_SOURCE * len(suspects) else []
+
+
+def _possibly_overlapping(spans: Sequence[_Spans]) -> list[BoolArray]:
+    """Return a mask per source that includes the devices whose time range overlaps their range in another source.
+
+    Any order of the sources finds all of those, but also marks the devices whose rows have another order. The sources
+    are therefore ordered as for most devices, and not by their first rows, which one late row would change.
+    """
+    order = sorted(range(len(spans)), key=lambda number: _typical_time(spans[number].firsts))
+    ordered = [spans[number] for number in order]
+    masks = _overlaps_earlier(ordered)
+    if any(map(np.count_nonzero, masks)):
+        masks = list(map(np.logical_or, masks, _overlaps_earlier(ordered[::-1])[::-1]))
+    return [masks[rank] for rank in np.argsort(order).tolist()]
+
+
+def _typical_time(times: Int64Array) -> int:
+    """Return the median of a sample of times."""
+    sample: list[int] = sorted(times[:: max(1, len(times) // SAMPLED_DEVICES)].tolist())
+    return sample[len(sample) // 2]
 
 
 def _overlaps_earlier(spans: Sequence[_Spans]) -> list[BoolArray]:
