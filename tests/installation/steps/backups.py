@@ -25,6 +25,7 @@ DEFINITIONS = (
     | Subject.SIDE_TABLES
 )
 INSERTED_SHARE = 0.3  # of the restores; the others install files
+NEW_PARTITIONS_SHARE_MAX = 0.5  # of a backup's points
 
 
 async def _take_backup(installation: Installation) -> Backup:
@@ -44,7 +45,11 @@ async def restore_latest(sessions: Sessions, rng: Random, repeated: str, **selec
         result = await sessions.job(
             "restore", repeated=repeated, snapshot=snapshot, insert_rows=insert_rows, **selection
         )
-    reasons = {part["reason"] for part in result.get("inserted", ())} - {InsertReason.SMALL, InsertReason.UNDECLARED}
+    inserted_points = {part["reason"]: part["points"] for part in result.get("inserted", ())}
+    reasons = inserted_points.keys() - {InsertReason.SMALL, InsertReason.UNDECLARED}
+    # A backup lacks the layout of a partition that began after its schema was pinned, but that has few of the points.
+    if inserted_points.get(InsertReason.UNKNOWN_BUCKETS, 0) < result.get("points", 0) * NEW_PARTITIONS_SHARE_MAX:
+        reasons.discard(InsertReason.UNKNOWN_BUCKETS)
     if reasons and not insert_rows:
         raise Violation("a restore inserts rows although it could install files", reasons)
 
