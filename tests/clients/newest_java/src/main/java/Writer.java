@@ -25,13 +25,15 @@ public final class Writer {
     for (Scanner input = new Scanner(System.in); input.hasNextLong(); ) {
       long time = input.nextLong();
       tree.insertRecord("root.net." + name, time, List.of("v"), List.of("1"));
+      String counts;
       try (ITableSession tables = pool.getSession()) {
         tables.executeNonQueryStatement("INSERT INTO net.t VALUES (" + time + ", '" + name + "', 1)");
         try (var points = tree.executeQueryStatement("SELECT count(v) FROM root.net." + name);
             var rows = tables.executeQueryStatement("SELECT count(v) FROM net.t WHERE writer = '" + name + "'")) {
-          System.out.println(points.next().getFields().get(0) + " " + rows.next().getFields().get(0));
+          counts = points.next().getFields().get(0) + " " + rows.next().getFields().get(0);
         }
       }
+      System.out.println(counts); // a node is killed next, and closing a result would then fail
     }
     System.exit(0);
   }
