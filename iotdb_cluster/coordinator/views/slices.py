@@ -130,11 +130,10 @@ class SliceWriter:
             if (stored := self.open_windows.take_written(low, high, scope)) is None:
                 stored = await self.reads.stored_rows(low, high, account, scope)
         except CallerError as error:
-            if not self._services.scheduler.is_active:  # smaller slices would only compete with the next leader's
-                raise RefreshSuperseded from error
             # A lost leader has the same code, but sooner.
             patience_ms = min(SLOW_SLICE_MS, node.settings.query_timeout_ms / 2)
             if error.code is Status.TIME_OUT and timer.elapsed_ms >= patience_ms:
+                await self.confirm_binding()  # a former leader's smaller slices would only compete with the next one's
                 raise ReadTimeout(error.code, error.message) from error
             raise
         bytes_max = min(SLICE_BYTES, node.settings.query_memory_bytes // 2)

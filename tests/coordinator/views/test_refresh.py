@@ -11,6 +11,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
 from iotdb_cluster.coordinator.views import ranges
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.server.http.rest import calls
@@ -215,6 +216,21 @@ def test_refresh_that_may_no_longer_write_ends_at_its_first_timeout(
     sql("SET SYSTEM TO READONLY")
     trial.run(asyncio.sleep(200), limit_ms=HOUR)
     assert len(reads) == 1
+
+
+def test_refresh_of_a_range_reports_a_failed_read_on_a_node_that_runs_no_jobs(
+    sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def fail(*_: Any) -> None:
+        monkeypatch.setattr(JobScheduler, "is_active", False)
+        raise CallerError(Status.QUERY_PROCESS_ERROR, "the read has failed")
+
+    insert(sql, [(0, "a", 1)])
+    sql(CREATE_HOURLY)
+    refreshed(sql)
+    monkeypatch.setattr(RollupReads, "computed_rows", fail)
+    with pytest.raises(CallerError, match="the read has failed"):
+        sql(f"REFRESH MATERIALIZED VIEW hourly WHERE time >= 0 AND time < {2 * HOUR}")
 
 
 def test_row_written_during_a_refresh_is_not_missed(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
