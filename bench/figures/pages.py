@@ -99,9 +99,9 @@ def block_text(name: str, results: Results) -> str:
         return f"Not measured yet. The command is {command}."
     origin = (
         f"Measured on release {measurement.release} (commit {measurement.commit}), with {measurement.machine}. "
-        f"The command is {command}.\n{measurement.note}"
+        f"The command is {command}."
     )
-    return "\n\n".join([*(markdown(build(measurement.figures)) for build in builders), origin.strip()])
+    return "\n\n".join([*(markdown(build(measurement.figures)) for build in builders), origin])
 
 
 def generated_pages(results: Results, root: Path) -> dict[Path, str]:

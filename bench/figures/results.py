@@ -52,7 +52,6 @@ class Measurement(msgspec.Struct, omit_defaults=True):
     machine: str
     command: str
     figures: Figures
-    note: str = ""
 
 
 Results: TypeAlias = dict[str, Measurement]  # by the name of the part
