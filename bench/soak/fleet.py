@@ -40,6 +40,7 @@ ALLOWANCES = {
 }
 METRICS = {
     "memtable_mb": ("iotdb_memtable_bytes", 1e6),
+    "caches_mb": (growth.ACCOUNT_METRIC + 'caches"}', 1e6),
     "flush_queue": ("iotdb_flush_queue", 1),
     "flushes": ("iotdb_flush_seconds_count", 1),
     "compactions": ("iotdb_compaction_seconds_count", 1),
