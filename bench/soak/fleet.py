@@ -40,7 +40,6 @@ ALLOWANCES = {
 }
 METRICS = {
     "memtable_mb": ("iotdb_memtable_bytes", 1e6),
-    "caches_mb": (growth.ACCOUNT_METRIC + 'caches"}', 1e6),
     "flush_queue": ("iotdb_flush_queue", 1),
     "flushes": ("iotdb_flush_seconds_count", 1),
     "compactions": ("iotdb_compaction_seconds_count", 1),
@@ -113,6 +112,7 @@ class FleetSoak(FleetRun):
                     "memory_mb": memory_mb(pid),
                     "peak_mb": memory_mb(pid, peak=True),
                     "other_mib": growth.other_mib(pid, values),
+                    "caches_mib": growth.accounts_mib(values)["caches"],
                     **{name: values[metric] / unit for name, (metric, unit) in METRICS.items()},
                     "data_files": sum(1 for _ in (member.directory / "data" / "data").rglob("*.chunk")),
                     "open_files": open_files(pid),
