@@ -14,6 +14,7 @@ Every release supports a level. The level of a cluster is the highest one that a
 9. Release 0.7.0: summaries in chunk files, tallies, grants by tag, the cluster's identity, version 2 of link messages,
    restores of files, partial snapshots, spills of corrupt shards and receipts of batches.
 10. Release 0.8.0: the flags of that level in `FEATURE_LEVELS`.
+11. Release 0.9.0: the flags of that level in `FEATURE_LEVELS`.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
 remains for one of two reasons. It changes how a meta command is applied, and old logs must replay to the same state.
@@ -25,7 +26,7 @@ from __future__ import annotations
 from functools import cache
 from typing import Final, NamedTuple
 
-LEVEL = 10  # the level of this release
+LEVEL = 11  # the level of this release
 PREVIOUS_LEVEL = 9  # the level of the oldest release that can run alongside this one
 
 
