@@ -246,8 +246,6 @@ class Capturer:
         return copy, _merge_corrections(earlier, corrections_of(data)), shard_maps_of(data)
 
     async def _without_overwrites(self, copy: GroupCopy) -> tuple[ShardId, ...]:
-        if not self._node.meta.state.features.overwrite_checks:
-            return ()
         snapshots = [shard.reader.snapshot for shard in copy.shards]
         return await blocking(self._node.world, find_without_overwrites, snapshots)
 

@@ -13,7 +13,8 @@ Every release supports a level. The level of a cluster is the highest one that a
    queries and searches for devices.
 9. Release 0.7.0: summaries in chunk files, tallies, grants by tag, the cluster's identity, version 2 of link messages,
    restores of files, partial snapshots, spills of corrupt shards and receipts of batches.
-10. Release 0.8.0: the flags of that level in `FEATURE_LEVELS`.
+10. Release 0.8.0: secrets, kept MQTT messages, earlier names of tags, views over HOLD and of tolerant counters, changes
+    by device, exclusive restores, exact counts of points and quotas of columns.
 11. Release 0.9.0: the flags of that level in `FEATURE_LEVELS`.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
@@ -27,7 +28,7 @@ from functools import cache
 from typing import Final, NamedTuple
 
 LEVEL = 11  # the level of this release
-PREVIOUS_LEVEL = 9  # the level of the oldest release that can run alongside this one
+PREVIOUS_LEVEL = 10  # the level of the oldest release that can run alongside this one
 
 
 class Features(NamedTuple):
@@ -45,21 +46,11 @@ class Features(NamedTuple):
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
     file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
     exclusive_restores: bool  # clients cannot write until a full restore is complete
-    secrets: bool  # accounts have generated secrets, and a password change can name the hash that it replaces
     changes_by_device: bool  # the trackers of materialized views record which devices have changed
     views_over_hold: bool  # a materialized view can select from HOLD, and records its MAX_AGE
     earlier_labels: bool  # a table records the earlier names of its tags and attributes
     kept_messages: bool  # MQTT messages that an operator can repair are kept in a table, and can be replayed
-    exact_counts: bool  # a replica counts points as of exactly the log index that it reports
-    outvoted_remains: bool  # a salvage falls back on the files of outvoted replicas
-    overwrite_checks: bool  # a backup records the shards whose overlapping files hold no overwritten value
-    statement_remainders: bool  # the remainder of a truncated time records whether a SQL statement wrote the row
-    numpy_fragments: bool  # a fragment can remove NaN from counters without a query, and tally variances
-    tolerant_counters: bool  # a view can have options of counter_diff, and fragments look for doubtful resets
-    copy_reports: bool  # a node reports its room for copies of files, and its stalled transfers
     limited_senders: bool  # a sender with grants by tag shares the tables that it claims, and has a quota of columns
-    inherited_renames: bool  # grants follow renamed tags into new materialized views and restored tables
-    restored_link_names: bool  # a link sends a restored table under the names that it used at the time of the backup
 
 
 FEATURE_LEVELS: Final = {
@@ -75,21 +66,11 @@ FEATURE_LEVELS: Final = {
     "shard_spills": 9,
     "file_summaries": 9,
     "exclusive_restores": 10,
-    "secrets": 10,
     "changes_by_device": 10,
     "views_over_hold": 10,
     "earlier_labels": 10,
     "kept_messages": 10,
-    "exact_counts": 10,
-    "outvoted_remains": 10,
-    "overwrite_checks": 10,
-    "statement_remainders": 10,
-    "numpy_fragments": 10,
-    "tolerant_counters": 10,
-    "copy_reports": 10,
     "limited_senders": 10,
-    "inherited_renames": 10,
-    "restored_link_names": 10,
 }
 
 

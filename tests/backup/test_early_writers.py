@@ -10,7 +10,7 @@ from iotdb_cluster.backup.restore.metadata import MetadataRestore
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.meta import MetaState, portable
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
+from iotdb_cluster.meta.levels import FEATURE_LEVELS
 from tests.backup.test_restore import execute
 from tests.coordinator.write import table_interfaces
 from tests.support.simulated_backups import SETTINGS, Files, files_below, run_job, target_with
@@ -93,7 +93,7 @@ def test_abandoning_a_restore_admits_writers(backup: Files) -> None:
 
 
 def test_a_cluster_that_is_used_despite_a_failed_restore_stays_writable_after_its_upgrade(backup: Files) -> None:
-    with patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL):
+    with patch("iotdb_cluster.cluster.membership.registration.LEVEL", FEATURE_LEVELS["exclusive_restores"] - 1):
         trial = target_with(backup)
     with trial:
         interrupt_restore(trial)

@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from unittest.mock import patch
-
 import pytest
 
-from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
 from tests.backup.scenario import WEEK_MS, Plant
 from tests.support.simulated_backups import files_below
 from tests.support.stored_values import stored_doubles
@@ -68,13 +65,12 @@ def test_only_the_shard_that_lost_a_value_is_copied_again() -> None:
         assert len(plant.chunk_objects().keys() - stored) == 1
 
 
-@pytest.mark.parametrize(("level", "added_files"), [(LEVEL, 0), (PREVIOUS_LEVEL, 1)])
-def test_merge_is_not_copied_if_it_is_known_to_erase_nothing(level: int, added_files: int) -> None:
-    with patch("iotdb_cluster.cluster.membership.registration.LEVEL", level), Plant(shared_shards_min=0) as plant:
+def test_merge_is_not_copied_if_it_is_known_to_erase_nothing() -> None:
+    with Plant(shared_shards_min=0) as plant:
         for site in "ab":
             plant.sql(f"INSERT INTO m VALUES (1, '{site}', 1), (9, '{site}', 2)")
             plant.job("backup")
         stored = plant.chunk_objects()
         for _ in range(2):
             merge_and_back_up(plant)
-            assert len(plant.chunk_objects().keys() - stored) == added_files
+            assert not plant.chunk_objects().keys() - stored

@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
-from unittest.mock import patch
 
 import pytest
 import zstandard
 
-from iotdb_cluster.meta import command_codec, commands
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
+from iotdb_cluster.meta import commands
 from iotdb_cluster.simulation.file_loss import DiskImage, put_back
 from iotdb_cluster.simulation.nodes import send_nodetool_command
 from tests.support.link_ends import BACKUP
@@ -239,17 +237,3 @@ def test_newer_link_takes_no_names_from_the_backup(renamed: LinkedClusters) -> N
     restore_table(renamed, renamed.edge, backup)
     renamed.edge("INSERT INTO meters VALUES (2, 'a', 2)")
     assert center_values(renamed) == {"m": [(1,)], "meters": [(1,), (2,)]}
-
-
-def test_names_are_not_logged_until_all_nodes_can_apply_them() -> None:
-    previous_release = patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL)
-    decoding = patch.object(command_codec, "decode", wraps=command_codec.decode)
-    with previous_release, decoding as decode, LinkedClusters() as pair:
-        pair.edge("CREATE TABLE m (meter TAG, kw DOUBLE)")
-        pair.link()
-        pair.flush()
-        pair.edge("ALTER TABLE m RENAME TO meters")
-        restore_table(pair, pair.edge, pair.run(pair.edge.back_up()))
-    log = b"".join(call.args[1] for call in decode.call_args_list)
-    assert b"publish_tables" in log
-    assert b"sent_names" not in log

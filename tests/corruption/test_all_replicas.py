@@ -7,10 +7,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.membership import registration
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.runtime.world import read_file
 from iotdb_cluster.storage.shards.remains import OUTVOTED
 from tests.support.silent_loss import doctor, point_counts, shard_of
@@ -245,17 +243,3 @@ def test_outvoted_replica_supplies_the_file_that_the_others_have_lost(salvaging:
         assert doctor(cluster, "missing or outdated from 10 to 12")
         cluster.changes["accept_loss"] = False
         cluster.check_rows()
-
-
-def test_salvage_waits_for_the_upgrade_of_all_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registration, "LEVEL", PREVIOUS_LEVEL)
-    with DamagedCluster(2) as cluster:
-        for node in cluster.numbers:
-            cluster.damage(node, node)
-        cluster.simulation.run_until(1_000)
-        cluster.changes["accept_loss"] = True
-        cluster.restart_all()
-        cluster.simulation.run_until(8_000)
-        assert point_counts(cluster, cluster.group, cluster.shard) == {1: None, 2: None}
-        monkeypatch.undo()
-        assert cluster.accept_loss().endswith("nothing was lost")

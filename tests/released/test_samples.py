@@ -19,7 +19,7 @@ READERS = {
     "d08a80a": ("secret2", "SELECT * FROM root.rounded.d1"),
     "51cbfc0": ("secret1", "SELECT COUNT(d), MAX_VALUE(i) FROM root.alpha.d1 GROUP BY ([0, 2000000), 100s)"),
 }
-READERS |= dict.fromkeys(["742e3cc2", "70a8ba32", "568a9a51", "e0fcb400", "2b7c3579"], READERS["51cbfc0"])
+READERS |= dict.fromkeys(["742e3cc2", "70a8ba32", "568a9a51", "e0fcb400", "2b7c3579", "2c960d0c"], READERS["51cbfc0"])
 # By release: a database with files in the first time partition, and the newest version of its chunk files.
 FILES = {
     "d08a80a": ("root.plant", 2),
@@ -29,7 +29,10 @@ FILES = {
     "568a9a51": ("root.alpha", 4),
     "e0fcb400": ("root.alpha", 4),
     "2b7c3579": ("root.alpha", 5),
+    "2c960d0c": ("root.alpha", 5),
 }
+# By name of a file of queries: the database that they read.
+TABLE_DATABASES = {"tables": "works", "views": "farm", "corrections": "yard", "saved": "mill", "lasting": "hall"}
 
 
 def extract(archive: Path, directory: Path) -> None:
@@ -72,7 +75,7 @@ def check_content(release: Path, queries: Path, cluster: Processes) -> None:
             "-u", "viewer", "-pw", "secret22", "-e", "SELECT LAST * FROM root.now.** ORDER BY TIMESERIES"
         )
         assert last == (release / "viewer.csv").read_text()
-    for name, database in (("tables", "works"), ("views", "farm"), ("corrections", "yard"), ("saved", "mill")):
+    for name, database in TABLE_DATABASES.items():
         if (release / f"{name}.sql").exists():
             rows = current_dialect("--database", database, "-f", release / f"{name}.sql")
             assert cells(rows) == cells((release / f"{name}.csv").read_text())
@@ -80,8 +83,13 @@ def check_content(release: Path, queries: Path, cluster: Processes) -> None:
         for user, secret in ("root", "root"), ("shop", "Sample-only-5528"):
             rows = current_dialect("-u", user, "-pw", secret, "--database", "cold", "-f", release / "grants.sql")
             assert cells(rows) == cells((release / f"grants-{user}.csv").read_text())
+    if (release / "lasting.sql").exists():
+        _, (secret,) = cells(current_dialect("--database", "hall", "-e", "SELECT secret FROM vault"))
+        own_rows = "SELECT unit, count(*), sum(kw) FROM fans GROUP BY 1"
+        rows = current_dialect("-u", "f1", "-pw", secret, "--database", "hall", "-e", own_rows)
+        assert cells(rows)[1:] == [["f1", "401", "1203.0"]]
     if (release / "corrections.sql").exists():
-        _, rule = cells(current_dialect("--database", "yard", "-e", "SHOW MQTT RULES"))
+        _, rule, *_ = cells(current_dialect("--database", "yard", "-e", "SHOW MQTT RULES"))
         assert rule[:5] == ["fans", "hall/{hall}/fan", "yard", "fans", "time='ts', time_zone='UTC'"]
     if (release / "saved.sql").exists():
         for listing, names in ("SHOW SITES", ["west"]), ("SHOW LINKS", ["up", "up"]):  # a row for each table

@@ -12,12 +12,10 @@ from unittest.mock import Mock
 import pytest
 
 from iotdb_cluster.auth import AuthState, passwords
-from iotdb_cluster.cluster.membership import registration
 from iotdb_cluster.cluster.replicas import meta_replica
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue
 from iotdb_cluster.meta import commands
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.simulation.nodes import node_name
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
@@ -194,7 +192,7 @@ def test_a_change_examines_only_its_own_accounts(trial: Trial, monkeypatch: pyte
     assert examined == {"d2"}
 
 
-def test_secrets_survive_a_restart_and_a_restore_but_need_an_upgraded_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_secrets_survive_a_restart_and_a_restore() -> None:
     with Trial(1, 1, **SETTINGS) as source:
         create_devices(source)
         old, new = (new_secret(source, name) for name in ("old", "new"))
@@ -210,11 +208,6 @@ def test_secrets_survive_a_restart_and_a_restore_but_need_an_upgraded_cluster(mo
         assert not run_job(target, "restore").get("error")
         assert [is_accepted(target, "d1", secret) for secret in (old, new, replaced[0])] == [False, True, False]
         assert not is_accepted(target, "d2", replaced[1])
-    monkeypatch.setattr(registration, "LEVEL", PREVIOUS_LEVEL)
-    with target_with(backup) as mixed:
-        assert "upgrade all nodes" in str(run_job(mixed, "restore"))
-        with pytest.raises(CallerError, match="finish the upgrade"):
-            create_devices(mixed)
 
 
 def test_people_do_not_wait_behind_devices_with_passwords(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:

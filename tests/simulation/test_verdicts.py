@@ -10,10 +10,8 @@ from pathlib import Path
 import pytest
 
 from iotdb_cluster import simulation
-from iotdb_cluster.cluster.membership import registration
-from iotdb_cluster.cluster.transport import COUNT_CURRENT_POINTS, COUNT_POINTS, CountPoints
+from iotdb_cluster.cluster.transport import COUNT_CURRENT_POINTS, CountPoints
 from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
-from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
 from iotdb_cluster.storage import ShardId
 from tests.simulation.test_short_replica import NO_CLEANUP, POINTS, filled
 from tests.support.silent_loss import doctor, lose_files, point_counts
@@ -43,11 +41,7 @@ async def repeat(sql: SqlSession, statement: str, stop: asyncio.Event) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("level", [LEVEL, PREVIOUS_LEVEL])
-def test_null_cells_are_no_difference(
-    level: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    monkeypatch.setattr(registration, "LEVEL", level)
+def test_null_cells_are_no_difference(caplog: pytest.LogCaptureFixture) -> None:
     with filled(**NO_CLEANUP) as (trial, sql, group, shard), caplog.at_level(logging.ERROR):
         sql(f"INSERT INTO m (k, time, v) VALUES {', '.join(repr(('a', time, 1)) for time in range(6))}")
         with comparing(trial, group, shard, (1, 2, 3)):
@@ -91,16 +85,12 @@ def test_replicas_that_disagree_with_each_other_outvote_nobody() -> None:
         assert doctor(trial, "replicas differ")
 
 
-def test_count_includes_all_committed_entries_but_cannot_outvote_release_0_7() -> None:
+def test_count_includes_all_committed_entries() -> None:
     with filled(**NO_CLEANUP) as (trial, _, group, shard):
         leader = trial.leader(group)
         follower = leader % 3 + 1
         request = CountPoints(group, ConfirmedIndex(trial.record(group).generation, 1), [shard])
         node = trial.nodes[follower].context
-        response = trial.run(node.calls.call(follower, COUNT_POINTS, request, node.deadline(5_000)))
-        assert response.counts == [POINTS]
-        assert response.index < 0  # 0.7.0 ignores a higher count from before its last deletion, by default at index 0
-
         trial.simulation.pause(f"node{follower}")
         SqlSession(trial, leader)("INSERT INTO m (k, time, v) VALUES ('old', 3, 1)")
         count = trial.simulation.spawn(node.calls.call(follower, COUNT_CURRENT_POINTS, request, node.deadline(5_000)))

@@ -4,7 +4,7 @@ from math import nan
 
 import pytest
 
-from iotdb_cluster.table_sql.optimize.rules import RULES, RULES_OF_LEVEL_9
+from iotdb_cluster.table_sql.optimize.rules import RULES, skip_nan_without_engine
 from tests.support.memory_tables import MemoryTables
 
 READINGS = [nan, 500, nan, None, 510, nan, 4, nan]  # one per second
@@ -30,7 +30,7 @@ def db():
     return MemoryTables().create("m", "dev STRING TAG, kwh DOUBLE", [*rows, (0, "b", nan), (1, "b", nan)])
 
 
-@pytest.mark.parametrize("rules", [RULES, RULES_OF_LEVEL_9])
+@pytest.mark.parametrize("rules", [RULES, tuple(rule for rule in RULES if rule is not skip_nan_without_engine)])
 def test_aggregates_skip_nan(db, run, source, x, rules):
     expected = {
         f"increase({x})": 14,

@@ -14,7 +14,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.shard_reads import rows as shard_rows
 from iotdb_cluster.table_sql.execute import fragment_execution
-from iotdb_cluster.table_sql.optimize.rules import RULES, RULES_OF_LEVEL_9, tally_similar_rows
+from iotdb_cluster.table_sql.optimize.rules import RULES, tally_similar_rows
 from iotdb_cluster.tables.scans import fragment_input, tallies, tally_keys
 from tests.support import memory_tables
 from tests.support.memory_tables import MemoryTables
@@ -145,7 +145,6 @@ def test_tallied_variances_do_not_cancel(level, noise, tallied):
     text = "SELECT var_pop(x), var_pop(x) FILTER (WHERE n = 5) FROM m WHERE n % 3 <> 2"
     variance = statistics.pvariance(x for _, n, x in rows if n != 2 and x is not None)
     expected = [(pytest.approx(variance, rel=1e-7, abs=0), None)]
-    assert (query(text, rules=RULES_OF_LEVEL_9)[1], tallied) == (expected, [])
     assert query(text)[1] == expected
     assert {classes for _, classes in tallied} == {3}
 

@@ -89,9 +89,6 @@ class MetadataRestore:
                 f"{administrator} is the administrator here but an ordinary user in the backup: "
                 "create the new cluster with another admin_name",
             )
-        if not target.features.secrets and self._backup.auth.has_secrets:
-            text = "the backup has accounts with secrets: upgrade all nodes of this cluster first"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         if (target.links or target.sites) and not target.restoring:
             text = "this cluster has links or sites, which would act on incomplete data: drop them first"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)

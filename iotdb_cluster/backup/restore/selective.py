@@ -170,7 +170,7 @@ class SelectiveRestore:
         bindings = tuple(binding for tags in inherited for binding in tags.bindings)
 
         state = self._node.meta.state
-        keeps_names = target == source.name and state.features.restored_link_names
+        keeps_names = target == source.name
         sent_names = tuple(state.links.names_to_restore(self._backup.links, tables)) if keeps_names else ()
         await _propose(self._node, commands.PublishTables(self._attempt, database, bindings, sent_names))
         return [f"{target}.{table.name}" for table in tables]

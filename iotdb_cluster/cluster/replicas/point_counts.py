@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 from typing import NamedTuple
 
@@ -18,7 +18,6 @@ from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.links import PeerLinks
 from iotdb_cluster.cluster.transport import (
     COUNT_CURRENT_POINTS,
-    COUNT_POINTS,
     CountPoints,
     Deadline,
     PeerMethod,
@@ -42,8 +41,6 @@ COUNT_TIMEOUT_MS = 60_000  # for one batch
 CATCH_UP_MS = 2_000  # how long a replica may take to apply the index of a request
 GRACE_MS = 1_000  # how long the slower replicas may take once a majority has responded
 LINK_CHECK_MS = 250
-# Release 0.7.0 overlooks that null cells remove points. With this index, it can use a count only to confirm a shard.
-UNKNOWN_INDEX = -1
 
 
 class CountPair(NamedTuple):
@@ -71,7 +68,6 @@ class PointCounter:
         self._node = node
         self._links = links
         node.calls.serve(COUNT_CURRENT_POINTS, self._handle_count)
-        node.calls.serve(COUNT_POINTS, self._handle_count_for_0_7)
 
     async def count_pairs(
         self, group: RaftGroup, history: ShardHistory, silent: set[int]
@@ -85,15 +81,11 @@ class PointCounter:
         data = node.machines[group.id].data
         request = CountPoints(group.id, ConfirmedIndex(group.generation, data.applied), history.shards)
         others = [voter for voter in group.voter_nodes() if voter != node.id and voter not in silent]
-        older = {voter for voter in others if not node.meta.state.features_of(voter).exact_counts}
-        methods = {voter: COUNT_POINTS if voter in older else COUNT_CURRENT_POINTS for voter in others}
-        responses = await self._collect(methods, request, len(group.raw.configuration.voters) // 2)
+        responses = await self._collect(others, request, len(group.raw.configuration.voters) // 2)
         silent.update(voter for voter in others if voter not in responses)
 
         indexes = {voter: max(response.index, request.position.index) for voter, response in responses.items()}
         deadline = node.patient_deadline(CATCH_UP_MS)
-        if older & responses.keys():
-            await wait_until_current(node.driver, [group.id], deadline)
         await wait_until_applied(node.driver, group, max(indexes.values(), default=0), deadline)
         samples = [
             (shard, voter, reader, count)
@@ -108,30 +100,25 @@ class PointCounter:
         pairs: dict[ShardId, dict[int, CountPair]] = {shard: {} for shard in filter(history.covers, history.shards)}
         for shard, voter, reader, count in samples:
             if shard in pairs and (own := own_counts[reader]) is not None:
-                # Release 0.7.0 passes no barrier, so its files may have changes that follow the index that it reports.
-                is_exact = voter not in older or not history.has_changed_after(shard, indexes[voter])
-                if is_exact or own == count:
-                    pairs[shard][voter] = CountPair(own, count)
+                pairs[shard][voter] = CountPair(own, count)
         return pairs
 
     def _check_unreplaced(self, group: RaftGroup, data: DataGroup) -> None:
         if group.closed or self._node.machines[group.id].data is not data:
             raise NotReady(f"the replica of group {group.id} on node {self._node.id} has been replaced")
 
-    async def _collect(
-        self, methods: Mapping[int, PeerMethod[CountPoints, PointCounts]], request: CountPoints, enough: int
-    ) -> dict[int, PointCounts]:
+    async def _collect(self, nodes: Sequence[int], request: CountPoints, enough: int) -> dict[int, PointCounts]:
         """Return the responses by node. Once there are `enough`, the others get a short time to follow."""
         deadline = self._node.deadline(COUNT_TIMEOUT_MS)
         responses: dict[int, PointCounts] = {}
 
         async def ask(node: int) -> None:
             try:
-                responses[node] = await self.call(node, methods[node], request, deadline)
+                responses[node] = await self.call(node, COUNT_CURRENT_POINTS, request, deadline)
             except CallerError as error:
                 logger.info("node %d did not count the points of group %d: %s", node, request.group, error.message)
 
-        calls = [asyncio.get_running_loop().create_task(ask(node)) for node in methods]
+        calls = [asyncio.get_running_loop().create_task(ask(node)) for node in nodes]
         try:
             while (running := [call for call in calls if not call.done()]) and len(responses) < enough:
                 await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
@@ -172,12 +159,6 @@ class PointCounter:
         loaded = zip(shards, instances, strict=True)
         counts = await self._count_now(data, [shard for shard, old in loaded if data.store.instance_id(shard) == old])
         return PointCounts(index, list(map(counts.get, shards)))
-
-    async def _handle_count_for_0_7(self, request: CountPoints, deadline: Deadline) -> PointCounts:
-        data = await caught_up_replica(self._node, request.group, request.position, deadline)
-        shards = [ShardId(*shard) for shard in request.shards]
-        counts = await self._count_now(data, shards)
-        return PointCounts(UNKNOWN_INDEX, list(map(counts.get, shards)))
 
     async def _count_now(self, data: DataGroup, shards: Sequence[ShardId]) -> dict[ShardId, int | None]:
         """Count the points of those of the shards that are open and readable."""

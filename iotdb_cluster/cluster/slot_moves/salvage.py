@@ -70,7 +70,6 @@ class ShardSalvage:
         Raises CallerError if one of them is unavailable or can repair it, and OSError or SystemFault.
         """
         node = self._node
-        self._check_upgraded(group)
         self._claim = group.id, shard
         try:
             async with AsyncExitStack() as copies:
@@ -88,13 +87,6 @@ class ShardSalvage:
                 await self._rebuild(group, data, shard, offers, position)
         finally:
             self._claim = None
-
-    def _check_upgraded(self, group: RaftGroup) -> None:
-        """Raise NotReady if a live replica runs release 0.7.0, which neither offers nor uses outvoted files."""
-        state = self._node.meta.state
-        for member in filter(None, map(state.node, sorted(group.nodes.values()))):
-            if not member.dead and not state.features_of(member.id).outvoted_remains:
-                raise NotReady(f"node {member.id} runs an older release: finish the upgrade first")
 
     async def _catch_up(self, group: RaftGroup, data: DataGroup, shard: ShardId) -> None:
         await wait_until_current(self._node.driver, [group.id], self._node.patient_deadline(CATCH_UP_MS))

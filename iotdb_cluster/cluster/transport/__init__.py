@@ -7,7 +7,6 @@ from iotdb_cluster.cluster.transport.calls import Calls, Deadline, Waits
 from iotdb_cluster.cluster.transport.comparison_messages import (
     CONFIRM_SHARDS,
     COUNT_CURRENT_POINTS,
-    COUNT_POINTS,
     REPLICA_EMPTY_SHARDS,
     REPLICA_LIVE_HASHES,
     ConfirmShards,
@@ -90,7 +89,6 @@ __all__ = [
     "CONFIRM_SHARDS",
     "COPY_ROOM",
     "COUNT_CURRENT_POINTS",
-    "COUNT_POINTS",
     "GROUP_PREFIX",
     "INCARNATIONS_MAX",
     "OFFER_REMAINS",

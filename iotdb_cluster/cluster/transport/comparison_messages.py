@@ -41,10 +41,7 @@ class ConfirmShards(PeerMessage, frozen=True):
 REPLICA_EMPTY_SHARDS = PeerMethod("replica empty shards", ReplicaCensus, list[int], read=True)
 # Response: as for `LIVE_HASHES`.
 REPLICA_LIVE_HASHES = PeerMethod("replica live hashes", ReplicaCensus, memoryview, read=True)
-COUNT_POINTS = PeerMethod("count points", CountPoints, PointCounts, read=True)  # to and from release 0.7.0
 # The receiver passes a read barrier before it counts. Since cluster level 10.
-COUNT_CURRENT_POINTS = PeerMethod(
-    "count current points", CountPoints, PointCounts, read=True, needs=lambda features: features.exact_counts
-)
+COUNT_CURRENT_POINTS = PeerMethod("count current points", CountPoints, PointCounts, read=True)
 # Response: why the replica's shards must not be relied on, or "" if they may.
 CONFIRM_SHARDS = PeerMethod("confirm shards", ConfirmShards, str)

@@ -7,6 +7,6 @@ from types import NoneType
 from iotdb_cluster.cluster.transport.methods import PeerMethod
 
 # The free bytes of the data directory above the disk reserve.
-COPY_ROOM = PeerMethod("copy room", NoneType, int, needs=lambda features: features.copy_reports)
+COPY_ROOM = PeerMethod("copy room", NoneType, int)
 # Descriptions of the transfers that keep failing or waiting.
-STALLED_COPIES = PeerMethod("stalled copies", NoneType, list[str], needs=lambda features: features.copy_reports)
+STALLED_COPIES = PeerMethod("stalled copies", NoneType, list[str])

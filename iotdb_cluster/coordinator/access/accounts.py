@@ -91,7 +91,7 @@ class AccountStatements:
             session.credential.password_hashes = (current, hashed)
 
         # Without the privilege, the right to this change ends with the current password.
-        is_conditional = state.features.secrets and not state.auth.permits(session.user, statement.operation)
+        is_conditional = not state.auth.permits(session.user, statement.operation)
         replaces = current if is_conditional else None
         await self.propose(commands.AlterPassword(user, hashed, account_id(current), replaces), deadline)
 

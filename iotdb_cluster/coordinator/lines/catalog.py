@@ -127,7 +127,7 @@ class LineCatalog:
             table = None if is_apart else shared
         if table is not None and table.line_source is not None:
             return ObjectName(database, table.name), table.line_source, table.shares_claim
-        if not state.features.limited_senders or self._access.permits(TablePrivilege.INSERT, scope):
+        if self._access.permits(TablePrivilege.INSERT, scope):
             return scope, source, False
 
         # A sender that can have a table for each policy relies on their rows being kept apart.
@@ -174,7 +174,7 @@ class LineCatalog:
         change = changes.DeclareLines(
             *scope, target.table_id, target.source, columns, adds, is_truncated, imported_from
         )
-        if account and node.meta.state.features.limited_senders:
+        if account:
             change = structs.replace(change, limited_account=account, shares_claim=target.shares_claim)
         steps: list[changes.AnyChange] = []
         if not target.table_id and node.meta.state.tables.database(scope.database) is None:

@@ -55,7 +55,7 @@ class MessageKeeper:
         state = self._node.meta.state
         if not _has_any_grant(state.auth, session.user):
             return [KeepOutcome.REFUSED] * len(messages)
-        are_kept = await self._write(session, messages) if state.features.kept_messages else [False] * len(messages)
+        are_kept = await self._write(session, messages)
         if all(are_kept):
             return [KeepOutcome.KEPT] * len(messages)
         other = KeepOutcome.EXCESS if await self._can_store_anything(session) else KeepOutcome.REFUSED

@@ -239,18 +239,10 @@ class TableQueries:
 
     def _options(self, call: StatementCall, start_ms: int, **specific: Any) -> TableQueryOptions:
         from iotdb_cluster.table_sql.execute.options import TableQueryOptions
-        from iotdb_cluster.table_sql.optimize.rules import RULES, RULES_OF_LEVEL_9
 
         settings = self._node.settings
         context = ParseContext(call.zone, start_ms, settings.timestamp_precision)
-        return TableQueryOptions(
-            context,
-            call.session.database,
-            settings.table_query_pushdown,
-            rules=RULES if self._node.meta.state.features.numpy_fragments else RULES_OF_LEVEL_9,
-            checks_resets=self._node.meta.state.features.tolerant_counters,
-            **specific,
-        )
+        return TableQueryOptions(context, call.session.database, settings.table_query_pushdown, **specific)
 
     async def evaluate(
         self, call: StatementCall, devices: DeviceList, where: str | None, expressions: Sequence[str]

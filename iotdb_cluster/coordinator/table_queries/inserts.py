@@ -73,7 +73,7 @@ class TableInserts:
         arguments = table, columns, statement.rows, evaluated, context, call.parameters, bound
         rows, invalid = await run_by_cost(node.world.workers, cost, literal_rows, *arguments)
         if rows.remainders is None or not len(rows.times):
-            rows = with_exact_times(node, table, rows)
+            rows = with_exact_times(table, rows)
             _raise_failure(
                 await self._writer.write(call.session, rows, AutoCreate.NOTHING, node.write_deadline()), invalid
             )

@@ -135,7 +135,7 @@ class PostgresWriter:
             remainders = batch.all_remainders()
             collisions, error = await write_truncated(self._node, self._writer, session, table, rows, remainders)
         else:
-            rows = with_exact_times(self._node, table, rows)
+            rows = with_exact_times(table, rows)
             failures = await self._writer.write_to(session, table, rows, self._node.write_deadline())
             error = most_severe(failure.error for failure in failures)
         if error is not None:

@@ -31,9 +31,9 @@ async def mark_truncated(node: NodeContext, table: Table, deadline: Deadline) ->
     await node.meta.settle(deadline)
 
 
-def with_exact_times(node: NodeContext, table: Table, rows: TableRows) -> TableRows:
+def with_exact_times(table: Table, rows: TableRows) -> TableRows:
     """Let a statement's rows record in a marked table that their times are exact, so that finer ones collide."""
-    if not (table.has_truncated_times and node.meta.state.features.statement_remainders):
+    if not table.has_truncated_times:
         return rows
     return replace(rows, remainders=np.full(len(rows.times), BY_STATEMENT | ALL_EXACT))
 
@@ -51,8 +51,7 @@ async def write_truncated(
         permitted = await writer.without_forbidden(session, rows, deadline)
         if permitted is None or remainders[permitted.positions].any():
             await mark_truncated(node, table, deadline)
-    if node.meta.state.features.statement_remainders:
-        remainders = remainders | BY_STATEMENT
+    remainders = remainders | BY_STATEMENT
     cost = len(rows.times) * (1 + len(rows.columns)) / INLINE_CELLS_MAX
     kept = await run_by_cost(node.world.workers, cost, without_collisions, table, rows, remainders)
     collisions = len(rows.times) - len(kept.times)

@@ -39,7 +39,6 @@ async def _inherit(
     state: MetaState, scope: ObjectName, names_of: Callable[[tuple[bool, str], TagGrant], _Names | None], is_new: bool
 ) -> InheritedTags:
     """Collect the names that each grant on a table should test. `names_of` returns None if they are doubtful."""
-    can_record = is_new and state.features.inherited_renames
     bindings = []
     warning = ""
     turn = TurnBudget(GRANTS_PER_TURN)
@@ -49,7 +48,7 @@ async def _inherit(
             table = state.tables.get(*scope)
             tested = tags_of(grant.condition if table is None else grant.condition_in(table.id))
             if (names := names_of(holder, grant)) != tested:
-                if names is not None and can_record and not grant.scope.table:
+                if names is not None and is_new and not grant.scope.table:
                     by_digest[grant.digest] = names
                 else:
                     warning = (

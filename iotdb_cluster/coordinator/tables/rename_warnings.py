@@ -14,8 +14,7 @@ def writer_warning(state: MetaState, before: Table, change: changes.RenameTable 
     if not (writers := _writers(state, before)):
         return ""
     subject = f"Warning: '{before.full_name}' is written by {writers}."
-    fate = "kept for REPLAY MQTT MESSAGES" if state.features.kept_messages else "not stored"
-    others = f"the MQTT messages of others are {fate}, and their other writes fail"
+    others = "the MQTT messages of others are kept for REPLAY MQTT MESSAGES, and their other writes fail"
     if isinstance(change, changes.RenameTable):
         advice = "Point the rules, senders and grants to the new name."
         return f"{subject} A sender that may create the table creates it again; {others}. {advice}"
@@ -23,7 +22,7 @@ def writer_warning(state: MetaState, before: Table, change: changes.RenameTable 
     column = before.by_name.get(change.column)
     if column is None or column.category is Category.TIME:
         return ""
-    if column.category is Category.FIELD or not state.features.earlier_labels:
+    if column.category is Category.FIELD:
         return f"{subject} A sender that may add columns adds '{column.name}' again; {others}."
     text = f"{subject} Rules and lines with the tag '{column.name}' now write '{change.new_name}'"
     if (holder := before.renamed_labels.get(change.new_name)) is not None and holder.id != column.id:

@@ -22,7 +22,6 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.handler import ResultSet, Session
 from iotdb_cluster.runtime.turns import paced, paced_batches
 from iotdb_cluster.tables import secret_statements as st
-from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.information_schema import Row
 
 LISTED_PER_CALL = 500  # users whose last logins a node reports at once
@@ -46,8 +45,6 @@ class SecretStatements:
     async def execute(self, session: Session, statement: st.SecretStatement) -> ResultSet | None:
         """Execute a statement. The caller has passed a barrier of the meta group."""
         self._authorize(session, statement)
-        if not self._node.meta.state.features.secrets:
-            raise semantic_error("secrets need release 0.8.0 on all nodes: finish the upgrade first")
         if isinstance(statement, st.ShowSecrets):
             return await self._show(statement.users or self._node.meta.state.auth.users())
 

@@ -200,7 +200,7 @@ class TableWriter:
         change = changes.AddColumns(
             scope.database, table=scope.table, if_exists=True, columns=columns, if_column_not_exists=True
         )
-        if account and self._node.meta.state.features.limited_senders:
+        if account:
             change = structs.replace(change, limited_account=account)
         await self._change(change, deadline)
 

@@ -92,12 +92,7 @@ class RollupStatements:
         owner = None if session.user == node.meta.state.auth.administrator else session.user
         source = plan.source.database, plan.source.id, plan.source_columns
         rollup = Rollup(statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms, suspect=())
-        is_tolerant = plan.counters is not None and any(each.is_tolerant for each in plan.counters.counters)
-        if is_tolerant and not node.meta.state.features.tolerant_counters:
-            raise semantic_error("a tolerant counter in a view needs 0.8.0 on all nodes: finish the upgrade first")
         if plan.hold is not None:
-            if not node.meta.state.features.views_over_hold:
-                raise semantic_error("a view over HOLD needs release 0.8.0 on all nodes: finish the upgrade first")
             rollup = structs.replace(rollup, max_age=plan.hold.max_age)
         old = node.meta.state.tables.get(*statement.table)
         if old is not None and statement.replace and not statement.if_not_exists:

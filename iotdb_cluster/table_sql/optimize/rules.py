@@ -33,7 +33,7 @@ from iotdb_cluster.table_sql.optimize.small_sides import probe_small_sides
 from iotdb_cluster.table_sql.optimize.span_totals import total_spans
 from iotdb_cluster.table_sql.optimize.stages import run_by_devices
 from iotdb_cluster.table_sql.optimize.states import aggregate_from_states
-from iotdb_cluster.table_sql.optimize.tallies import tally_similar_rows, tally_without_variances
+from iotdb_cluster.table_sql.optimize.tallies import tally_similar_rows
 from iotdb_cluster.table_sql.optimize.time_bounds import resolve_time_bounds
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 
@@ -71,9 +71,4 @@ RULES: tuple[Rule, ...] = (
     skip_nan_without_engine,
     filter_without_engine,
     bypass_engine,
-)
-RULES_OF_LEVEL_9 = tuple(
-    tally_without_variances if rule is tally_similar_rows else rule
-    for rule in RULES
-    if rule is not skip_nan_without_engine
 )

@@ -54,24 +54,13 @@ def tally_similar_rows(plan: QueryPlan) -> None:
 
         SELECT kw > 5, count(*), sum(kw) FROM readings GROUP BY 1
     """
-    _add_tallies(plan, with_variances=True)
-
-
-def tally_without_variances(plan: QueryPlan) -> None:
-    """Replace `tally_similar_rows` below cluster level 10, where data groups cannot compute a class's variance."""
-    _add_tallies(plan, with_variances=False)
-
-
-def _add_tallies(plan: QueryPlan, *, with_variances: bool) -> None:
     for node in plan.top_down():
         if not isinstance(node, Aggregate) or node.step is not AggregateStep.MERGE:
             continue
         for scan in (part.scan for part in joined_parts(node.input) if isinstance(part, TableRead)):
             if isinstance(scan.form, Reduction) and scan.neighbors is None:
                 try:
-                    scan.form.tally = _TallyBuilder(plan, scan, with_variances=with_variances).build(
-                        scan.form, node.calls
-                    )
+                    scan.form.tally = _TallyBuilder(plan, scan).build(scan.form, node.calls)
                 except _NoTallyError:
                     scan.form.tally = None
 
@@ -108,10 +97,9 @@ class _RequestedAggregates(list[Sql]):
 class _TallyBuilder:
     """Rewrites the expressions of one fragment, and collects the columns that they need of each class."""
 
-    def __init__(self, plan: QueryPlan, scan: ScanPlan, *, with_variances: bool) -> None:
+    def __init__(self, plan: QueryPlan, scan: ScanPlan) -> None:
         self._plan = plan
         self._scan = scan
-        self._with_variances = with_variances
         self._tally = TallyPlan()
         self._test_names: dict[Sql, str] = {}
         self._measure_names: dict[Sql, str] = {}
@@ -155,10 +143,9 @@ class _TallyBuilder:
 
     def _aggregate(self, call: SqlCall, function: str, argument: Sql) -> Sql:
         """Return a placeholder for an aggregate of the rows that a call's FILTER keeps."""
-        if function not in _TOTALS and not (self._with_variances and function in _MOMENTS):
+        if function not in _TOTALS and function not in _MOMENTS:
             raise _NoTallyError
-        if self._with_variances:
-            argument = argument.rewritten(self._known_finite)
+        argument = argument.rewritten(self._known_finite)
         if function in _MOMENTS:
             total = self._moment(call, function, argument)
         else:

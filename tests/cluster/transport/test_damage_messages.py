@@ -5,7 +5,6 @@ import pytest
 from iotdb_cluster.cluster.transport import (
     COPY_ROOM,
     COUNT_CURRENT_POINTS,
-    COUNT_POINTS,
     STALLED_COPIES,
     CountPoints,
     PointCounts,
@@ -17,7 +16,7 @@ from iotdb_cluster.common.packing import unpack
 
 
 def test_encoding_of_counts() -> None:
-    assert (COUNT_POINTS.name, COUNT_CURRENT_POINTS.name) == ("count points", "count current points")
+    assert COUNT_CURRENT_POINTS.name == "count current points"
     request = CountPoints(3, ConfirmedIndex(1, 40), [(7, 9)])
     assert unpack(encode_body(request))[0] == {"group": 3, "position": [1, 40], "shards": [[7, 9]]}
     assert unpack(encode_body(PointCounts(41, [5, None])))[0] == {"index": 41, "counts": [5, None]}

@@ -14,7 +14,6 @@ from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable, decode_content, encode_content
 from iotdb_cluster.coordinator.mqtt.quotas import POLL_INTERVAL_S, SETTLED_MS
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from tests.coordinator.mqtt.fleet import Fleet
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with, wait_for_job
 from tests.support.simulated_cluster import Trial
@@ -124,21 +123,6 @@ def test_messages_survive_restores_and_do_not_prevent_one() -> None:
         assert fleet.replay() == (3, 0, 0)
         assert fleet.rows("place, a, b") == [("north", 0.5, 1.5), ("north", 2.5, None), ("north", 2.5, None)]
         assert fleet.sql(f"SELECT count(*) FROM {KEPT}") == [(0,)]
-
-
-def test_nothing_new_is_stored_before_the_upgrade_is_complete() -> None:
-    with patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL):
-        trial = Trial(1, nodes=1, replication=1)
-    with trial:
-        fleet = Fleet(trial, "rule")
-        assert fleet.publish({"a": 1.5, "b": 1.5}) == ["dropped"]
-        assert "not stored" in fleet.sql.message(f"ALTER TABLE {fleet.table} RENAME COLUMN site TO place")
-        assert [table.earlier_labels for table in trial.state().tables.all_tables()] == [()]
-        fleet.sql(f"DROP TABLE {fleet.table}")
-        assert fleet.publish({"a": 1.5}) == ["unacknowledged"]
-        assert fleet.replay() == (0, 0, 0)
-        trial.restart_all()
-        assert fleet.publish({"a": 1.5}) == ["kept"]
 
 
 @pytest.mark.slow
