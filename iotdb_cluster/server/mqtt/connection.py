@@ -29,6 +29,7 @@ from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.server.mqtt import packets
+from iotdb_cluster.server.mqtt.copies import AcknowledgedMessages
 from iotdb_cluster.server.mqtt.ingest import Errors
 from iotdb_cluster.server.mqtt.pacing import Pace
 from iotdb_cluster.server.mqtt.packets import Packet, PacketType, ProtocolError, Publish, Reason, Version
@@ -75,6 +76,7 @@ class MqttConnection(asyncio.Protocol):
         self._buffer = bytearray()
         self._received_bytes = 0
         self._pings = EarlyPings()
+        self._acknowledged = AcknowledgedMessages()
         self._pace = Pace(server.ticks)
         self._backlog_bytes = 0  # this connection's share of the server's backlog
         self._loop = asyncio.get_running_loop()
@@ -285,6 +287,7 @@ class MqttConnection(asyncio.Protocol):
                 if not await self._handle_arrived(client, packet):
                     break
                 del packet  # an idle connection must not keep its last message in memory
+                self._acknowledged.forget_before(self._position)
                 if self._buffer:
                     self._answer_waiting_pings(client)
         except ProtocolError as error:
@@ -313,10 +316,14 @@ class MqttConnection(asyncio.Protocol):
             client.replay_period = None
         return packet
 
+    @property
+    def _position(self) -> int:
+        """The number of received bytes that precede the buffer."""
+        return self._received_bytes - len(self._buffer)
+
     def _answer_waiting_pings(self, client: _Client) -> None:
-        position = self._received_bytes - len(self._buffer)
         blind_s = client.keep_alive_s / 2 if self._is_paused and client.keep_alive_s else math.inf
-        self._send(packets.PINGRESP * self._pings.take_due(self._buffer, position, self._loop.time(), blind_s))
+        self._send(packets.PINGRESP * self._pings.take_due(self._buffer, self._position, self._loop.time(), blind_s))
 
     async def _wait_for_packet(self, timeout_s: float | None) -> Packet | None:
         """Return the next packet, or None at the end. Without a timeout, only a packet that has begun must finish."""
@@ -393,7 +400,7 @@ class MqttConnection(asyncio.Protocol):
     async def _handle_arrived(self, client: _Client, first: Packet) -> bool:
         """Handle this packet and those that follow it in the buffer. Return False if the connection has to end."""
         messages: list[Publish] = []
-        open_ids: set[int] = set()  # of the QoS 2 messages among them
+        open_ids: set[int] = set()  # of the QoS 1 and 2 messages among them
         packet: Packet | None = first
         try:
             for _ in range(MQTT_MESSAGES_OPEN_MAX):
@@ -406,13 +413,8 @@ class MqttConnection(asyncio.Protocol):
                     await self._store(client, messages)
                     return False
                 if packet.kind == PacketType.PUBLISH:
-                    message = packets.read_publish(packet, self._version, self._server.message_bytes_max)
-                    if message.qos == 2:
-                        # A copy is recognized only after the original's write.
-                        if message.packet_id in open_ids and not await self._store_now(client, messages, open_ids):
-                            return False
-                        open_ids.add(message.packet_id)
-                    messages.append(message)
+                    if not await self._collect(client, packet, messages, open_ids):
+                        return False
                 elif packet.kind == PacketType.PUBREL:
                     packet_id = packets.read_release(packet, self._version)
                     # PUBCOMP must follow the write.
@@ -427,6 +429,27 @@ class MqttConnection(asyncio.Protocol):
             await self._store(client, messages)  # they came before the invalid packet
             raise
         return await self._store(client, messages, may_hold=self._reading and not (self._buffer or self._is_finishing))
+
+    async def _collect(self, client: _Client, packet: Packet, messages: list[Publish], open_ids: set[int]) -> bool:
+        """Add a PUBLISH to the messages, or acknowledge it as a QoS 1 copy. Return False if the connection must end."""
+        message = packets.read_publish(packet, self._version, self._server.message_bytes_max)
+        packet_id = message.packet_id
+        position = self._position - len(packet.body) - packet.skipped_bytes
+        may_be_copy = (
+            message.qos == 1 and message.is_resent and (packet_id in open_ids or packet_id in self._acknowledged)
+        )
+
+        # A copy is recognized only after the original's write, and acknowledgements must keep their order.
+        must_store = may_be_copy or (message.qos == 2 and packet_id in open_ids)
+        if must_store and not await self._store_now(client, messages, open_ids):
+            return False
+        if may_be_copy and (reason := self._acknowledged.outcome_of(message, position)) is not None:
+            self._send(packets.acknowledge(self._version, PacketType.PUBACK, packet_id, reason))
+            return True
+        if message.qos:
+            open_ids.add(packet_id)
+        messages.append(message)
+        return True
 
     async def _store_now(self, client: _Client, messages: list[Publish], open_ids: set[int]) -> bool:
         """Store the collected messages and empty both collections. Return whether all of them are acknowledged."""
@@ -516,10 +539,11 @@ class MqttConnection(asyncio.Protocol):
         return errors
 
     def _acknowledge(self, client: _Client, message: Publish, reason: Reason) -> bytes:
-        """Return the acknowledgement for a message with a final outcome, and remember that of a QoS 2 message."""
+        """Return the acknowledgement for a message with a final outcome, and remember that outcome for its copies."""
         if not message.qos:
             return b""
         if message.qos == 1:
+            self._acknowledged.add(message, reason, self._received_bytes)
             return packets.acknowledge(self._version, PacketType.PUBACK, message.packet_id, reason)
         expects_release = reason is Reason.SUCCESS or self._version is not Version.V5
         client.state.unreleased.add(message, reason, expects_release=expects_release)

@@ -23,7 +23,7 @@ def _digest(data: bytes) -> bytes:
     return blake2b(data, digest_size=_DIGEST_BYTES).digest()
 
 
-def _message_digest(message: Publish) -> bytes:
+def message_digest(message: Publish) -> bytes:
     return _digest(b"%b\0%b" % (message.topic.encode(), message.payload))
 
 
@@ -56,11 +56,11 @@ class UnreleasedMessages:
         entry = self._awaiting_release.get(message.packet_id)
         if entry is None and message.is_resent:
             entry = self._refused.get(message.packet_id)
-        return None if entry is None or entry[:-1] != _message_digest(message) else Reason(entry[-1])
+        return None if entry is None or entry[:-1] != message_digest(message) else Reason(entry[-1])
 
     def add(self, message: Publish, reason: Reason, *, expects_release: bool) -> None:
         self.release(message.packet_id)
-        entry = _message_digest(message) + bytes([reason])
+        entry = message_digest(message) + bytes([reason])
         if not expects_release:
             self._refused[message.packet_id] = entry
             if len(self._refused) > UNRELEASED_GUARANTEED:

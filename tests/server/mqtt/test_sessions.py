@@ -1,4 +1,4 @@
-"""Sessions, QoS 2, replays of retained messages and backlogs on a real node, with handwritten packets."""
+"""Sessions, copies, replays of retained messages and backlogs on a real node, with handwritten packets."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster.server.mqtt import replays, sessions
+from iotdb_cluster.server.mqtt import copies, replays, sessions
 from iotdb_cluster.server.mqtt.packets import Publish, Reason
 from iotdb_cluster.server.mqtt.pings import EarlyPings
 from tests.coordinator.write.table_interfaces import run
@@ -97,6 +97,48 @@ def test_a_client_may_subscribe_with_an_identifier_before_it_publishes(
     assert client.exchange(publish(2, b"1", 1, topic, b"\0")) == ack(PUBACK, 2)
     assert client.exchange(packet(0xE0, b"\0\x06\x1f" + string("bye"))) == CLOSED
     assert values(target.port, topic) == [1]
+
+
+# --- QoS 1 ------------------------------------------------------------------------------------------------------------
+
+
+def test_copies_that_arrive_while_the_node_waits_are_stored_once(
+    target: Target, link: Callable[[bytes], Link], topic: str
+) -> None:
+    client = link(connect())
+    # The node stores a hundred messages at a time, so the last copies are read long after their original's PUBACK.
+    sent = [(1, False), (1, True), *((n, False) for n in range(2, 301)), (1, True), (150, True), (1, True)]
+    client.socket.sendall(b"".join(publish(n, b"%d" % n, 1, topic, resent=is_resent) for n, is_resent in sent))
+    assert [client.receive() for _ in sent] == [ack(PUBACK, n) for n, _ in sent]
+    assert values(target.port, topic) == list(range(1, 301))
+
+
+def test_a_message_that_is_no_copy_is_stored(target: Target, link: Callable[[bytes], Link], topic: str) -> None:
+    client = link(connect())
+    sent = [(1, 7, True), (1, 7, False), (2, 7, True), (1, 8, True), (1, 7, True)]
+    client.socket.sendall(b"".join(publish(n, b"%d" % value, 1, topic, resent=flag) for n, value, flag in sent))
+    assert [client.receive() for _ in sent] == [ack(PUBACK, n) for n, _, _ in sent]
+    assert client.exchange(publish(1, b"7", 1, topic, resent=True)) == ack(PUBACK, 1)  # sent after PUBACK
+    assert values(target.port, topic) == [7, 7, 7, 8, 7, 7]
+
+
+def test_a_copy_gets_the_outcome_of_its_original(target: Target, link: Callable[[bytes], Link], topic: str) -> None:
+    client = link(connect(5))
+    message = 1, b'{"value": 7, "n": 1e30}', 1, topic, b"\0"
+    client.socket.sendall(publish(*message) + publish(*message, resent=True))
+    assert [client.receive(), client.receive()] == [packet(PUBACK, b"\0\1\x99")] * 2
+    assert values(target.port, topic) == [7]
+
+
+def test_only_a_packet_that_began_before_puback_is_a_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(copies, "ORIGINALS_MAX", 2)
+    acknowledged = copies.AcknowledgedMessages()
+    messages = [Publish(1, number, "t", b"7", is_resent=True) for number in (1, 2, 3)]
+    for message in messages:
+        acknowledged.add(message, Reason.SUCCESS, 100 * message.packet_id)
+    assert [acknowledged.outcome_of(message, 150) for message in messages] == [None, Reason.SUCCESS, None]
+    acknowledged.forget_before(100)
+    assert [number in acknowledged for number in (1, 2)] == [False, True]
 
 
 # --- QoS 2 ------------------------------------------------------------------------------------------------------------
