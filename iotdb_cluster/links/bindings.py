@@ -32,7 +32,28 @@ class ColumnMatch:
         self._contested = self._contested_columns([self.recorded, *filter(None, others)])
         bound = self._contested | self._bound_tags()
         self.columns = {name: column for name in self._sent if (column := bound.get(name) or table.by_name.get(name))}
+        self.columns |= self._renamed_labels({site.tag, *(column.name for column in bound.values())})
         self._check_distinct()
+
+    def _renamed_labels(self, bound_names: Collection[str]) -> dict[str, TableColumn]:
+        """Return the labels whose earlier names the site sends. Raises CallerError if one cannot store its column.
+
+        A name is free for a new column if its label was renamed to resolve a conflict with this site, or is known to
+        store something else that the site sends.
+        """
+        labels: dict[str, TableColumn] = {}
+        taken = {column.name for column in self.columns.values()}
+        for name, sent in self._sent.items():
+            label = None if name in self.columns else self.table.by_written_name.get(name)
+            if label is None or label.name in bound_names or (name, label.id) in self.recorded.contested:
+                continue
+            if label.name in taken or not _fits(sent, label):
+                text = f"the edge sends the {sent.category.name} '{name}', but at the center that name stands for"
+                advice = f"add the column '{name}' there with ALTER TABLE, or rename it at the edge"
+                raise semantic_error(f"{text} the renamed {label.category.name} '{label.name}': {advice}")
+            labels[name] = label
+            taken.add(label.name)
+        return labels
 
     def _bound_tags(self) -> dict[str, TableColumn]:
         tags = {name: self._by_id[column_id] for name, column_id in self.recorded.tags}

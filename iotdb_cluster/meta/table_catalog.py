@@ -84,6 +84,11 @@ class TableCatalog:
         tables = self._tables.get(database)
         return None if tables is None else tables.get(name)
 
+    def spelled(self, database: str, spelling: str) -> list[Table]:
+        """Return the tables whose measurement has this name in line protocol."""
+        tables = list(self._tables.get(database, {}).values())  # a query's thread must not iterate over the original
+        return [table for table in tables if table.spelling == spelling]
+
     def by_id(self, database: str, table_id: int) -> Table | None:
         return next((table for table in self._tables.get(database, {}).values() if table.id == table_id), None)
 

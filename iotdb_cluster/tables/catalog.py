@@ -248,6 +248,20 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return frozenset(column.spelling for column in self.columns).union(self.renamed_labels)
 
     @cached_property
+    def by_spelling(self) -> dict[str | None, list[TableColumn]]:
+        columns: dict[str | None, list[TableColumn]] = {}
+        for column in self.columns:
+            columns.setdefault(column.spelling, []).append(column)
+        return columns
+
+    @cached_property
+    def by_written_name(self) -> dict[str, TableColumn]:
+        """The columns by the names that writes may use, which include the unused earlier names of labels."""
+        labels = {column.id: column for column in (*self.tags, *self.attributes)}
+        earlier = {item.name: labels[item.column_id] for item in self.earlier_labels if item.column_id in labels}
+        return earlier | self.by_name if earlier else self.by_name
+
+    @cached_property
     def labels_by_earlier_name(self) -> dict[str, TableColumn]:
         """The tags and attributes by the names and spellings that they have had, even if another has one now."""
         labels = {column.id: column for column in (*self.tags, *self.attributes)}

@@ -18,3 +18,13 @@ def stored_name(written: str, candidates: Iterable[Table | TableColumn]) -> str:
         return written
     spelled = [each for each in candidates if each.spelling == written and each.name.startswith(folded)]
     return min(spelled, key=lambda each: (each.name != folded, each.id)).name if spelled else folded
+
+
+def column_name(table: Table, written: str) -> str:
+    """Return `stored_name` for a column of a table, which need not exist."""
+    return stored_name(written, table.by_spelling.get(written, ()))
+
+
+def written_column(table: Table, written: str) -> TableColumn | None:
+    """Return the column to which a statement writes under a name. That can be the earlier name of a label."""
+    return table.by_written_name.get(column_name(table, written))

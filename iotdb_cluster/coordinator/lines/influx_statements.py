@@ -127,14 +127,21 @@ class InfluxStatements:
             raise syntax_error(f"the request is malformed: {error}") from None
         await self._node.meta.barrier(self._node.write_deadline())
         try:
-            response = requests.Response(await self._import_target(session, request))
+            if isinstance(request, requests.FindNames):
+                access = TableAccess(self._node, session)
+                table = access.table(access.stored_scope(ObjectName(request.database.lower(), request.table)), None)
+                response = requests.Response(names=requests.WrittenNames.of(table))
+            else:
+                response = requests.Response(await self._import_target(session, request))
         except CallerError as error:
             if not (isinstance(error, CreationDenied) or outcome_of(error).is_final):
                 raise
             response = requests.Response(refusal=error.message)
         return msgspec.json.encode(response).decode()
 
-    async def _import_target(self, session: Session, request: requests.Request) -> LineTarget | None:
+    async def _import_target(
+        self, session: Session, request: requests.FindTarget | requests.Create
+    ) -> LineTarget | None:
         if isinstance(request, requests.Create):
             await self._create(session, request.database, request.policy, None)
             return None

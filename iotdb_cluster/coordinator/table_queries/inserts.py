@@ -55,7 +55,7 @@ class TableInserts:
         node = self._node
         await self._writer.widenings.catch_up()
         local_table = node.meta.state.tables.get(*statement.table)
-        if local_table is None or not local_table.by_name.keys() >= set(statement.columns or ()):
+        if local_table is None or not local_table.by_written_name.keys() >= set(statement.columns or ()):
             await node.meta.barrier(self._node.write_deadline())
         table = TableAccess(node, call.session).stored_table(statement.table, TablePrivilege.INSERT, by_tag=True)
         columns = inserted_columns(table, statement.columns)

@@ -29,7 +29,7 @@ from iotdb_cluster.table_sql.postgres.assignments import (
 from iotdb_cluster.table_sql.postgres.column_input import InvalidRow, assigned_column, assigned_times, refuse_rows
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, sqlstate_of, unknown_column
-from iotdb_cluster.tables.spellings import stored_name
+from iotdb_cluster.tables.spellings import written_column
 from iotdb_cluster.tables.writes.batches import TableBatch
 
 ComputedValue = tuple[pa.Array, str]  # an array of one value, and the name of its type
@@ -61,7 +61,7 @@ class WriteTarget:
     def _named(self, names: Sequence[str]) -> list[TableColumn]:
         columns: dict[TableColumn, None] = {}
         for name in names:
-            column = self.table.by_name.get(stored_name(name, self.table.columns))
+            column = written_column(self.table, name)
             if column is None:
                 raise unknown_column(name, f"add it to {self.table.name} with ALTER TABLE in iotdb sql")
             if column in columns:
@@ -71,7 +71,7 @@ class WriteTarget:
 
     def has_names(self, names: Sequence[str]) -> bool:
         """Return whether these are the names of the columns, in order."""
-        return [stored_name(name, self.table.columns) for name in names] == [column.name for column in self.columns]
+        return [written_column(self.table, name) for name in names] == self.columns
 
     def marked(self, names: Collection[str]) -> list[bool]:
         """Return whether each column is among those that an option of COPY names."""

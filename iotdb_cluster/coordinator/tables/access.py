@@ -20,6 +20,7 @@ from iotdb_cluster.tables.granted_devices import ALL_DEVICES, NO_DEVICES, Grante
 from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database_row
 from iotdb_cluster.tables.saved_queries import REPLACE_ADVICE, SESSION_USER, denied_view, expand_view
 from iotdb_cluster.tables.senders import Sender
+from iotdb_cluster.tables.spellings import stored_name
 
 _ONLY_ADMINISTRATOR = "No permissions for this operation: only the administrator may query or delete these messages"
 _NOT_COVERED = (
@@ -177,6 +178,13 @@ class TableAccess:
         if is_limited:
             self.require_devices(privilege, table)
         return table
+
+    def stored_scope(self, written: ObjectName) -> ObjectName:
+        """Return the table that a name denotes, which may have capitals. The table need not exist."""
+        if written.table == written.table.lower():
+            return written
+        candidates = self._node.meta.state.tables.spelled(*written)
+        return ObjectName(written.database, stored_name(written.table, filter(self.sees, candidates)))
 
     def _existing(self, scope: ObjectName) -> Table:
         is_system = scope.database == INFORMATION_SCHEMA

@@ -20,7 +20,7 @@ from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_sc
 from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
-from iotdb_cluster.coordinator.tables.rename_warnings import writer_warning
+from iotdb_cluster.coordinator.tables.rename_warnings import displaced_label_warning, writer_warning
 from iotdb_cluster.coordinator.tables.tag_grants import check_condition, check_size, may_grant, reused_name_warning
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.links.schemas import misdirected_tables
@@ -99,6 +99,8 @@ class DefinitionStatements:
         if before is not None and isinstance(change, changes.RenameTable):
             warning = " ".join([warning, *_link_warnings(node, before)]).strip()
         if before is not None and isinstance(change, changes.RenameColumn | changes.AddColumns):
+            after = node.meta.state.tables.by_id(before.database, before.id) or before
+            warning = f"{warning} {displaced_label_warning(before, after)}".strip()
             warning = f"{warning} {reused_name_warning(node.meta.state, before)}".strip()
         if before is not None and isinstance(change, changes.RenameTable | changes.RenameColumn):
             warning = f"{warning} {writer_warning(node.meta.state, before, change)}".strip()

@@ -14,7 +14,7 @@ from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.dialects.write_outcomes import future_time_error
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.layout import devices_of_tags
-from iotdb_cluster.tables.rows import TableRows, declared_columns
+from iotdb_cluster.tables.rows import TableRows, declared_columns, with_label_texts
 from iotdb_cluster.tables.senders import Sender
 
 
@@ -29,7 +29,8 @@ class PermittedRows(NamedTuple):
 def permitted_rows(rows: TableRows, table: Table | None, sender: Sender, precision: str) -> PermittedRows:
     """Remove the forbidden rows, and the new columns in which only they have values. Raises CallerError."""
     existing = {} if table is None else table.by_name
-    declared = list(zip(declared_columns(rows.shape, rows.categories), rows.columns, strict=True))
+    columns = declared_columns(rows.shape, rows.categories, table)
+    declared = list(zip(columns, with_label_texts(rows, columns), strict=True))
     count = len(rows.times)
     is_permitted = np.ones(count, np.bool_)
     failures = []

@@ -1,4 +1,4 @@
-"""Describes what a rename means for the MQTT rules and the senders of line protocol that use the old name."""
+"""Describes what a rename, or the reuse of a name, means for the writers that still use the old name."""
 
 from __future__ import annotations
 
@@ -24,10 +24,18 @@ def writer_warning(state: MetaState, before: Table, change: changes.RenameTable 
         return ""
     if column.category is Category.FIELD:
         return f"{subject} A sender that may add columns adds '{column.name}' again; {others}."
-    text = f"{subject} Rules and lines with the tag '{column.name}' now write '{change.new_name}'"
-    if (holder := before.renamed_labels.get(change.new_name)) is not None and holder.id != column.id:
-        return f"{text}. But '{change.new_name}' no longer stands for '{holder.name}': update the writers that use it."
-    return f"{text}; other clients must use the new name."
+    return f"{subject} Writes with '{column.name}' now go to '{change.new_name}'; queries must use the new name."
+
+
+def displaced_label_warning(before: Table, after: Table) -> str:
+    """Return a warning if a column has just taken a name under which writes reached a renamed label, or else ""."""
+    for column in after.columns:
+        label = before.by_written_name.get(column.name) or before.renamed_labels.get(column.name)
+        if label is not None and column.name not in before.by_name and label.id != column.id:
+            text = f"Warning: '{column.name}' no longer stands for '{label.name}' in writes to '{after.full_name}'."
+            harm = f" Their rows would belong to other devices, with a null '{label.name}'."
+            return f"{text} Update the writers that still use it.{harm if label.category is Category.TAG else ''}"
+    return ""
 
 
 def _writers(state: MetaState, table: Table) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from copy import copy
+from dataclasses import replace
 from enum import IntEnum
 
 import numpy as np
@@ -36,7 +37,14 @@ from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.column_quota import ColumnQuota, added_by
 from iotdb_cluster.tables.errors import TableStatus, unknown_column, unknown_database, unknown_table
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
-from iotdb_cluster.tables.rows import TableRows, WritePlan, declared_columns, with_remainders, write_plan
+from iotdb_cluster.tables.rows import (
+    TableRows,
+    WritePlan,
+    declared_columns,
+    with_label_texts,
+    with_remainders,
+    write_plan,
+)
 from iotdb_cluster.tables.senders import ANY_SENDER
 
 PLANS_MAX = 4_096
@@ -139,10 +147,14 @@ class TableWriter:
         self, plan: WritePlan, rows: TableRows, granted: GrantedDevices, user: str, deadline: Deadline
     ) -> list[WriteFailure]:
         """Write the rows by column id, and repeat that if a column turns out to have been dropped and recreated."""
-        names = rows.shape.measurements
+        if plan.follows_rename:
+            cost = len(rows.times) / INLINE_FORMATTED_CELLS_MAX
+            columns = await run_by_cost(self._node.world.workers, cost, with_label_texts, rows, plan.declared)
+            rows = replace(rows, columns=columns)
         for _ in range(ATTEMPTS_MAX):
             failures = await self._write(plan, rows, granted, user, deadline)
             current = current_definition(self._node, plan.table)
+            names = (column.name for column in plan.declared)
             if current is plan.table or (successor := with_recreated_columns(plan.table, current, names)) is None:
                 return failures
             plan = write_plan(successor, rows.shape, rows.categories, rows.formats_text)
@@ -307,7 +319,7 @@ def with_recreated_columns(earlier: Table, current: Table, names: Iterable[str])
     Returns an updated copy of `earlier`, or None if there are no such columns.
     """
     remaining, recreated = {column.id for column in current.columns}, {}
-    for name in map(str.lower, names):
+    for name in names:
         old, new = earlier.by_name[name], current.by_name.get(name)
         if new is None or old.id in remaining or new.id < earlier.next_column_id:
             continue

@@ -247,16 +247,26 @@ class _Fitter:
         return spelled or self._renamed(key) or self._in_any_case(key)
 
     def _renamed(self, key: LineKey) -> list[TableColumn]:
-        """Return the column that a tag was renamed to. Adding the tag again would split each device."""
-        renamed = self._target.renamed_labels if key.category is Category.TAG else {}
+        """Return the label that a key wrote before its rename. Adding a tag again would split each device."""
+        renamed = self._target.renamed_labels
         column = renamed.get(key.name) or renamed.get(key.name.lower())
-        return [] if column is None else [self._columns[column.name]]
+        if column is None or not self._has_role(column, key):
+            return []
+        if key.category is Category.FIELD and (key.name.lower() in self._columns or not _accepts(column, key)):
+            return []
+        return [self._columns[column.name]]
 
     def reject_tags_named_twice(self, rejections: Rejections) -> None:
-        """Reject the lines that give a tag different values under two of its names."""
+        """Reject the lines that give a tag or attribute different values under two of its names."""
         lines = self._lines
+        existing = {key: self._existing(key) or self._unused(key) for key in lines.keys}
+        attributes = {
+            key: column.name
+            for key, column in existing.items()
+            if column is not None and column.category is Category.ATTRIBUTE and _accepts(column, key)
+        }
         keys_by_column: dict[str, list[int]] = {}
-        for key, name in self.tag_columns().items():
+        for key, name in (self.tag_columns() | attributes).items():
             keys_by_column.setdefault(name, []).append(lines.keys.index(key))
         for name, indexes in keys_by_column.items():
             if len(indexes) < 2 or not any(self._renamed(lines.keys[index]) for index in indexes):
@@ -339,7 +349,9 @@ class _Fitter:
         """Return a new column for a key, or one that line protocol has not used yet."""
 
         def is_free(name: str) -> bool:
-            return (column := columns.get(name)) is None or (column.spelling is None and self._has_role(column, key))
+            if (column := columns.get(name)) is None:
+                return name not in self._target.renamed_labels
+            return column.spelling is None and self._has_role(column, key)
 
         kind = ClientType.DOUBLE if key.type is ClientType.INT64 and key.name in self._doubles else key.type
         name = key.name.lower()[:TABLE_NAME_CHARS_MAX]
@@ -351,6 +363,8 @@ class _Fitter:
             if not self._target.stores_apart:
                 text = f"'{name}' is a {columns[name].category.name} column, not a {key.category.name} column"
                 raise table_error(TableStatus.CATEGORY_MISMATCH, text)
+            name = add_suffix(name, key.category.name)
+        elif name not in columns and name in self._target.renamed_labels:  # the label still has a claim to it
             name = add_suffix(name, key.category.name)
         elif not self._target.stores_apart and not is_free(name):
             raise case_conflict(key.name, columns[name].spelling or name)

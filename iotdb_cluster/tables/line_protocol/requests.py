@@ -8,9 +8,10 @@ from __future__ import annotations
 import msgspec
 
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
-from iotdb_cluster.tables.catalog import LineSource, TableColumn
+from iotdb_cluster.tables.catalog import LineSource, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.targets import LineTarget
+from iotdb_cluster.tables.spellings import column_name
 
 PREFIX = "LINE PROTOCOL "
 
@@ -40,14 +41,40 @@ class Create(msgspec.Struct, frozen=True, tag=True):
     policy: str
 
 
-Request = FindTarget | Declare | Create
+class FindNames(msgspec.Struct, frozen=True, tag=True):
+    """Look up the `WrittenNames` of a table, whose name may have capitals. Servers before 0.9.0 refuse this."""
+
+    database: str
+    table: str
+
+
+Request = FindTarget | Declare | Create | FindNames
+
+
+class WrittenNames(msgspec.Struct, frozen=True):
+    """The stored name of a table, and the other names under which a write reaches its columns.
+
+    `earlier` has the present name for each earlier name of a tag or attribute. `spelled` has the stored name for each
+    name with capitals that does not stand for its lower case.
+    """
+
+    table: str
+    earlier: dict[str, str]
+    spelled: dict[str, str]
+
+    @classmethod
+    def of(cls, table: Table) -> WrittenNames:
+        earlier = {name: column.name for name, column in table.by_written_name.items() if column.name != name}
+        stored = {spelling: column_name(table, spelling) for spelling in table.by_spelling if spelling}
+        return cls(table.name, earlier, {written: name for written, name in stored.items() if name != written.lower()})
 
 
 class Response(msgspec.Struct, frozen=True):
-    """The target table for a source, or the reason why the request was refused."""
+    """The target table for a source, the names of a table, or the reason why the request was refused."""
 
     target: LineTarget | None = None
     refusal: str | None = None
+    names: WrittenNames | None = None
 
 
 def check_columns(columns: tuple[TableColumn, ...]) -> None:

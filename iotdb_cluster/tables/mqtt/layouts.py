@@ -88,6 +88,7 @@ class RowLayout:
         self.error: CallerError | None = None
         self.attributes: list[tuple[TableColumn, int]] = []
         self._existing = NEW_TABLE if table is None else table.by_name
+        self._reserved = NEW_TABLE if table is None else table.by_written_name
         self._used: dict[str, TableColumn] = {}
         self._packers: dict[bool, RowPacker] = {}
         kept = _kept_values(rule, field_level, keys, kinds)
@@ -217,12 +218,18 @@ class RowLayout:
     def _column(self, name: str, category: Category, kind: ValueKind, *, may_convert: bool = False) -> TableColumn:
         """Choose an existing or new column. A name that is taken gets a suffix, as in line protocol."""
         roles = category, Category.ATTRIBUTE
-        if (taken := self._existing.get(name) or self._used.get(name)) is not None and taken.category not in roles:
+        if (taken := self._reserved.get(name) or self._used.get(name)) is not None and taken.category not in roles:
             name = add_suffix(name, category.name)
+        elif name in self._reserved and (label := self._reserved[name]).name != name:
+            if category is Category.TAG:  # `_renamed_tags` has left it, because the rule also has the present name
+                text = f"'{name}' and '{label.name}' stand for the renamed tag '{label.name}'"
+                raise rule_mismatch(f"{text}: remove one from the rule, or add the other with ALTER TABLE")
+            name = label.name
 
         def is_free(candidate: str) -> bool:
-            column = self._existing.get(candidate)
-            return candidate not in self._used and (column is None or column.category in roles)
+            column = self._reserved.get(candidate)
+            is_suitable = column is None or (column.name == candidate and column.category in roles)
+            return candidate not in self._used and is_suitable
 
         def is_usable(variant: str) -> bool:
             typed = self._name_for_kind(variant, kind, may_convert)

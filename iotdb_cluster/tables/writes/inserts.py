@@ -24,6 +24,7 @@ from iotdb_cluster.tables.errors import TableStatus, check_computed_size, semant
 from iotdb_cluster.tables.parsing.lexer import DATE, NUMBER
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.rows import TableRows
+from iotdb_cluster.tables.spellings import written_column
 from iotdb_cluster.tables.statements import Cell, CellKind
 
 COMPARED_ROWS_MAX = 4_000_000  # a longer statement is compared in sections of this many rows
@@ -142,10 +143,17 @@ def cell_of(value: Any, kind: ClientType) -> Cell:
 
 
 def inserted_columns(table: Table, names: Sequence[str] | None) -> list[TableColumn]:
-    for name in names or ():
-        if name not in table.by_name:
-            raise unknown_column(name)
-    return list(table.columns) if names is None else [table.by_name[name] for name in names]
+    """Return the columns that an INSERT names, or all if it has no list. Raises CallerError."""
+    if names is None:
+        return list(table.columns)
+    columns: dict[str, TableColumn] = {}
+    for name in names:
+        if (column := written_column(table, name)) is None:
+            raise unknown_column(name.lower())
+        if column.name in columns:
+            raise semantic_error(f"the column '{column.name}' is named twice in the INSERT")
+        columns[column.name] = column
+    return list(columns.values())
 
 
 def rows_of(table: Table, columns: Sequence[TableColumn], times: Any, values: Sequence[Column]) -> TableRows:

@@ -88,12 +88,49 @@ def test_rows_and_deletes_follow_tags_that_were_renamed_at_the_center(
     assert pair.center(f"SELECT time, {columns} FROM m ORDER BY time") == [ROWS[1], NEW_ROW]
 
 
-def test_a_rename_that_the_center_has_no_record_of_stops_the_table(pair: LinkedClusters) -> None:
+def test_a_site_that_is_created_again_follows_a_tag_that_was_renamed_at_the_center(pair: LinkedClusters) -> None:
     rename(pair.center, "meter TO id")
     create_site_again(pair)
+    assert_continues(pair, "hall, id, kw")
+    assert [row[0] for row in pair.center("DESC m")] == ["time", "site", "hall", "id", "kw"]
+
+
+def test_a_renamed_tag_whose_name_was_reused_stops_a_site_that_is_created_again(pair: LinkedClusters) -> None:
+    rename(pair.center, "meter TO id")
+    pair.center("ALTER TABLE m ADD COLUMN meter TAG")
+    create_site_again(pair)
     assert_stops(pair, "have the tag 'id', but the edge sends 'meter'")
-    rename(pair.center, "id TO meter")
+    rename(pair.center, "meter TO unused", "id TO meter")
     assert_continues(pair)
+
+
+def add_south(pair: LinkedClusters, columns: str, row: str) -> ScriptedCluster:
+    south = pair.add_edge(11)
+    pair.add_site("south")
+    south(f"CREATE TABLE m ({columns})")
+    south(f"INSERT INTO m VALUES {row}")
+    pair.link(site="south", edge=south)
+    return south
+
+
+def test_a_new_site_follows_labels_that_were_renamed_at_the_center(pair: LinkedClusters) -> None:
+    pair.center("ALTER TABLE m ADD COLUMN model ATTRIBUTE")
+    rename(pair.center, "meter TO id", "model TO kind")
+    south = add_south(pair, "meter TAG, model ATTRIBUTE, kw DOUBLE", "(9, 'z', 'A1', 9.0)")
+    south("FLUSH LINK center")
+    assert pair.center("SELECT * FROM m WHERE time = 9") == [(9, "south", None, "z", 9.0, "A1")]
+    assert [row[1] for row in south("VERIFY LINK center")] == ["EQUAL"]
+
+
+@pytest.mark.parametrize(("columns", "category"), [("meter TAG, id TAG", "TAG"), ("meter STRING, id TAG", "FIELD")])
+def test_a_site_does_not_reuse_the_earlier_name_of_a_tag(pair: LinkedClusters, columns: str, category: str) -> None:
+    rename(pair.center, "meter TO id")
+    south = add_south(pair, columns, "(9, 'y', 'z')")
+    with pytest.raises(CallerError, match="add the column 'meter' there"):
+        south("FLUSH LINK center")
+    pair.center(f"ALTER TABLE m ADD COLUMN meter STRING {category}")
+    south("FLUSH LINK center")
+    assert pair.center("SELECT meter, id FROM m WHERE time = 9") == [("y", "z")]
 
 
 def test_the_tags_of_another_edge_are_matched_by_name(pair: LinkedClusters) -> None:
@@ -144,11 +181,7 @@ def test_a_field_that_was_renamed_at_the_center_is_sent_again(pair: LinkedCluste
 
 @pytest.mark.parametrize("is_north_first", [True, False])
 def test_renaming_a_conflicting_column_lets_both_sites_send(pair: LinkedClusters, is_north_first: bool) -> None:
-    south = pair.add_edge(11)
-    pair.add_site("south")
-    south("CREATE TABLE m (meter TAG, kw STRING)")
-    south("INSERT INTO m VALUES (9, 'a', 'high')")
-    pair.link(site="south", edge=south)
+    south = add_south(pair, "meter TAG, kw STRING", "(9, 'a', 'high')")
     with pytest.raises(CallerError, match="rename it at the center"):
         south("FLUSH LINK center")
     edges = [pair.edge, south] if is_north_first else [south, pair.edge]

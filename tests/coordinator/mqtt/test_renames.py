@@ -4,6 +4,7 @@ import pytest
 
 from iotdb_cluster.meta import MetaState
 from tests.coordinator.mqtt.fleet import T0, TABLE_FORMATS, Fleet
+from tests.support.line_protocol import send
 from tests.support.simulated_cluster import Trial
 
 
@@ -41,6 +42,38 @@ def test_lines_can_use_the_old_name_the_new_one_or_both(trial: Trial) -> None:
     fleet.add_field("site", "TAG")
     assert fleet.replay() == (2, 0, 0)
     assert fleet.rows("site, place")[4:] == [("e", "f")]
+
+
+@pytest.mark.parametrize("form", TABLE_FORMATS)
+def test_a_value_with_an_earlier_name_goes_where_it_went_before(trial: Trial, form: str) -> None:
+    fleet = Fleet(trial, form)
+    fleet.add_field("model", "ATTRIBUTE")
+    rename(fleet, "site", "place")
+    rename(fleet, "model", "kind")
+    assert fleet.publish({"a": 1.5, "model": "A1", "site": "roof"}, user="root") == ["stored"]
+    assert fleet.publish({"t": 1, "a": 2.5, "model": "A2"}) == ["stored"]
+    assert fleet.rows("place, kind, site__field") == [("north", "A2", "roof"), ("north", "A2", None)]
+    assert len(fleet.sql(f"DESC {fleet.table}")) == 6
+
+
+def test_a_renamed_attribute_takes_only_one_text_from_a_line(trial: Trial) -> None:
+    fleet = Fleet(trial, "lines")
+    fleet.add_field("model", "ATTRIBUTE")
+    rename(fleet, "model", "kind")
+    assert send(trial, 1, 'rooms model="A1",kind="A2"', fleet.name) == [1]
+    assert fleet.publish({"model": 7.5}, user="root") == ["stored"]
+    assert fleet.rows("kind, model__field") == [(None, 7.5)]
+
+
+def test_a_rule_with_both_names_of_a_tag_waits_for_the_second_column(trial: Trial) -> None:
+    fleet = Fleet(trial, "rule")
+    rename(fleet, "site", "unit2")
+    topic = f"{fleet.name}/{{site}}/{{unit2}}"
+    fleet.sql(f"CREATE OR REPLACE MQTT RULE {fleet.name} TOPIC '{topic}' INTO {fleet.table} WITH (time='ts')")
+    assert fleet.publish({"a": 1.5}, user="root") == ["kept"]
+    fleet.add_field("site", "TAG")
+    assert fleet.replay() == (1, 0, 0)
+    assert fleet.rows("site, unit2") == [("north", fleet.name)]
 
 
 def test_a_rule_follows_a_tag_that_takes_the_name_of_another(trial: Trial) -> None:
