@@ -7,6 +7,7 @@ files are copied.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass
@@ -47,14 +48,17 @@ from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.shards import ShardMap, SpreadPartition
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import RaftSnapshot
-from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.runtime.tasks import cancel_and_wait, gather_all
 from iotdb_cluster.storage import ShardId
+
+logger = logging.getLogger(__name__)
 
 OPEN_MS = 600_000  # includes flushing the group
 BARRIER_MS = 30_000
 READ_MS = 120_000
 POLL_MS = 100  # interval of the check whether a group has applied meta's decisions
 COPY_IDLE_MS_MAX = 600_000  # an unused copy is released after this; long, because the target's disk may be slow
+RENEWALS_PER_IDLE_LIMIT = 4
 COPIES_MAX = 32  # copies that a node provides at the same time
 PIECE_BYTES = 8 * MIB  # files are copied in pieces of this size, each of which is one object of a repository
 
@@ -107,6 +111,29 @@ async def read_piece(node: NodeContext, source: int, piece: FileRangeRequest) ->
         request = structs.replace(piece, offset=offset, length=min(SNAPSHOT_PIECE_BYTES, end - offset))
         buffers.append(unpack(await node.send(source, COPY_PIECE, request, READ_MS, Channel.SNAPSHOT))[1][0])
     return b"".join(buffers)
+
+
+@asynccontextmanager
+async def kept_pinned(node: NodeContext, copies: list[PinnedCopy]) -> AsyncIterator[None]:
+    """Keep the nodes from releasing copies that are not read for a long time during the block."""
+
+    async def renew(copy: PinnedCopy) -> None:
+        for _, path, _, _ in copy.listing.files[:1]:
+            try:
+                await read_piece(node, copy.node, FileRangeRequest(copy.listing.copy, 0, path, 0, 1, True))
+            except CallerError as error:  # if the copy is gone and still needed, its next read fails the backup
+                logger.warning("cannot keep the files of group %d pinned: %s", copy.group, error.message)
+
+    async def renew_all() -> None:
+        while True:
+            await asyncio.sleep(COPY_IDLE_MS_MAX / RENEWALS_PER_IDLE_LIMIT / 1000)
+            await gather_all(map(renew, copies))
+
+    renewals = asyncio.ensure_future(renew_all())
+    try:
+        yield
+    finally:
+        await cancel_and_wait(renewals)
 
 
 @dataclass(eq=False, repr=False)

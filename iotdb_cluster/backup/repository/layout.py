@@ -7,8 +7,9 @@ import errno
 import hashlib
 import logging
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 
 import msgspec
 import numpy as np
@@ -18,7 +19,8 @@ from crc32c import crc32c
 from iotdb_cluster.backup.archive import ArchivedFile, ArchiveIndex, checked_body, with_checksum
 from iotdb_cluster.backup.capture import PIECE_BYTES
 from iotdb_cluster.backup.full_copy import BACKUP_FILE
-from iotdb_cluster.backup.repository.stores import OBJECTS, RetryPolicy, open_store
+from iotdb_cluster.backup.repository.objects import ObjectFolder
+from iotdb_cluster.backup.repository.stores import OBJECT_NAME, RetryPolicy, is_shared, open_store
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.runtime.world import World
 
@@ -30,15 +32,16 @@ PENDING = "pending"  # snapshots that are being committed; they only protect the
 GENERATIONS = "generations"  # the highest name is the current generation, which every prune advances
 CORRUPT = "corrupt"  # the names of objects that failed a verification, and that backups must write again
 SPARES = "spares"  # second copies of snapshots and of their root objects, under the same names
-OBJECT_NAME = re.compile(r"[0-9a-f]{64}-([0-9]+)(\.[0-9a-f]+\.tmp)?")  # the SHA-256, and the generation
+INCOMPLETE_COPY = "If this repository is a copy, it may be incomplete: copy it again first"
 _SNAPSHOT_ID = re.compile(r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{8}")
 
 
 class BackupSnapshot(msgspec.Struct, frozen=True):
     """The root of a snapshot. `meta` and the `ArchiveIndex` of each group are compressed.
 
-    `sequence` orders snapshots without relying on clocks. `last_loss` is the meta index of the cluster's last accepted
-    data loss, after which log positions can repeat.
+    `sequence` orders snapshots even if a clock is wrong. It is at least `taken_ms`, which orders those that were added
+    to different copies of the repository. `last_loss` is the meta index of the cluster's last accepted data loss, after
+    which log positions can repeat.
     """
 
     id: str
@@ -80,9 +83,9 @@ class ObjectListing:
 
     def __init__(self, repository: Repository) -> None:
         self._corrupt = set(repository.store.names(CORRUPT))
-        listed = ((_key(name), size, is_archived) for name, size, is_archived in repository.store.listing(OBJECTS))
+        listed = ((_key(name), size, is_archived) for name, size, is_archived in repository.objects.listing())
         rows = np.fromiter(listed, [("key", np.uint64), ("size", np.int64), ("is_archived", np.bool_)])
-        rows = rows[rows["key"].argsort()]
+        rows = rows[np.lexsort((-rows["size"], rows["key"]))]  # of two copies, a search finds the longer one
         self._keys = rows["key"].copy()  # a search would copy a strided array each time
         self._sizes = rows["size"]
         self.archived_count = int(rows["is_archived"].sum())
@@ -117,6 +120,7 @@ class Repository:
         self.is_salvage = is_salvage
         self.is_new = False
         self.store = open_store(world, location, retries)
+        self.objects = ObjectFolder(self.store, is_nested=not is_shared(location))
 
         try:
             marker = self._get_record("", FORMAT_FILE)
@@ -140,7 +144,8 @@ class Repository:
         elif not is_salvage:
             raise CorruptData(
                 f"{location}/{FORMAT_FILE} is missing or corrupt, or was written by a newer release: "
-                "`restore --salvage` ignores this file, and `backup` writes it again if it is missing"
+                "`restore --salvage` ignores this file, and `backup` writes it again if it is missing. "
+                f"{INCOMPLETE_COPY}"
             )
 
     def for_salvage(self) -> Repository:
@@ -174,7 +179,7 @@ class Repository:
     def mark_corrupt(self, names: Iterable[str]) -> None:
         """Make the next backup that has the content of these objects write them again."""
         for name in names:
-            if self.store.durable_size(OBJECTS, name) is not None:
+            if self.objects.sizes(name):
                 self.store.put(CORRUPT, name, b"")
 
     def mark_corrupt_if_writable(self, names: Iterable[str]) -> None:
@@ -190,37 +195,25 @@ class Repository:
         """
         digest = hashlib.sha256(data).hexdigest()
         name = next((name for name in candidates if name.startswith(digest)), f"{digest}-{generation}")
-        size = self.store.durable_size(OBJECTS, name)
-        if size == len(data) and self.store.durable_size(CORRUPT, name) is None:
+        sizes = self.objects.sizes(name)
+        if set(sizes.values()) == {len(data)} and self.store.durable_size(CORRUPT, name) is None:
             return name, 0
-        self.store.put(OBJECTS, name, data)
-        if size is not None:
+        self.objects.put(name, data, sizes)
+        if sizes:
             self.store.delete(CORRUPT, name)
         return name, len(data)
 
     def get_object(self, name: str) -> bytes:
         try:
-            return self._get_checked(OBJECTS, name)
+            return _get_checked(name, self.objects.get, self.objects.paths_to_read(name))
         except CorruptData:
             if self.is_salvage:
                 with suppress(CorruptData):  # the original's error is the one to report
-                    return self._get_checked(SPARES, name)
+                    return self._get_spare(name)
             raise
 
-    def _get_checked(self, folder: str, name: str) -> bytes:
-        if not OBJECT_NAME.fullmatch(name):
-            raise CorruptData(f"{name!r} is not the name of an object")
-        try:
-            data = self.store.get(folder, name)
-        except FileNotFoundError:
-            raise CorruptData(f"object {name} is missing") from None
-        except OSError as error:
-            if error.errno != errno.EIO:  # a bad sector concerns only this object
-                raise
-            raise CorruptData(f"object {name} is corrupt: {error}") from None
-        if not name.startswith(hashlib.sha256(data).hexdigest()):
-            raise CorruptData(f"object {name} is corrupt: it does not match its checksum")
-        return data
+    def _get_spare(self, name: str) -> bytes:
+        return _get_checked(name, partial(self.store.get, SPARES), [name])
 
     def put_compressed(self, data: bytes, generation: int, candidates: Sequence[str]) -> tuple[ArchivedFile, int]:
         """Store metadata of any size, with a spare. Return its file, and the bytes written without the spare."""
@@ -264,7 +257,7 @@ class Repository:
                 continue
             spare = _parse_snapshot(name, self._get_record(SPARES, name)) if name in spares else None
             # Release 0.4.0 prunes a snapshot and its objects, but leaves the spares.
-            if data is None and (spare is None or self.store.durable_size(OBJECTS, spare.meta.parts[0]) is None):
+            if data is None and (spare is None or not self.objects.sizes(spare.meta.parts[0])):
                 continue
             if spare and self.is_salvage:
                 snapshots.append(spare)
@@ -276,7 +269,7 @@ class Repository:
         """Replace the missing and corrupt spares of a snapshot whose own metadata is intact."""
         for name in snapshot.root_objects:
             try:
-                self._get_checked(SPARES, name)
+                self._get_spare(name)
             except CorruptData:
                 self.store.put(SPARES, name, self.get_object(name))
         if _parse_snapshot(snapshot.id, self._get_record(SPARES, snapshot.id)) != snapshot:
@@ -285,6 +278,27 @@ class Repository:
     def unknown_snapshot(self, snapshot_id: str) -> CallerError:
         text = f"{self.location} has no snapshot {snapshot_id}: `iotdb nodetool backups` lists them"
         return CallerError(Status.ILLEGAL_PARAMETER, text)
+
+
+def _get_checked(name: str, get: Callable[[str], bytes], paths: Iterable[str]) -> bytes:
+    """Return the first intact copy of an object among those at `paths`. Raises CorruptData if there is none."""
+    if not OBJECT_NAME.fullmatch(name):
+        raise CorruptData(f"{name!r} is not the name of an object")
+    problem = "is missing"
+    for path in paths:
+        try:
+            data = get(path)
+        except FileNotFoundError:
+            continue
+        except OSError as error:
+            if error.errno != errno.EIO:  # a bad sector concerns only this copy
+                raise
+            problem = f"is corrupt: {error}"
+            continue
+        if name.startswith(hashlib.sha256(data).hexdigest()):
+            return data
+        problem = "is corrupt: it does not match its checksum"
+    raise CorruptData(f"object {name} {problem}")
 
 
 def _parse_snapshot(name: str, data: bytes | None) -> BackupSnapshot | None:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple
 
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.repository.layout import (
     CORRUPT,
-    OBJECT_NAME,
+    INCOMPLETE_COPY,
     PENDING,
     SNAPSHOTS,
     SPARES,
@@ -20,7 +20,7 @@ from iotdb_cluster.backup.repository.layout import (
     Repository,
 )
 from iotdb_cluster.backup.repository.locks import check_lock, locked
-from iotdb_cluster.backup.repository.stores import OBJECTS
+from iotdb_cluster.backup.repository.stores import OBJECT_NAME
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.nodetool import PruneResult
@@ -96,7 +96,7 @@ class Pruning:
                 kept, removed = await self._plan()
                 generation = await blocking(world, self._remove_snapshots, kept, removed, lock)
         # No later backup refers to these objects, so deleting them needs no lock and may take any time.
-        unused = await blocking(world, self._unused_objects, OBJECTS, generation)
+        unused = await blocking(world, lambda: self._unused_objects(repository.objects.names(), generation))
         self._job.begin_phase("measuring" if self._dry_run else "deleting", len(unused), "objects")
         await for_each(unused, self._delete)
         if not self._dry_run:
@@ -131,8 +131,8 @@ class Pruning:
             ]
         if unreadable:
             raise CorruptData(
-                "nothing was pruned, because corrupt snapshots would remain: `verify` shows what they lack, and a "
-                "new backup may repair them; otherwise remove them with "
+                "nothing was pruned, because incomplete or corrupt snapshots would remain: `verify` shows what they "
+                f"lack. {INCOMPLETE_COPY}. A new backup may also repair them. If neither helps, remove them with "
                 f"`prune --snapshot {' --snapshot '.join(unreadable)}`"
             )
         return [snapshot.id for snapshot in kept], removed
@@ -198,20 +198,20 @@ class Pruning:
         check_lock(self._repository, lock)
         return generation
 
-    def _unused_objects(self, folder: str, generation: int) -> list[str]:
-        matches = filter(None, map(OBJECT_NAME.fullmatch, self._repository.store.names(folder)))
-        return [match[0] for match in matches if int(match[1]) < generation and match[0] not in self._needed]
+    def _unused_objects(self, names: Iterable[str], generation: int) -> list[str]:
+        matches = filter(None, map(OBJECT_NAME.fullmatch, names))
+        return sorted({match[0] for match in matches if int(match[1]) < generation and match[0] not in self._needed})
 
     async def _delete(self, name: str) -> None:
-        world, store = self._repository.world, self._repository.store
-        size = await blocking(world, store.durable_size, OBJECTS, name)
-        if not self._dry_run:
-            await blocking(world, store.delete, OBJECTS, name)
-        self._freed_bytes += size or 0
+        world, objects = self._repository.world, self._repository.objects
+        for path, size in (await blocking(world, objects.sizes, name)).items():
+            if not self._dry_run:
+                await blocking(world, objects.delete, path)
+            self._freed_bytes += size
         self._job.done += 1
 
     def _remove_markers_and_spares(self, deleted: list[str], generation: int) -> None:
-        for name in self._unused_objects(SPARES, generation):
+        for name in self._unused_objects(self._repository.store.names(SPARES), generation):
             self._repository.store.delete(SPARES, name)
         for name in sorted(set(self._repository.store.names(CORRUPT)).intersection(deleted)):
             self._repository.store.delete(CORRUPT, name)

@@ -13,8 +13,10 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.runtime.world import World, make_durable_directories, replace_file
 
 OBJECTS = "objects"
+OBJECT_NAME = re.compile(r"[0-9a-f]{64}-([0-9]+)(\.[0-9a-f]+\.tmp)?")  # the SHA-256, and the generation
 LOCATION_CHARS_MAX = 800  # an S3 key has at most 1,024 bytes
-OUTAGE_S_MAX = 480  # per request of a job; below the time for which idle files stay pinned
+OUTAGE_S_MAX = 480  # per request of a job
+_SUBFOLDER = re.compile(r"[0-9a-f]{2}")
 _S3_LOCATION = re.compile(r"s3://([\w.-]{3,255})(?:/([^?#@]*))?", re.ASCII)
 
 
@@ -23,6 +25,7 @@ class ObjectStore(Protocol):
 
     All methods block and raise OSError. Only `get` fails for a missing object, with FileNotFoundError.
     `listing` yields each object's name, its size, and whether it is archived, so that it cannot be read at once.
+    In the folder `OBJECTS`, a name may begin with a subfolder.
     """
 
     def get(self, folder: str, name: str) -> bytes: ...
@@ -82,7 +85,7 @@ class DirectoryStore:
         self._directory = directory
 
     def _path(self, folder: str, name: str) -> str:
-        return posixpath.join(self._directory, folder, name[:2] if folder == OBJECTS else "", name)
+        return posixpath.join(self._directory, folder, name)
 
     def get(self, folder: str, name: str) -> bytes:
         with closing(self._files.open_read_only(self._path(folder, name))) as file:
@@ -109,10 +112,10 @@ class DirectoryStore:
     def names(self, folder: str) -> Iterator[str]:
         path = f"{self._directory}/{folder}"
         for name in self._files.list(path):
-            if folder != OBJECTS:
+            if folder != OBJECTS or OBJECT_NAME.fullmatch(name):
                 yield name
-            elif len(name) == 2:
-                yield from self._files.list(f"{path}/{name}")
+            elif _SUBFOLDER.fullmatch(name):  # file servers add files and directories of their own
+                yield from (f"{name}/{each}" for each in self._files.list(f"{path}/{name}") if each.startswith(name))
 
     def listing(self, folder: str) -> Iterator[tuple[str, int, bool]]:
         for name in self.names(folder):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import closing
+from contextlib import closing, nullcontext
 from datetime import UTC, datetime
 
 import msgspec
@@ -18,7 +18,7 @@ from iotdb_cluster.backup.archive import (
     index_shard,
     manifest_paths,
 )
-from iotdb_cluster.backup.capture import BARRIER_MS, Capture, PinnedCopy, read_piece
+from iotdb_cluster.backup.capture import BARRIER_MS, Capture, PinnedCopy, kept_pinned, read_piece
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.repository.layout import PENDING, SNAPSHOTS, SPARES, BackupSnapshot, Repository
 from iotdb_cluster.backup.repository.locks import check_lock
@@ -28,11 +28,13 @@ from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext, SpaceClaim
 from iotdb_cluster.cluster.transport.messages import BACKUP_STORE, StoreObject
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.backups import CompletedBackup
 from iotdb_cluster.storage import ShardId
 
-STORE_MS = 600_000  # for one object, including the wait for its turn
+# For one object, including the wait for its turn on a slow uplink. A node that hangs loses its connection much sooner.
+STORE_MS = 6 * HOUR_MS
 
 
 def cluster_id_of(state: MetaState) -> str:
@@ -121,13 +123,16 @@ class SnapshotWriter:
         self._generation = await blocking(world, repository.generation)
         uploads = await self._plan(capture)
         self._job.begin_phase("copying", sum(file.size for upload in uploads for file in upload.missing), "bytes")
-        await self._store_missing(uploads)
+        # An upload to S3 may be slow, but ends. A mount that hangs must not keep the files pinned forever.
+        async with kept_pinned(self._node, capture.copies) if is_shared(repository.location) else nullcontext():
+            await self._store_missing(uploads)
         (meta, *indexes), total = await blocking(world, self._store_metadata, capture, uploads)
         name = (
             f"{datetime.fromtimestamp(capture.taken_ms // 1000, UTC):%Y%m%dT%H%M%SZ}-{world.random.getrandbits(32):08x}"
         )
+        sequence = max(base.next_sequence, capture.taken_ms)
         snapshot = BackupSnapshot(
-            name, base.next_sequence, capture.taken_ms, cluster_id, last_loss, total, self._added_bytes, meta, indexes
+            name, sequence, capture.taken_ms, cluster_id, last_loss, total, self._added_bytes, meta, indexes
         )
         await blocking(world, self._commit, snapshot)
         return CompletedBackup(capture.taken_ms, name, repository.location, total, self._added_bytes)

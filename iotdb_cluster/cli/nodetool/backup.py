@@ -99,6 +99,8 @@ def _verify_report(result: nodetool.VerifyResult) -> list[str]:
     if more := result.missing_count - len(result.missing):
         lines.append(f"missing: {more} more, which `restore --salvage` lists")
     lines += [f"snapshot {name} is damaged, and needs `restore --salvage`" for name in result.corrupt_snapshots]
+    if not result.ok:
+        lines.append("if this repository is a copy, it may be incomplete: copy it again first")
     outcome = "all intact" if result.ok else f"{result.problem_count} missing or corrupt"
     size = format_size(result.bytes)
     lines.append(f"verified {result.snapshots} snapshots, {result.objects} objects, {size}: {outcome}")
