@@ -5,10 +5,12 @@ from __future__ import annotations
 import errno
 import logging
 import random
+import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
-from functools import partial
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import cached_property, partial
 from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -19,6 +21,7 @@ from botocore.config import Config
 from botocore.parsers import ResponseParserError
 
 from iotdb_cluster.common.backoff import Backoff
+from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.runtime.cancellation import interruption_point
 
 logger = logging.getLogger(__name__)
@@ -26,6 +29,10 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 # After an outage, a heartbeat must get through within one timeout and one pause, before its lock counts as stale.
 CONNECT_TIMEOUT_S, READ_TIMEOUT_S = 10, 20
+# The library also applies the first timeout to each write of 128 KiB, and starts the second before all data has left.
+SLOW_TIMEOUT_FACTOR = 6  # extends both for large uploads on a slow connection
+LARGE_UPLOAD_BYTES_MIN = 32 * KIB
+FAST_BYTES_MIN = 8 * MIB  # a connection is no longer slow if it sends this much per CONNECT_TIMEOUT_S
 _BACKOFF = Backoff(first_ms=100, longest_ms=4_000)
 CANCEL_POLL_S = 0.1
 ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")  # their objects must be retrieved before they can be read
@@ -65,11 +72,39 @@ _ADVICE = {
 }
 
 
+class _Turns:
+    """A lock that threads get in the order of their arrival. A cancelled job stops waiting for it."""
+
+    def __init__(self) -> None:
+        self._changed = threading.Condition()
+        self._queue = deque[object]()  # one entry per thread; the first holds the lock
+
+    @contextmanager
+    def take(self) -> Iterator[None]:
+        ticket = object()
+        try:
+            with self._changed:
+                self._queue.append(ticket)
+            while not self._wait_for(ticket):
+                interruption_point()
+            yield
+        finally:
+            with self._changed:
+                self._queue.remove(ticket)
+                self._changed.notify_all()
+
+    def _wait_for(self, ticket: object) -> bool:
+        with self._changed:
+            return self._changed.wait_for(lambda: self._queue[0] is ticket, CANCEL_POLL_S)
+
+
 class S3Store:
     """The objects below a prefix of a bucket, by folder and name. All methods block, and raise OSError.
 
     A request that fails for a transient reason is repeated for `retry_s`, or as often as AWS_MAX_ATTEMPTS allows.
     `on_outage` receives the reason for each wait, and "" when such a request ends. It is called on any thread.
+
+    After a large upload has timed out, such uploads run one at a time and with longer timeouts, until one is fast.
     """
 
     def __init__(self, bucket: str, prefix: str, retry_s: float, on_outage: Callable[[str], None]) -> None:
@@ -79,18 +114,32 @@ class S3Store:
         self._prefix = prefix
         self._retry_s = retry_s
         self._on_outage = on_outage
-        # The library's own retries cannot be cancelled, and do not cover the body of a response.
-        retries = {"mode": "standard", "total_max_attempts": 1}
-        config = Config(connect_timeout=CONNECT_TIMEOUT_S, read_timeout=READ_TIMEOUT_S, retries=retries)
+        self._is_slow = False
+        self._slow_turns = _Turns()
         try:
             session = botocore.session.get_session()
             self._attempts_max = int(session.get_config_variable("max_attempts") or 0)
-            self._client = boto3.Session(botocore_session=session).client("s3", config=config)
+            self._session = boto3.Session(botocore_session=session)
+            self._client = self._new_client(1)
         except _ERRORS as error:
             raise _as_os_error(error, f"s3://{bucket}/{prefix}") from None
         is_aws = (urlsplit(self._client.meta.endpoint_url).hostname or "").endswith(_AWS_DOMAINS)
         sends_checksums = session.get_config_variable("request_checksum_calculation") != "when_required"
         self._may_reject_checksums = sends_checksums and not is_aws
+
+    def _new_client(self, timeout_factor: int) -> Any:
+        config = Config(
+            connect_timeout=CONNECT_TIMEOUT_S * timeout_factor,
+            read_timeout=READ_TIMEOUT_S * timeout_factor,
+            # The library's own retries cannot be cancelled, and do not cover the body of a response.
+            retries={"mode": "standard", "total_max_attempts": 1},
+        )
+        return self._session.client("s3", config=config)
+
+    @cached_property
+    def _slow_client(self) -> Any:
+        """The client for uploads on a slow connection. Only the thread that has the turn may use it."""
+        return self._new_client(SLOW_TIMEOUT_FACTOR)
 
     def _key(self, folder: str, name: str) -> str:
         return "/".join(filter(None, (self._prefix, folder, name)))
@@ -98,16 +147,19 @@ class S3Store:
     def _request(self, key: str, send: Callable[[], T]) -> T:
         """Send a request until it succeeds or fails for good."""
         url = f"s3://{self._bucket}/{key}"
-        began_s = time.monotonic()
+        until_s = time.monotonic() + self._retry_s
         failures = 0
         reason = ""
         try:
             while True:
+                began_s = time.monotonic()
                 try:
                     return send()
                 except _ERRORS as error:
                     failures += 1
-                    is_last = failures == self._attempts_max or time.monotonic() - began_s >= self._retry_s
+                    # An attempt that outlasted every timeout was making progress, so that time is no outage.
+                    until_s += max(0.0, time.monotonic() - began_s - READ_TIMEOUT_S * SLOW_TIMEOUT_FACTOR)
+                    is_last = failures == self._attempts_max or time.monotonic() >= until_s
                     if is_last or not _is_transient(error):
                         raise _as_os_error(error, url, may_reject_checksums=self._may_reject_checksums) from None
                     if not reason:
@@ -130,7 +182,34 @@ class S3Store:
 
     def put(self, folder: str, name: str, data: bytes) -> None:
         key = self._key(folder, name)
-        self._request(key, partial(self._client.put_object, Bucket=self._bucket, Key=key, Body=data))
+        if len(data) < LARGE_UPLOAD_BYTES_MIN:  # locks and heartbeats must not wait for a turn
+            self._request(key, partial(self._client.put_object, Bucket=self._bucket, Key=key, Body=data))
+        else:
+            self._put_large(key, data)
+
+    def _put_large(self, key: str, data: bytes) -> None:
+        has_turn = False
+
+        def upload() -> None:
+            nonlocal has_turn
+            if self._is_slow and not has_turn:
+                turn.enter_context(self._slow_turns.take())
+                has_turn = True
+            client = self._slow_client if has_turn else self._client
+            began_s = time.monotonic()
+            try:
+                client.put_object(Bucket=self._bucket, Key=key, Body=data)
+            except _ERRORS:
+                # Timeouts are reported in many ways, also by servers and proxies, so the duration decides.
+                if time.monotonic() - began_s >= CONNECT_TIMEOUT_S and not self._is_slow:
+                    logger.warning("uploads to s3://%s time out, so they now run one at a time", self._bucket)
+                    self._is_slow = True
+                raise
+            if has_turn and len(data) * CONNECT_TIMEOUT_S >= FAST_BYTES_MIN * (time.monotonic() - began_s):
+                self._is_slow = False
+
+        with ExitStack() as turn:  # kept for the retries, or each waiting upload would prolong an outage
+            self._request(key, upload)
 
     def durable_size(self, folder: str, name: str) -> int | None:
         key = self._key(folder, name)
@@ -204,6 +283,8 @@ def _as_os_error(error: Exception, url: str, *, may_reject_checksums: bool = Fal
         advice = "check the scheme of AWS_ENDPOINT_URL, the server's certificate and AWS_CA_BUNDLE"
     elif isinstance(error, _NETWORK_ERRORS):
         advice = f"check that the server is running and reachable, and {_CHECK_ENDPOINT}"
+        if isinstance(error, exceptions.ConnectionClosedError | exceptions.ReadTimeoutError):
+            advice = f"the connection may be too slow or unstable; otherwise {advice}"
     elif _is_transient(error):
         advice = "the server is failing: try again when it has recovered"
     else:
