@@ -4,13 +4,11 @@ import random
 from collections import Counter
 from datetime import UTC
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.views.reads import RollupReads
-from iotdb_cluster.meta.levels import features_at
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.table_sql.execute.options import TableQueryOptions
 from iotdb_cluster.table_sql.parse.literals import split_statement
@@ -185,15 +183,13 @@ def test_tolerant_view_equals_its_query_and_the_model_after_late_rows_and_delete
         assert {(time, meter): kwh or 0 for time, meter, kwh, _ in stored} == expected
 
 
-def test_a_plain_counter_is_warned_about_and_a_tolerant_one_awaits_the_upgrade(trial: Trial, sql: SqlSession) -> None:
+def test_a_plain_counter_is_warned_about_but_not_a_tolerant_one() -> None:
     tables = MemoryTables().create("meters", "meter STRING TAG, kw DOUBLE")
     tolerant = CREATE_ENERGY.replace("(kw)", "(kw, rollover => 1000)")
     plans = [
         plan_rollup(text.partition(" AS ")[2], ParseContext(UTC), tables.table) for text in (CREATE_ENERGY, tolerant)
     ]
     assert [len(plan.warnings) for plan in plans] == [1, 0]
-    with patch.object(type(trial.state()), "features", features_at(9)):
-        refuses(sql, tolerant, "finish the upgrade")
 
 
 def test_a_pattern_in_where_must_not_match_a_field(sql: SqlSession) -> None:

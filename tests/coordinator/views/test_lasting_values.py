@@ -8,7 +8,6 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.coordinator.views.reads import RollupReads
-from iotdb_cluster.meta.levels import features_at
 from tests.coordinator.views.support import (
     HOUR,
     advance_clocks,
@@ -127,11 +126,9 @@ def test_view_follows_attributes_and_survives_renamed_and_clashing_columns(sql: 
     assert refreshed(sql) == [(0, "x", 6), (HOUR, "x", 6)]
 
 
-def test_unsuitable_definitions_are_refused_or_warned_about(trial: Trial, sql: SqlSession) -> None:
+def test_unsuitable_definitions_are_refused_or_warned_about(sql: SqlSession) -> None:
     refuses(sql, create(arguments="SIZE => 1h"), "needs a SIZE, and a MAX_AGE")
     refuses(sql, create().replace("window_start", "date_bin(1h, time)"), "GROUP BY window_start")
-    with patch.object(type(trial.state()), "features", features_at(9)):
-        refuses(sql, create(), "finish the upgrade")
     sql(f"ALTER TABLE meters SET PROPERTIES TTL={3 * HOUR}")
     assert "MAX_AGE" in sql.message(create())
 

@@ -9,8 +9,6 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.dialects.write_outcomes import outcome_of
-from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import features_at
 from iotdb_cluster.storage.read.device_scan import scan_devices
 from tests.support.line_protocol import DAY_NS, rejected_lines, send
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
@@ -106,7 +104,7 @@ def insert(trial: Trial, time_ns: int, value: int, field: str = "a") -> bool:
 def test_statement_corrects_a_row_whose_original_time_is_unknown(trial: Trial, is_marked: bool) -> None:
     assert send(trial, 1, "m a=1 0") == []  # stored like a row that 0.6.0 or an import has truncated
     if is_marked:
-        with patch.object(MetaState, "features", features_at(9)):
+        with patch("iotdb_cluster.coordinator.tables.fine_times.BY_STATEMENT", 0):  # as 0.7.0 stored them
             assert insert(trial, 9_000_001, 9)
             assert [insert(trial, 456, 1), insert(trial, 456, 2)] == [True, False]
         assert [insert(trial, 9_000_001, 8), insert(trial, 9_000_002, 7)] == [True, False]
