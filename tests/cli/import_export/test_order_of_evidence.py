@@ -203,10 +203,12 @@ def test_a_header_gives_the_unit_of_numbers_that_are_not_recent_unix_times(load,
         ("Time,Value,Time,Value", "{date} {clock},{value}"),
         ("Date,Time,Flow,Date,Time,Valve", "{date},{clock},{value}"),
         ("flow,flow_ts,valve,valve_ts", "{value},{unix:.0f}"),
+        ("Flow Time,Flow Value,Level Time,Level Value", "{date} {clock},{value:.2f}"),
+        ("Date,Time,Flow,Date,Time,Valve", "{date},{clock},{value:.2f}"),
     ],
 )
 def test_the_advice_for_a_time_column_per_signal_stores_each_at_its_own_times(load, header, form):
-    signals = [{f"08:0{minute}": minute + 0.5 for minute in range(5)}, {"08:00": 0, "16:45": 100}]
+    signals = [{f"08:0{minute}": minute + 0.5 for minute in range(5)}, {"08:00": 0, "16:45": 10}]
     flow, valve = (
         [
             form.format(date="2025-03-14", clock=clock, unix=ms(f"2025-03-14T{clock}"), value=v)
@@ -229,6 +231,66 @@ def test_the_advice_for_a_time_column_per_signal_stores_each_at_its_own_times(lo
             assert command in load(content, time=columns).warnings[0]
         points |= loaded.points
     assert list(points.values()) == [{ms(f"2025-03-14T{clock}"): v for clock, v in each.items()} for each in signals]
+
+
+SIGNAL_CELLS = {
+    "Flow Time": "2025-03-14 08:0{}",
+    "Flow Value": "1{}.25",
+    "Level Time": "2025-03-14 09:0{}",
+    "Level Value": "2{}.50",
+    "Level ts": "1741942{}00",
+    "Export Time": "2025-04-01 00:00",
+    "Flow Quality": "good",
+    "Date": "2025-03-14",
+    "Flow Clock": "08:0{}",
+    "Level Clock": "09:0{}",
+}
+
+
+@pytest.mark.parametrize(
+    ("header", "flow_time", "level_time"),
+    [
+        ("Flow Time;Flow Value;Level Time;Level Value", "Flow Time", "Level Time"),
+        ("Flow Time;Level Time;Flow Value;Level Value", "Flow Time", "Level Time"),
+        ("Flow Value;Level Value;Flow Time;Level Time", "Flow Time", "Level Time"),
+        ("Flow Time;Flow Value;Flow Quality;Level Time;Level Value;Export Time", "Flow Time", "Level Time"),
+        ("Flow Time;Flow Value;Level ts;Level Value", "Flow Time", "Level ts"),
+        ("Date;Flow Clock;Flow Value;Level Clock;Level Value", "Date,Flow Clock", "Date,Level Clock"),
+    ],
+)
+def test_no_option_moves_a_signal_to_the_times_of_another_silently(load, header, flow_time, level_time):
+    rows = (";".join(SIGNAL_CELLS[name].format(row) for name in header.split(";")) for row in range(3))
+    content = "\n".join([header, *rows])
+    own_column = level_time.split(",")[-1]
+    for rename in {}, {own_column: ""}, {own_column: "other"}:
+        (warning,) = load(content, time=tuple(flow_time.split(",")), rename=rename).warnings
+        assert f"column Level Value is not stored at the times of column {own_column}" in warning
+
+    points = {}
+    for command in warning.partition("once for each, with ")[2].split("; then with "):
+        time, *renamed = shlex.split(command)[1::2]
+        loaded = load(content, time=tuple(time.split(",")), rename=dict(text.split("=") for text in renamed))
+        assert (loaded.reasons, loaded.warnings) == ([], [])
+        points |= loaded.points
+    step_ms = 100_000 if level_time == "Level ts" else 60_000
+    start_ms = 1_741_942_000_000 if level_time == "Level ts" else ms("2025-03-14T09:00")
+    assert points["root.f.Flow_Value"] == {ms(f"2025-03-14T08:0{row}"): 10.25 + row for row in range(3)}
+    assert points["root.f.Level_Value"] == {start_ms + row * step_ms: 20.5 + row for row in range(3)}
+
+
+@pytest.mark.parametrize("first_levels", [",", "{time},7"], ids=["empty", "equal"])
+def test_times_that_differ_only_late_in_the_file_have_a_warning(load, first_levels):
+    rows = [f"{time},1,{first_levels.format(time=time)}" for time in range(1_741_942_000, 1_741_942_600)]
+    content = "\n".join(["flow_time,flow,level_time,level", *rows, "1741943000,1,1741943005,8"])
+    assert "column level is not stored at the times" in load(content, time=("flow_time",)).warnings[0]
+
+
+@pytest.mark.parametrize("header", ["start,end,a,b", "time,a,b,last_seen", "a,b,time,received_at"])
+def test_a_second_time_without_values_of_its_own_has_no_warning(load, header):
+    names = header.split(",")
+    row = ",".join("1.25" if len(name) == 1 else f"2025-03-14 08:0{index}" for index, name in enumerate(names))
+    for time in (name for name in names if len(name) > 1):
+        assert load(f"{header}\n{row}\n", time=(time,)).warnings == []
 
 
 def test_signals_with_equal_times_need_no_option(load):

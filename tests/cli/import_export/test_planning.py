@@ -157,13 +157,15 @@ def test_decimals_that_are_padded_with_zeros_are_numbers(tmp_path: Path) -> None
 
 
 def test_rejected_rows_are_reported_with_line_numbers(tmp_path: Path) -> None:
-    content = 'Time,Device,i(INT32),t(TEXT)\n1,root.e,1,"x\ny"\n2,root.e,2.5,y\n\n3,,3,z\n4,root.e,4\nsoon,root.e,5,z\n'
+    content = (
+        'Time,Device,i(INT32),t(TEXT)\n1,root.e,1,"x\ny"\n2,root.e,2.5,y\n\n3,,3,z\n4,root.e,4,a,b\nsoon,root.e,5,z\n'
+    )
     _, batch = read(tmp_path, content)
-    assert (batch.rows, batch.counts) == (5, ValueCounts(read=9, stored=2, rejected=7))
+    assert (batch.rows, batch.counts) == (5, ValueCounts(read=11, stored=2, rejected=9))
     assert [(rejection.line, rejection.record) for rejection in batch.refused] == [
         (4, "2,root.e,2.5,y"),
         (6, "3,,3,z"),
-        (7, "4,root.e,4"),
+        (7, "4,root.e,4,a,b"),
         (8, "soon,root.e,5,z"),
     ]
     assert batch.refused[0].reason == "Line '4', column 'root.e.i': '2.5' can't convert to 'INT32'"

@@ -49,6 +49,11 @@ _TIME_UNITS = {
     "ns": "ns|(?i:nsec|nanos|nanoseconds)",
 }
 _TIME_TOKEN = re.compile(r"(?:^|[_.@])(?:time|timestamp|ts|epoch|unix|zeit)(?:$|[_.]|[mun]?s$)")
+_TIME_HINT = re.compile(
+    r"(?:^|[\W_])(?:dt|ts|utc|gmt|epoch|unix|clock|moment|period|start|end|created|updated|logged|recorded"
+    r"|received|measured|observed|sampled|seen|fecha|hora|heure|data_?ora|tijd|czas|aika)(?:$|[\W_])"
+    r"|._(?:at|on)$|time|date|stamp|zeit|datum|时间|時間|時刻|日期|日時|время|дата"
+)
 
 
 class ColumnHeader(NamedTuple):
@@ -98,6 +103,12 @@ def is_time_header(text: str) -> bool:
 def mentions_time(text: str) -> bool:
     """Return whether a name such as `event_time` or `timestampMs` contains a word for time."""
     return _TIME_TOKEN.search(normalize_header(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", text))) is not None
+
+
+def suggests_time(text: str) -> bool:
+    """Return whether a name such as `Messzeit` or `sent_at` would suit a column of times. It may suit others too."""
+    words = normalize_header(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", text))
+    return _TIME_HINT.search(words) is not None
 
 
 def allows_numeric_times(text: str) -> bool:

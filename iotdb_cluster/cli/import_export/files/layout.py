@@ -6,8 +6,9 @@ import csv
 import re
 import sys
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 
 from iotdb_cluster.cli.import_export.files.headers import date_parts, parse_header, time_rank
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
@@ -58,6 +59,9 @@ class FileLayout:
     sample: list[list[str]]  # the first data records
     preamble: list[list[str]]  # the rows above the header
     units: Sequence[Sequence[str]] = ()  # the rows between the header and the data
+    unnamed: int = 0  # how many empty names were appended to the header; `header_fit` decides where they belong
+    quotes_first_fields: bool = False  # the header and the first record start with a quote
+    warning: str = ""  # set if the names may belong to other columns
 
     @property
     def width(self) -> int:
@@ -84,20 +88,51 @@ def detect_layout(text: str, options: Options) -> FileLayout:
     if fixed_separator is None and (_EXPORT_HEADER.match(text) or _TABLE_EXPORT.match(text)):
         fixed_separator = ","  # strings with line breaks can make another separator look more regular
     offset = len(hint[0].encode()) if hint else 0
-    best: tuple[tuple[float, int, int], CsvDialect, list[SampleRow]] | None = None
-    for separator in (fixed_separator,) if fixed_separator else (*_SEPARATORS, " "):
-        dialect = CsvDialect(separator)
-        rows = _sample_rows(text, dialect, offset)
-        widths = Counter(len(row.cells) for row in rows if not row.cells[0].startswith("#"))
-        width, count = max(widths.items(), key=lambda entry: (entry[1] * (entry[0] > 1), entry[0]), default=(0, 0))
-        score = round(count / max(1, widths.total()), 1), width, count
-        if width > 1 and (best is None or (score > best[0] and separator != " ") or best[0][0] < 0.5):
-            best = score, dialect, rows
-    if best is None:
+    splits = {
+        separator: _sample_rows(text, CsvDialect(separator), offset)
+        for separator in ((fixed_separator,) if fixed_separator else (*_SEPARATORS, " "))
+    }
+    separator = _choose_separator(splits, options)
+    if separator is None:
         if not text.strip():
             raise NoRecords("Empty file!")
         raise DataFileError("no separator was found: each line has one field; use --separator")
-    return _build_layout(best[1], best[2], text.encode(), options)
+    return _build_layout(CsvDialect(separator), splits[separator], text.encode(), options)
+
+
+def _choose_separator(splits: Mapping[str, list[SampleRow]], options: Options) -> str | None:
+    """Return the separator that gives most rows the same width, unless another one fits the header better."""
+    best, best_score = None, (0.0, 0, 0)
+    for separator, rows in splits.items():
+        widths = Counter(len(row.cells) for row in rows if not row.cells[0].startswith("#"))
+        width, count = max(widths.items(), key=lambda entry: (entry[1] * (entry[0] > 1), entry[0]), default=(0, 0))
+        score = round(count / max(1, widths.total()), 1), width, count
+        if width > 1 and (best_score[0] < 0.5 or (score > best_score and separator != " ")):
+            best, best_score = separator, score
+    if best is None:
+        return None
+
+    # If the records differ in width, the commas of decimals or the blanks in times can be more regular.
+    header = _splitting_header(splits[best], options)
+    is_regular = header is not None and best != " " and len(header.cells) == best_score[1]
+    fields_min = best_score[1] + 1 if is_regular else 0
+    for separator in (separator for separator in splits if separator != " "):
+        other = _splitting_header(splits[separator], options)
+        if other is not None and len(other.cells) >= fields_min and (header is None or other.line == header.line):
+            return separator
+    return best
+
+
+def _splitting_header(rows: list[SampleRow], options: Options) -> SampleRow | None:
+    """Return the header, or the names of an option, if it and most rows below it have several fields."""
+    if options.names:
+        header = SampleRow(options.skip_rows or 0, 0, 0, list(options.names))
+    elif not rows or (index := _find_header(rows, options)) is None:
+        return None
+    else:
+        header = rows[index]
+    are_split = [len(row.cells) > 1 for row in rows if row.line > header.line]
+    return header if len(header.cells) > 1 and 2 * sum(are_split) > len(are_split) else None
 
 
 def _sample_rows(text: str, dialect: CsvDialect, offset: int) -> list[SampleRow]:
@@ -114,6 +149,16 @@ def _sample_rows(text: str, dialect: CsvDialect, offset: int) -> list[SampleRow]
         if any(cell.strip() for cell in cells):
             rows.append(SampleRow(line, offset + start, offset + end, cells))
     return rows
+
+
+def looks_like_date(cell: str) -> bool:
+    """Return whether a cell starts with a date, or is a number that can be a Unix time."""
+    return _DATE.match(cell) is not None
+
+
+def looks_like_value(cell: str) -> bool:
+    """Return whether a cell is a number, a time or another value that would not be the name of a column."""
+    return _VALUE.match(cell) is not None
 
 
 def _is_header_like(row: SampleRow) -> bool:
@@ -150,7 +195,12 @@ def _build_layout(dialect: CsvDialect, rows: list[SampleRow], data: bytes, optio
         line = 1 + data.count(b"\n" if b"\n" in data else b"\r", 0, data_offset)
         body = rows[header_index + 1 :]
     cells = [other_row.cells for other_row in body]
-    return FileLayout(dialect, _fit_names(names, cells), text.rstrip("\r\n"), data_offset, line, cells, preamble, units)
+    width = _fitting_width(names, body, dialect)
+    unnamed = max(0, width - len(names))
+    names = names[:width] + [""] * unnamed
+    has_quotes = text.startswith('"') and bool(body) and data.startswith(b'"', body[0].offset)
+    header_line = text.rstrip("\r\n")
+    return FileLayout(dialect, names, header_line, data_offset, line, cells, preamble, units, unnamed, has_quotes)
 
 
 def _names_advice(rows: list[SampleRow]) -> str:
@@ -175,6 +225,7 @@ def _names_advice(rows: list[SampleRow]) -> str:
     if dates and dates[0] in matching(r"(?!\d{9})[^:]*\Z"):
         clocks += [index for index in packed if index == dates[0] + 1 and dates[0] in numbers]
         names = {dates[0]: "date", clocks[0]: "time"} if clocks else names
+    width = max(len(row.cells) for row in rows if row.line >= records[0].line)  # most may omit their last cells
     others = (f"x{number}" for number in range(1, width + 1))
     advice = "use --names " + ",".join(names.get(index) or next(others) for index in range(width))
     above = [row.cells for row in rows if row.line < records[0].line]
@@ -231,11 +282,10 @@ def _find_header(rows: list[SampleRow], options: Options) -> int | None:
         )
         best = best if numbered is None else numbered
     if best is None:  # a header that starts with the comment character
-        commented = [
-            row_index
-            for row_index, row in enumerate(rows)
-            if row.cells[0].startswith("#") and len(row.cells) == usual_width
-        ]
+        widths = {index: len(row.cells) for index, row in enumerate(rows) if row.cells[0].startswith("#")}
+        full_width = max((len(rows[index].cells) for index in uncommented), default=usual_width)
+        header_width = usual_width if usual_width in widths.values() else full_width
+        commented = [index for index, width in widths.items() if width == header_width]
         while len(commented) > 1 and commented[-2] == commented[-1] - 1 and _unit_count(rows[commented[-1]]):
             if _unit_count(rows[commented[-2]]) >= _unit_count(rows[commented[-1]]):
                 break
@@ -282,21 +332,21 @@ def _is_similar(first: SampleRow, second: SampleRow) -> bool:
     return any(left and left == right for left, right in zip(*forms, strict=True))
 
 
-def _fit_names(names: list[str], body: Sequence[Sequence[str]]) -> list[str]:
-    """Pad the header with empty names, or trim it, to the usual width of the data records."""
+def _fitting_width(names: list[str], body: Sequence[SampleRow], dialect: CsvDialect) -> int:
+    """Return the number of columns: that of the usual record, or of the names if the records omit their last cells."""
     if not body:
-        return names
-    width = Counter(map(len, body)).most_common(1)[0][0]
-    if width == len(names):
-        return names
-    if width == len(names) + 1:
-        is_empty = all(len(cells) < width or not cells[-1].strip() for cells in body)
-        return [*names, ""] if is_empty else ["", *names]
-    if width < len(names) and not any(names[width:]):
-        return names[:width]
-    if width > len(names) and all(not "".join(cells[len(names) :]).strip() for cells in body):
-        return names + [""] * (width - len(names))
-    raise DataFileError(
-        f"the header has {len(names)} fields but the records have {width}: use --skip-rows to give the number of "
-        "lines above the header, or --separator. If the file has several tables, split it"
-    )
+        return len(names)
+    width = Counter(len(row.cells) for row in body).most_common(1)[0][0]
+    if not any(names[width:]):
+        return width
+    counts = f"the header has {len(names)} fields but the records have {width}"
+    if dialect.separator == " ":
+        raise DataFileError(
+            f"{counts}, and blanks do not show which are missing: use --skip-rows {body[0].line - 1} and --names with "
+            "the names of those that they have, or separate the fields with commas"
+        )
+    for row, below in pairwise(body):
+        if len(row.cells) == len(below.cells) == width and _is_header_like(row) and not row.cells[0].startswith("#"):
+            raise DataFileError(f"{counts}: line {row.line} seems to start another table, so split the file there")
+    named = max(index + 1 for index, name in enumerate(names) if name)
+    return min(len(names), max(named, *(len(row.cells) for row in body)))

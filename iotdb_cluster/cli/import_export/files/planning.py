@@ -19,6 +19,7 @@ from iotdb_cluster.cli.import_export.files.day_rows import with_row_per_interval
 from iotdb_cluster.cli.import_export.files.formats.base import InputFile
 from iotdb_cluster.cli.import_export.files.formats.delimited import BackslashQuotes
 from iotdb_cluster.cli.import_export.files.formats.registry import open_table
+from iotdb_cluster.cli.import_export.files.header_fit import fit_header
 from iotdb_cluster.cli.import_export.files.headers import declared_categories, parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputTable, ProgressCallback
 from iotdb_cluster.cli.import_export.files.inputs import stem_of
@@ -45,7 +46,7 @@ from iotdb_cluster.cli.import_export.files.plan import (
 )
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
 from iotdb_cluster.cli.import_export.files.redundant_columns import redundancy_candidates
-from iotdb_cluster.cli.import_export.files.signal_times import check_signal_times
+from iotdb_cluster.cli.import_export.files.signal_times import check_signal_times, compared_time_columns, find_signals
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource
 from iotdb_cluster.cli.import_export.files.stated_orders import DateComparison, unusual_order_warning
 from iotdb_cluster.cli.import_export.files.survey import FileSurvey
@@ -98,6 +99,7 @@ def plan_file(
 
     def plan(file: InputFile) -> ImportPlan:
         table = open_table(file)
+        table = replace(table, layout=fit_header(table.layout, options, existing or {}))
         names = shared or ColumnNames()
         starts_table = existing is not None and not existing and names.is_empty
         planner = _rewritten_planner(table, options, existing, names)
@@ -219,6 +221,13 @@ class _Planner:
     def _shapes(self) -> list[CellShape]:
         return classify_columns(self.layout)
 
+    @cached_property
+    def _other_times(self) -> dict[int, int]:
+        """The columns that may be the time of only some values; see `compared_time_columns`."""
+        if self.is_export or declared_categories(self.layout.names):
+            return {}
+        return compared_time_columns(find_signals(self.layout, self._shapes), self.time.indexes)
+
     @property
     def formulas(self) -> bool:
         return self.table.is_csv and self.options.formula_escape
@@ -326,15 +335,22 @@ class _Planner:
         ]
         formats.check_units([index for index in numeric if index not in self.types])
 
-        warnings = [time_reader.order_choice.warning] if time_reader.order_choice else []
+        warnings = [self.layout.warning, time_reader.order_choice.warning if time_reader.order_choice else ""]
+        if survey.first_filled_line is not None:
+            warnings.append(
+                f"line {survey.first_filled_line} is the first with fewer fields than the table has columns; "
+                "the last cells of such rows are taken to be empty"
+            )
         if not self.options.time_format:
             warnings.append(unusual_order_warning(self.layout, self.time.indexes))
         warnings.append(time_unit_warning(survey, time_reader.rule, self.options))
         if self.time.zone is None and (time_reader.is_local or survey.time_evidence.without_zone):
             warnings.append(self._zone.warning)
-        if not (self.is_export or declared_categories(self.layout.names)):
+        if differing := self._other_times.keys() - survey.equal_times.keys() - survey.redundant.keys():
             stored = {target.column_index for target in targets}
-            warnings.append(check_signal_times(self.layout, self._shapes, self.time.indexes, stored, self.options))
+            warnings.append(
+                check_signal_times(self.layout, self._shapes, self.time.indexes, stored, differing, self.options)
+            )
         warnings += [self.time_warning, survey.skipped_time, survey.day_end, *formats.warnings(numeric, self.types)]
         return tuple(filter(None, warnings))
 
@@ -371,6 +387,7 @@ class _Planner:
             repeats,
             first_cells,
             other_dates,
+            self._other_times,
             parsed,
         )
 

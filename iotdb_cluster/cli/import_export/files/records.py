@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from itertools import islice
 from typing import Any, NamedTuple
@@ -65,6 +65,7 @@ class RecordBlock:
     data: bytes
     line: int
     dialect: CsvDialect
+    first_filled_line: int | None = None  # see `short_records`
 
     @cached_property
     def line_end(self) -> bytes:
@@ -72,7 +73,7 @@ class RecordBlock:
 
     def cells(self, width: int) -> PartCells:
         """Split the records into `width` columns of strings. An empty unquoted field is null."""
-        return _split_cells(self, width)
+        return replace(_split_cells(self, width), first_filled_line=self.first_filled_line)
 
     def head(self, size: int = 1 << 16) -> RecordBlock:
         """Return a block of the records within the first `size` bytes, or the whole block if none is that short."""
@@ -142,17 +143,34 @@ def without_quote_padding(record: str, separator: str) -> str:
     return _patterns(separator).quoted.sub(rb'"\1"', record.encode()).decode() if '"' in record else record
 
 
-def _mark_quoted_fields(data: bytes, separator: str) -> bytes:
-    """Return the records with `QUOTE_MARK` inserted at the start of each quoted field."""
+def outside_quotes(data: bytes, separator: str, offsets: Int64Array) -> Int64Array:
+    """Return those of the offsets that are not within a quoted field."""
+    if b'"' not in data:
+        return offsets
     text = np.frombuffer(data, np.uint8)
     quotes = np.flatnonzero(text == ord('"'))
+    if _opening_quotes(text, quotes, separator) is None:
+        quotes = np.array([match.span(1) for match in _patterns(separator).quoted.finditer(data)], np.int64).ravel()
+    return offsets[np.searchsorted(quotes, offsets, side="right") % 2 == 0]
+
+
+def _opening_quotes(text: Any, quotes: Int64Array, separator: str) -> Int64Array | None:
+    """Return the quotes that start a field. Return None if one is inside an unquoted field, or next to padding."""
     opening = quotes[::2]
     opening = opening[np.concatenate(([True], opening[1:] != quotes[1:-1:2] + 1))]  # not the second half of a `""`
     before = text[opening[opening > 0] - 1]
     closing = quotes[1::2]
     neighbors = np.concatenate((before, text[closing[closing < len(text) - 1] + 1]))
     if len(quotes) % 2 or not np.isin(neighbors, np.frombuffer(separator.encode() + b'"\r\n', np.uint8)).all():
-        # Slow path for a quote inside an unquoted field, or blanks around a quoted field.
+        return None
+    return opening
+
+
+def _mark_quoted_fields(data: bytes, separator: str) -> bytes:
+    """Return the records with `QUOTE_MARK` inserted at the start of each quoted field."""
+    text = np.frombuffer(data, np.uint8)
+    opening = _opening_quotes(text, np.flatnonzero(text == ord('"')), separator)
+    if opening is None:  # much slower
         return _patterns(separator).quoted.sub(b'"' + QUOTE_MARK.encode() + rb'\1"', data)
     marked = np.full(len(text) + len(opening), ord(QUOTE_MARK), np.uint8)
     is_original = np.ones(len(marked), np.bool_)
@@ -178,6 +196,7 @@ class PartCells:
     rows: list[int] | None
     encoded: Mapping[int, Any] = field(default_factory=dict)  # some columns again, as dictionary arrays
     times: Int64Array | None = None  # if they are already parsed; see `parsed_parts`
+    first_filled_line: int | None = None  # the first record that omits its last cells
 
     def record_of(self, row: int) -> int:
         return row if self.rows is None else self.rows[row]

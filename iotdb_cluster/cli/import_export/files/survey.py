@@ -28,7 +28,7 @@ from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagColumns, TagKey, group_rows
 from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, TimeReader
 from iotdb_cluster.cli.import_export.files.times import TimeEvidence, add_time_evidence
-from iotdb_cluster.cli.import_export.files.values import CellFormat
+from iotdb_cluster.cli.import_export.files.values import CellFormat, trim_cells
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 
@@ -80,6 +80,7 @@ class FileSurvey:
     redundant: dict[int, RedundantColumn]  # columns are removed when they turn out not to be redundant
     suspects: dict[int, dict[TagKey, str]]  # columns that may be tags, with their first cell for each key
     other_dates: dict[int, DateComparison]  # the columns that may show the order of the time's dates
+    equal_times: dict[int, int]  # columns of other times, while their cells equal those of this column of the time
     parsed: ParsedParts | None  # receives the parts
     varying: dict[int, tuple[str, str]] = field(default_factory=dict)  # suspects with two cells for one key
     columns: dict[int, ColumnEvidence] = field(default_factory=dict)
@@ -88,6 +89,7 @@ class FileSurvey:
     hour_evidence: DayHourEvidence = field(default_factory=DayHourEvidence)
     skipped_time: str = ""  # see `TimeReader.skipped_time`
     day_end: str = ""  # see `day_end_warning`
+    first_filled_line: int | None = None  # see `short_records`
     keys: dict[TagKey, int] = field(default_factory=dict)  # numbered in order of appearance
     spans: TimeSpans = field(default_factory=TimeSpans)
     # by the first line of a part, if there are any
@@ -138,6 +140,7 @@ class FileSurvey:
             self.parsed.keep(part.line, cells, times, self.time.all_indexes, numbers)
         for index in self.suspects.keys() - self.varying.keys():
             self._check_suspect(index, cells)
+        self.first_filled_line = self.first_filled_line or cells.first_filled_line
         self.rows += len(key_numbers) + len(cells.malformed)
 
     def _add_times(
@@ -155,6 +158,11 @@ class FileSurvey:
             index: repeat
             for index, repeat in self.redundant.items()
             if repeat.is_still_redundant(cells.columns[index], strings)
+        }
+        self.equal_times = {
+            index: other
+            for index, other in self.equal_times.items()
+            if _repeats(cells.columns[index], cells.columns[other])
         }
         if self.time_reader is None:
             return None
@@ -178,6 +186,12 @@ class FileSurvey:
             if first != cell:
                 self.varying[index] = first, cell
                 return
+
+
+def _repeats(column: Any, other: Any) -> bool:
+    """Return whether each cell of a column is blank or has the text of the other column's."""
+    cells, other_cells = (pc.fill_null(trim_cells(each), "") for each in (column, other))
+    return not pc.any(pc.and_(pc.not_equal(cells, ""), pc.not_equal(cells, other_cells))).as_py()
 
 
 def _converts_exactly(numbers: Any, cells: Any) -> bool:

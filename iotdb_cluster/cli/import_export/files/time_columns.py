@@ -13,6 +13,7 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
     is_unix_time,
     resolve_column,
     sample_cells,
+    time_option,
 )
 from iotdb_cluster.cli.import_export.files.headers import (
     allows_numeric_times,
@@ -26,7 +27,7 @@ from iotdb_cluster.cli.import_export.files.headers import (
 )
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
-from iotdb_cluster.cli.import_export.files.signal_times import find_signals, signal_advice
+from iotdb_cluster.cli.import_export.files.signal_times import are_stated_signals, find_signals, signal_advice
 from iotdb_cluster.tables.catalog import Category
 
 
@@ -63,8 +64,8 @@ def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: 
     if named_time is not None and named_time not in guessed and shapes[named_time] is not CellShape.TIME_OF_DAY:
         if guessed and not date and not (len(guessed) > 2 and shapes[named_time] is CellShape.OTHER):
             raise DataFileError(
-                f"both {names[named_time]} and {names[guessed[0]]} may be the time of the row: "
-                f"use --time '{names[named_time]}' or --time '{','.join(names[index] for index in guessed)}'"
+                f"both {names[named_time]} and {names[guessed[0]] or f'column {guessed[0] + 1}'} may be the time of "
+                f"the row: use {time_option(layout, [named_time])} or {time_option(layout, guessed)}"
             )
         return TimeChoice(guessed or (named_time,), warning)
 
@@ -87,9 +88,12 @@ def _guess_time_columns(
     names = layout.names
     full = [index for index in range(layout.width) if has_full_times(layout, shapes, index)]
     if len(full) > 1:
-        advice = f"select the time column, such as --time '{names[full[0]]}'"
-        if signals := find_signals(layout, shapes):
+        signals = find_signals(layout, shapes)
+        advice = f"select the time column, such as {time_option(layout, full[:1])}"
+        if signals:
             advice = f"select one for all values, or if each signal has its own, {signal_advice(layout, signals)}"
+        if are_stated_signals(layout, shapes, signals):
+            advice = f"each signal has its own time column, so {signal_advice(layout, signals)}"
         raise DataFileError(f"{', '.join(names[index] for index in full)} all contain times: {advice}")
     if full:
         return TimeChoice(tuple(full))

@@ -12,6 +12,7 @@ from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTa
 from iotdb_cluster.cli.import_export.files.layout import detect_layout
 from iotdb_cluster.cli.import_export.files.options import Options
 from iotdb_cluster.cli.import_export.files.records import RECORD_BYTES_MAX, RecordBlock, read_blocks
+from iotdb_cluster.cli.import_export.files.short_records import ShortRecordFiller
 from iotdb_cluster.cli.import_export.files.sources import (
     SAMPLE_BYTES,
     CsvQuoting,
@@ -61,6 +62,7 @@ def _text_table(source: InputSource | TemporaryCopy, coding: TextCoding, options
     watch_quotes = coding.quoting is CsvQuoting.STANDARD and options.quoting is None
 
     def parts(progress: ProgressCallback) -> Iterator[InputPart]:
+        filler = ShortRecordFiller(layout)
         with closing(TextReader(source.path, coding)) as reader:
             for block in read_blocks(reader, layout.dialect, layout.offset, layout.line):
                 if watch_quotes and has_backslash_style(block.data):
@@ -68,7 +70,7 @@ def _text_table(source: InputSource | TemporaryCopy, coding: TextCoding, options
                 progress(reader.raw_bytes)
                 if header and _contains(block.data, header):  # concatenated files
                     block = RecordBlock(repeated_header.sub(b"", block.data), block.line, block.dialect)
-                yield block
+                yield filler.fill(block)
 
     format_notes = [f"separated by {_SEPARATORS.get(separator, separator)}"]
     if not coding.encoding.startswith("utf-8"):

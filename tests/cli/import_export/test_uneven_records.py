@@ -1,0 +1,195 @@
+"""Files whose records have more or fewer fields than their header."""
+
+import csv
+import io
+import random
+import re
+import shlex
+from datetime import UTC, datetime
+
+import pytest
+
+from iotdb_cluster.cli.import_export.files import records
+from iotdb_cluster.cli.import_export.files.options import DataFileError
+from tests.cli.import_export.import_database import write_lines
+
+START_S = 1_773_532_800
+TIMES = [START_S * 1000, (START_S + 3600) * 1000]
+READINGS = {
+    "root.f.temp": dict(zip(TIMES, (20.5, 20.6), strict=True)),
+    "root.f.rh": dict(zip(TIMES, (41, 42), strict=True)),
+}
+
+
+def stamp(time_s):
+    return f"{datetime.fromtimestamp(time_s, UTC):%Y-%m-%d %H:%M}"
+
+
+def two_rows(header, form):
+    """Return a file with `READINGS` in the place of `{v}`."""
+    rows = (
+        form.format(n=row + 1, t=stamp(time // 1000), unix=time // 1000, v=values).replace(
+            "@", stamp(time // 1000)[11:]
+        )
+        for row, (time, values) in enumerate(zip(TIMES, ("20.5,41", "20.6,42"), strict=True))
+    )
+    return "\n".join([header, *rows, ""])
+
+
+def advised_options(message):
+    """Return the options of each `--names` that a message advises."""
+    advice = re.findall(r"--skip-rows (\d+) --names ('[^']*'|[^\s;]+)", message)
+    return [{"skip_rows": int(lines), "names": tuple(shlex.split(names)[0].split(","))} for lines, names in advice]
+
+
+def readings(loaded):
+    return {path: loaded.points.get(path) for path in READINGS}
+
+
+@pytest.mark.parametrize(
+    ("header", "form"),
+    [
+        ("created_at,temp,rh", "{t},{v},3.6"),
+        ("time,temp,rh", "{t},{v},3.6"),
+        ("time,temp,rh", "{unix},{v},3.6,"),
+        ("time,temp,rh", "{t},{v},3.6,7,on"),
+        ("time,wh,temp,rh", "{t},123456{n},{v},3.6"),
+        ("time,wh,temp,rh", "{t},123456789{n},{v},3.6"),
+        ("no,time,temp,rh", "{n},{t},{v},3.6"),
+        ("date,time,temp,rh", "2026-03-15,@,{v},3.6"),
+        ("Messzeit,temp,rh", "{t},{v},3.6"),
+        ('"TIMESTAMP","temp","rh"', '"{t}",{v},3.6'),
+    ],
+)
+def test_a_named_time_shows_that_the_last_columns_lack_their_names(load, header, form):
+    loaded = load(two_rows(header, form))
+    number = header.count(",") + 2
+    assert readings(loaded) == READINGS
+    assert loaded.values[f"root.f.column_{number}"] == [3.6, 3.6]
+    assert f"--rename {number}=NAME" in loaded.warnings[0]
+    assert load(two_rows(header, form), rename={str(number): "volts"}).values["root.f.volts"] == [3.6, 3.6]
+
+
+@pytest.mark.parametrize(
+    ("header", "form", "warnings"),
+    [
+        ('"time","temp","rh"', '"{n}",{t},{v}', 0),
+        ("time,temp,rh", "{n},{unix},{v}", 0),
+        ('"Messung","temp","rh"', '"{n}",{t},{v}', 0),
+        ('"time","temp","rh","note"', '"{n}",{t},{v},', 0),
+        ("time,temp,rh", "2026-03-15,@,{v}", 0),
+        ("Messung,temp,rh", "{n},{t},{v}", 1),
+        ('"temp","rh"', '"{t}",{v}', 1),
+        ("temp,rh", "{t},{v}", 1),
+    ],
+)
+def test_an_unnamed_first_column_has_a_warning_only_if_it_is_a_guess(load, header, form, warnings):
+    loaded = load(two_rows(header, form))
+    assert (loaded.points, len(loaded.warnings)) == (READINGS, warnings)
+    for warning in loaded.warnings:
+        confirmed = load(two_rows(header, form), **advised_options(warning)[1])
+        assert (confirmed.points, confirmed.warnings) == (READINGS, [])
+
+
+@pytest.mark.parametrize(
+    ("header", "form", "choice"),
+    [
+        ("x,temp,rh", "{t},{v},3.6,7", 0),
+        ('"sent_at","temp","rh"', '"{t}",{v},3.6', 0),
+        ("site,x,temp,rh", "north,{t},{v},3.6", 0),
+        ("temp,rh", "north,{t},{v}", 1),
+    ],
+)
+def test_without_evidence_import_asks_where_the_names_belong(load, header, form, choice):
+    content = "Logger 7\n" + two_rows(header, form)
+    with pytest.raises(DataFileError, match="if the names start at the first column") as error:
+        load(content)
+    loaded = load(content, **advised_options(str(error.value))[choice])
+    assert (readings(loaded), loaded.reasons, loaded.warnings) == (READINGS, [], [])
+
+
+@pytest.mark.parametrize(
+    ("content", "cause"),
+    [
+        (two_rows("time,temp,rh", "{t},20,5,41"), "decimal commas"),
+        (two_rows("time,temp,rh", "2026-03-15,@,{v},3.6"), "share a name"),
+        (two_rows("date,time,temp,rh", "{t},{v}"), "unclear which they lack"),
+        (two_rows("no,time,temp,rh", "{t},{v}"), "unclear which they lack"),
+        ("time temp rh\n1773532800 20.5 41\n1773532801 42\n1773532802 43\n", "blanks do not show"),
+        (two_rows("time,temp,rh", "{t},{v}") * 2 + two_rows("time,kw", "{t},1") * 3, "another table"),
+    ],
+)
+def test_values_that_may_be_out_of_place_are_not_imported(load, content, cause):
+    with pytest.raises(DataFileError, match=cause):
+        load(content)
+
+
+def test_the_existing_table_shows_which_column_lacks_its_name(db):
+    db.create("(temp DOUBLE, rh DOUBLE)")
+    db.load_table(write_lines("a.csv", "x,temp,rh", "2026-03-15T00:00Z,20.5,41,3.6"))
+    assert "warning" not in db.load_table(write_lines("b.csv", "temp,rh", "2026-03-15T01:00Z,20.6,42"))
+    assert db.select("time, temp, rh, column_4") == [(TIMES[0], 20.5, 41, 3.6), (TIMES[1], 20.6, 42, None)]
+
+
+@pytest.mark.parametrize("seed", range(24))
+def test_omitted_last_cells_are_empty(load, monkeypatch, seed):
+    rng = random.Random(seed)
+    monkeypatch.setattr(records, "BLOCK_BYTES", rng.choice([700, 1 << 20]))
+    separator, line_end = rng.choice(",;\t|"), rng.choice(["\n", "\r\n", "\r"])
+    decimal = "." if separator == "," else rng.choice(".,")
+    names = [f"v{index}" for index in range(rng.randint(2, 6))]
+    names.insert(rng.randrange(len(names) + 1), "note")
+    weights = [rng.choice([1, 1, 20]) for _ in names]
+    text, expected = io.StringIO(), {}
+    writer = csv.writer(text, delimiter=separator, lineterminator=line_end)
+    writer.writerow(["time", *names])
+    for time_s in range(START_S, START_S + 60 * 60, 60):
+        (count,) = rng.choices(range(1, len(names) + 1), weights)
+        cells = [stamp(time_s)]
+        for name in names[:count]:
+            value = rng.choice(["ok", f"a{separator}b", 'a "b"']) if name == "note" else rng.randrange(999) + 0.5
+            expected.setdefault(f"root.f.{name}", {})[time_s * 1000] = value
+            cells.append(str(value).replace(".", decimal))
+        writer.writerow(cells)
+    loaded = load(text.getvalue())
+    assert (loaded.points, loaded.reasons) == (expected, [])
+    assert "fewer fields" in loaded.warnings[0]
+
+
+@pytest.mark.parametrize("header", ["time,temp,rh,volts", "#time,temp,rh,volts", "time,temp,rh,volts,"])
+def test_short_records_need_no_final_line_break(load, header):
+    loaded = load(two_rows(header, "{t},{v}").replace("\n", "\n2026-03-14 00:00,,,3.6\n", 1).rstrip())
+    assert (readings(loaded), loaded.values["root.f.volts"], loaded.reasons) == (READINGS, [3.6], [])
+    assert "line 3 is the first" in loaded.warnings[0]
+
+
+@pytest.mark.parametrize(
+    "tail",
+    [
+        "2026-03-16 00:00,2",
+        "Total,41.1\n",
+        "2026-03-16 00:00,Logger restarted\n",
+        "time,kw\n2026-03-16 00:00,7.5\n",
+    ],
+    ids=["cut off", "footer", "event", "another table"],
+)
+def test_short_lines_that_are_not_readings_are_rejected(load, tail):
+    loaded = load(two_rows("time,temp,rh", "{t},{v}") + tail)
+    assert (loaded.points, len(loaded.reasons)) == (READINGS, len(tail.splitlines()))
+
+
+def test_a_rare_short_record_is_taken_for_a_damaged_one(load):
+    rows = [f"{START_S + row},20.5,41" for row in range(200)]
+    rows[50] = rows[50][:12]
+    loaded = load("\n".join(["time,temp,rh", *rows, ""]))
+    assert loaded.values["root.f.temp"] == [20.5] * 199
+    assert loaded.reasons == ["Line '52': 2 fields where the header has 3"]
+    assert load(f"time,temp,rh\n{rows[50]}\n").values == {"root.f.temp": [2]}  # as in FILE.failed
+
+
+@pytest.mark.parametrize("header", ["time\ttemp\tnote", "time\ttemp\tnote, if any"])
+def test_decimal_commas_do_not_become_the_separator_of_uneven_records(load, header):
+    rows = [f"{stamp(START_S + 60 * row)}\t2{row},5\tok" + "\tx" * (row % 4 == 3) for row in range(8)]
+    loaded = load("\n".join([header, *rows]))
+    assert loaded.values["root.f.temp"] == [20.5 + row for row in range(8) if row % 4 != 3]
+    assert len(loaded.reasons) == 2
