@@ -142,7 +142,7 @@ def test_showing_more_rows_repeats_only_the_displayed_query(page: Any, port: int
     page.get_by_role("link", name="Query").click()
     field = page.get_by_label("SQL")
     field.fill("INSERT INTO root.x.d(v) VALUES (1); SELECT t FROM root.plant.boiler1")
-    field.press("Control+Enter")
+    field.press("Control+Shift+Enter")
     page.get_by_text("iotdb export --dialect current").wait_for()
     field.fill("DELETE FROM root.x.d.v")
     page.get_by_label("Database").select_option("information_schema")
@@ -164,6 +164,9 @@ def test_passwords_reach_neither_the_url_nor_the_history(page: Any) -> None:
     ):
         field.fill(text)
         field.press("Control+Enter")
+        if text.startswith(("ALTER", "CREAT ")):
+            page.get_by_role("button", name="Run anyway").click()
+            page.locator(".outcomes").get_by_text(text[:6]).first.wait_for()
         page.locator(".answer:not(.busy)").wait_for()
         assert "secret-18" not in page.evaluate("location.href + JSON.stringify(localStorage)")
     assert "SHOW VERSION" in page.evaluate("JSON.stringify(localStorage)")
@@ -191,7 +194,7 @@ def test_console_runs_statements_in_table_database(page: Any, port: int) -> None
     page.get_by_label("Database").select_option("site")
     field = page.get_by_label("SQL")
     field.fill("CREATE TABLE t (d TAG, v INT32); INSERT INTO t VALUES (1, 'a', 4711); SELECT v + 1 AS next FROM t")
-    field.press("Control+Enter")
+    field.press("Control+Shift+Enter")
     page.locator(".rows").get_by_text("4712", exact=True).wait_for()
     assert "next" in page.locator(".rows").inner_text()
 

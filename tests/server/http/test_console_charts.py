@@ -136,7 +136,7 @@ def mean_and_range(devices: Iterable[int], tick: int) -> list[Any]:
 
 def run(page: Any, sql: str) -> None:
     page.get_by_label("SQL").fill(sql)
-    page.get_by_label("SQL").press("Control+Enter")
+    page.get_by_label("SQL").press("Control+Shift+Enter")
     page.locator(".answer:not(.busy)").wait_for()
 
 

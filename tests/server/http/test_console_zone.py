@@ -58,7 +58,7 @@ def visit(page: Any, fragment: str) -> None:
 def run(page: Any, sql: str) -> list[str]:
     """Run statements in Query, and return the cells of the result."""
     page.get_by_label("SQL").fill(sql)
-    page.keyboard.press("Control+Enter")
+    page.keyboard.press("Control+Shift+Enter")
     page.locator(".answer:not(.busy)").wait_for()
     assert page.locator(".failure").all_inner_texts() == []
     return list(page.locator(".answer td").all_inner_texts())

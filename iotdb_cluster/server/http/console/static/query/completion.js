@@ -93,7 +93,7 @@ export class Completion {
 
   onKeyDown(event) {
     if (event.key === " " && event.ctrlKey) this.offer(true);
-    else if (this.list.hidden || event.ctrlKey) return;
+    else if (this.list.hidden || event.ctrlKey || event.metaKey) return;
     else if (event.key === "ArrowDown") this.point(this.at + 1);
     else if (event.key === "ArrowUp") this.point(this.at - 1);
     else if (event.key === "Tab" || event.key === "Enter") this.take(this.at);

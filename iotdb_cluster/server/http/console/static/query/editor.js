@@ -4,8 +4,12 @@ import { fill, make } from "../dom.js";
 import { tokens } from "./statements.js";
 
 export class Editor {
-  /** Creates the editor. `run()` is called for Ctrl-Enter, and `changed()` after each change. */
-  constructor(parent, { run, changed }) {
+  /**
+   * Creates the editor. `run(isAll)` is called for Ctrl-Enter, and `changed()` after each change. `shaded()` returns
+   * the range { from, to } to shade, or null.
+   */
+  constructor(parent, { run, changed, shaded }) {
+    this.shaded = shaded;
     this.words = new Set();
     this.ofTables = false;
     this.colours = make("pre", { class: "colours", "aria-hidden": "true" });
@@ -16,7 +20,11 @@ export class Editor {
       autocapitalize: "off",
       "aria-label": "SQL",
       rows: 5,
-      on: { input: () => (this.paint(), changed()), keydown: (event) => this.onKeyDown(event, run) },
+      on: {
+        input: () => (this.paint(), changed()),
+        keydown: (event) => this.onKeyDown(event, run),
+        selectionchange: () => JSON.stringify(shaded()) !== JSON.stringify(this.shade) && this.paint(this.errorRange),
+      },
     });
     fill(parent, make("div", { class: "editor" }, this.colours, this.field));
   }
@@ -33,7 +41,7 @@ export class Editor {
   onKeyDown(event, run) {
     if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
     event.preventDefault();
-    run();
+    if (!event.repeat) run(event.shiftKey);
   }
 
   /** Replaces a range with `text` as if it were typed, so that the browser can undo it. */
@@ -52,11 +60,15 @@ export class Editor {
   paint(errorRange = null) {
     this.errorRange = errorRange;
     const marked = (offset) => errorRange && offset >= errorRange.from && offset < errorRange.to;
-    const parts = tokens(this.text, this.ofTables).map(({ kind, text, at }) => {
+    const partOf = ({ kind, text, at }) => {
       const style = kind === "word" && this.words.has(text.toUpperCase()) ? "keyword" : kind;
       return style === "other" && !marked(at) ? text : make("span", { class: marked(at) ? "mistake" : style }, text);
-    });
-    fill(this.colours, parts, "\n");
+    };
+    const all = tokens(this.text, this.ofTables);
+    const parts = (from, to) => all.filter(({ at }) => from <= at && at < to).map(partOf);
+    this.shade = this.shaded();
+    const { from, to } = this.shade ?? { from: 0, to: 0 };
+    fill(this.colours, parts(0, from), make("span", { class: "current" }, parts(from, to)), parts(to, Infinity), "\n");
   }
 
   /** Returns the position of a text offset as { left, bottom }, relative to the editor. */

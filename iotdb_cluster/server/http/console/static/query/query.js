@@ -6,35 +6,19 @@ import { Sidebar } from "../schema/sidebar.js";
 import { databaseRowId } from "../schema/table_nodes.js";
 import { SYSTEM_DATABASE, listDatabases, quoteString } from "../schema/tables.js";
 import { lastNode, parentPath } from "../schema/paths.js";
-import { RequestError, executeUpdate, rows } from "../server.js";
+import { rows } from "../server.js";
 import { timeZone } from "../zone.js";
 import { FIRST_ROWS, rowLimitOf, showResult } from "./result.js";
 import { Completion } from "./completion.js";
+import { confirmRun, questionsAbout } from "./confirmation.js";
 import { Editor } from "./editor.js";
+import { effectOf } from "./effects.js";
 import { examplesOf, latestRows } from "./examples.js";
+import { clearOutcomes, executeStatement, outcomeList } from "./execution.js";
 import { addToHistory, clearHistory, loadHistory } from "./history.js";
-import { databaseAfter, hasPassword, isRepeatable, locateError, split } from "./statements.js";
+import { allStatements, selectedStatements, statementAtCaret } from "./scope.js";
+import { databaseAfter, hasPassword, locateError } from "./statements.js";
 import { sqlName, vocabularyOf } from "./vocabulary.js";
-
-const NOT_A_QUERY = 301; // the code of "Statement is not a query statement."
-const PLAIN_SUCCESS = "SUCCESS_STATUS";
-const SUMMARIES_MAX = 10;
-
-/** Executes a statement and returns its rows, or null if it is not a query. Adds to `summaries` and `warnings`. */
-async function executeStatement({ sql, database }, limit, signal, { summaries, warnings }) {
-  try {
-    const result = await rows(sql, limit, signal, database);
-    warnings.push(...result.warnings);
-    return result;
-  } catch (error) {
-    if (!(error instanceof RequestError) || error.code !== NOT_A_QUERY) throw error;
-  }
-  const response = await executeUpdate(sql, database); // a write is not cancelled once it has started
-  const { summary, message } = response;
-  warnings.push(...(response.warnings ?? []));
-  if (summary) summaries.push(message === PLAIN_SUCCESS ? summary : `${summary} ${message}`);
-  return null;
-}
 
 /** Returns the first table database if the user sees nothing in the tree, or else undefined. */
 async function defaultDatabase() {
@@ -47,32 +31,39 @@ export function showQuery(view, params, updateUrl) {
   let databases = [];
   let vocabulary;
   let running = null;
+  let asking = null;
   let closeResult = () => {};
   const top = make("section", { class: "card ask" });
-  const resultPanel = make("section", { class: "card answer", "aria-live": "polite" });
+  const warningBox = make("div");
+  const resultPanel = make("div", { class: "result" });
+  const answer = make("section", { class: "card answer", "aria-live": "polite" });
+  fill(answer, outcomeList(), warningBox, resultPanel);
   const side = make("aside", { class: "card side" });
   const [examples, history, databaseChoice] = [make("ul", { class: "examples" }), make("div"), make("span")];
   const past = make("aside", { class: "card past" }, make("h2", {}, "Examples"), examples, history);
-  fill(view, make("div", { class: "column" }, top, resultPanel), make("div", { class: "aids" }, side, past));
+  fill(view, make("div", { class: "column" }, top, answer), make("div", { class: "aids" }, side, past));
 
   const editorBox = make("div");
-  const runButton = button("Run", run, {
-    symbol: "run",
-    class: "main",
-    title: "Ctrl-Enter; runs only the selection if there is one",
-  });
+  const runButtons = [
+    button("Run", () => run(), {
+      symbol: "run",
+      class: "main",
+      title: "Ctrl-Enter; runs the selection, or else the statement at the caret",
+    }),
+    button("Run all", () => run(true), { title: "Ctrl-Shift-Enter; runs every statement in the editor" }),
+  ];
   const cancelButton = button("Cancel", () => running?.abort(), { symbol: "close", hidden: true });
-  const editor = new Editor(editorBox, { run, changed: () => completion.offer() });
+  const editor = new Editor(editorBox, { run, changed: () => completion.offer(), shaded });
   fill(
     top,
     editorBox,
     make(
       "div",
       { class: "tools" },
-      runButton,
+      runButtons,
       cancelButton,
       databaseChoice,
-      make("span", { class: "soft hint" }, "Ctrl-Enter runs, Ctrl-Space completes"),
+      make("span", { class: "soft hint" }, "Ctrl-Enter runs the statement at the caret, Ctrl-Space completes"),
     ),
   );
   const completion = new Completion(editor, () => vocabulary);
@@ -183,71 +174,92 @@ export function showQuery(view, params, updateUrl) {
     updateUrl(new URLSearchParams({ ...shared, ...(database && { database }) }), false);
   }
 
-  function run() {
-    if (running) return;
-    completion.close();
+  /** Returns the range of the statement that Run would choose among several. */
+  function shaded() {
+    const { selectionStart: caret, selectionEnd } = editor.field;
+    if (caret < selectionEnd || allStatements(editor.text, database).length < 2) return null;
+    const [{ at, end }] = statementAtCaret(editor.text, database, caret);
+    return { from: at, to: end };
+  }
+
+  function chosenStatements(isAll) {
     const { selectionStart: from, selectionEnd: to } = editor.field;
-    const offset = from < to ? from : 0;
-    const statements = split(from < to ? editor.text.slice(from, to) : editor.text, database, offset);
+    if (isAll) return allStatements(editor.text, database);
+    if (from < to) return selectedStatements(editor.text, database, from, to);
+    return statementAtCaret(editor.text, database, from);
+  }
+
+  async function run(isAll = false) {
+    if (running || asking) return;
+    completion.close();
+    const statements = chosenStatements(isAll);
     if (!statements.length) return editor.field.focus();
+    const questions = questionsAbout(statements);
+    if (questions.length) {
+      const { selectionStart, selectionEnd } = editor.field;
+      asking = new AbortController();
+      const isConfirmed = await confirmRun(questions, statements.length, asking.signal);
+      asking = null;
+      // A click in the dialog moves the caret to the start, where the next run would choose another statement.
+      editor.field.blur();
+      editor.field.setSelectionRange(selectionStart, selectionEnd);
+      editor.field.focus();
+      if (!isConfirmed) return;
+    }
     saveState();
+    clearOutcomes();
+    fill(warningBox);
     return execute(statements, rowLimitOf(resultPanel));
+  }
+
+  function showBusy(isBusy) {
+    for (const runButton of runButtons) runButton.disabled = isBusy;
+    cancelButton.hidden = !isBusy;
+    cancelButton.lastChild.textContent = "Cancel";
+    answer.classList.toggle("busy", isBusy);
+  }
+
+  function showWarning(warning) {
+    const text = `Warning: ${warning}`;
+    const isShown = [...warningBox.children].some((banner) => banner.textContent === text);
+    if (!isShown) warningBox.append(make("p", { class: "banner" }, text));
+  }
+
+  function clearResult() {
+    closeResult();
+    closeResult = () => {};
   }
 
   /** Runs statements and shows the last result. The position `at` of a statement is null if it is run again. */
   async function execute(statements, limit) {
     if (running) return;
     running = new AbortController();
-    [runButton.disabled, cancelButton.hidden] = [true, false];
-    resultPanel.classList.add("busy");
+    showBusy(true);
     editor.mark(null);
     const startedAt = performance.now();
     const elapsed = () => span((performance.now() - startedAt) / 1000);
     const clock = setInterval(() => (cancelButton.lastChild.textContent = `Cancel, ${elapsed()}`), 1000);
     let index = 0;
     let hasChanges = false;
-    const warnings = [];
     try {
-      let result = null;
-      const summaries = [];
+      let result;
       for (; index < statements.length; index++) {
         const statement = statements[index];
         addToHistory(statement);
-        result = await executeStatement(statement, limit, running.signal, { summaries, warnings });
-        if (!result) [hasChanges, database] = [true, databaseAfter(statement)];
+        const response = await executeStatement(statement, limit, running.signal);
+        response.warnings.forEach(showWarning);
+        result = response.result;
+        if (effectOf(statement) !== "read") [hasChanges, database] = [true, databaseAfter(statement)];
       }
-      closeResult();
-      closeResult = () => {};
-      const last = statements.at(-1);
-      const again = limit === FIRST_ROWS && isRepeatable(last) && ((more) => execute([{ ...last, at: null }], more));
-      const catalogColumns = async () =>
-        (await (hasChanges ? vocabularyOf(last.database) : vocabulary)).columnsOf(last.sql);
-      if (result)
-        closeResult = await showResult(resultPanel, result, {
-          took: `${elapsed()}, at ${formatSecond(Date.now())}`,
-          again,
-          database: last.database,
-          catalogColumns,
-        });
-      else
-        fill(
-          resultPanel,
-          empty(
-            "Done",
-            ...summaries.slice(-SUMMARIES_MAX).map((summary) => make("p", {}, summary)),
-            make("p", { class: "soft" }, `${countOf(statements.length, "statement")} in ${elapsed()}`),
-            database && make("p", { class: "soft" }, `The current database is ${database}.`),
-          ),
-        );
+      index -= 1; // an error in showing the result is that of the last statement
+      if (result) await showRows(result, statements[index], { limit, hasChanges, took: elapsed() });
+      else showDone(statements.length, elapsed());
     } catch (error) {
       showFailure(error, statements, index, elapsed());
     }
-    resultPanel.prepend(...[...new Set(warnings)].map((text) => make("p", { class: "banner" }, `Warning: ${text}`)));
     clearInterval(clock);
     running = null;
-    cancelButton.lastChild.textContent = "Cancel";
-    [runButton.disabled, cancelButton.hidden] = [false, true];
-    resultPanel.classList.remove("busy");
+    showBusy(false);
     showHistory();
     if (!hasChanges) return;
     selectDatabase(database);
@@ -255,16 +267,39 @@ export function showQuery(view, params, updateUrl) {
     sidebar.reload();
   }
 
+  async function showRows(result, statement, { limit, hasChanges, took }) {
+    clearResult();
+    const canRepeat = limit === FIRST_ROWS && effectOf(statement) === "read";
+    const isElsewhere = statement.database !== database;
+    const currentVocabulary = () => (hasChanges || isElsewhere ? vocabularyOf(statement.database) : vocabulary);
+    closeResult = await showResult(resultPanel, result, {
+      took: `${took}, at ${formatSecond(Date.now())}${isElsewhere ? `, in ${statement.database ?? "the tree"}` : ""}`,
+      again: canRepeat && ((more) => execute([{ ...statement, at: null }], more)),
+      database: statement.database,
+      catalogColumns: async () => (await currentVocabulary()).columnsOf(statement.sql),
+    });
+  }
+
+  function showDone(count, took) {
+    clearResult();
+    fill(
+      resultPanel,
+      empty(
+        "Done",
+        make("p", { class: "soft" }, `${countOf(count, "statement")} in ${took}`),
+        database && make("p", { class: "soft" }, `The current database is ${database}.`),
+      ),
+    );
+  }
+
   function showFailure(error, statements, index, elapsed) {
     const { at: start } = statements[index];
-    const before =
-      index > 0 &&
-      make("p", { class: "soft" }, `${countOf(index, "statement")} before it ${index > 1 ? "were" : "was"} executed.`);
+    const progress =
+      statements.length > 1 &&
+      make("p", { class: "soft" }, `The script stopped after ${index} of ${countOf(statements.length, "statement")}.`);
+    clearResult();
     if (error.name === "AbortError") {
-      fill(
-        resultPanel,
-        empty("Cancelled", make("p", { class: "soft" }, `after ${elapsed}; the node has stopped the query`), before),
-      );
+      fill(resultPanel, empty("Cancelled", make("p", { class: "soft" }, `after ${elapsed}`), progress));
       return;
     }
     const errorRange = locateError(error.message, statements[index]);
@@ -275,7 +310,7 @@ export function showQuery(view, params, updateUrl) {
         { class: "failure", role: "alert" },
         make("h2", { class: "wrong" }, error.code ? `Failed (${error.code})` : "No response"),
         make("p", {}, error.message),
-        before,
+        progress,
       ),
     );
     if (!errorRange || start === null) return;
@@ -284,6 +319,7 @@ export function showQuery(view, params, updateUrl) {
   }
 
   function follow(newParams) {
+    asking?.abort();
     editor.text = newParams.get("sql") ?? "";
     selectDatabase(newParams.get("database") || undefined);
     if (database && newParams.has("preview")) preview({ database, name: newParams.get("preview") });
@@ -305,13 +341,15 @@ export function showQuery(view, params, updateUrl) {
     follow,
     zoneChanged() {
       running?.abort(); // the rest of a script would be read in another zone than its start
-      closeResult();
-      closeResult = () => {};
+      asking?.abort();
+      clearResult();
+      fill(warningBox);
       fill(resultPanel, empty("Run a query", make("p", { class: "soft" }, `Times are now in ${timeZone()}.`)));
     },
     leave() {
       sidebar.close();
       running?.abort();
+      asking?.abort();
       closeResult();
     },
   };

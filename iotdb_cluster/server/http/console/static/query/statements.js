@@ -2,17 +2,22 @@
 
 import { SYSTEM_DATABASE } from "../schema/tables.js";
 
-const USE = /^use\s+"?([^\s"]+)"?$/i;
+const USE = /^use\s+(?:database\s+)?(?:"((?:""|[^"])+)"|`([^`]+)`|([^\s"`]+))$/i;
 const KINDS = {
   comment: /--[^\n]*|\/\*[^]*?(?:\*\/|$)/,
   text: /'(?:\\[^]|[^'\\])*'?|"(?:\\[^]|[^"\\])*"?/,
   name: /`(?:``|[^`])*`?/,
-  number: /\b\d[\w.:+-]*/,
+  number: /\b\d(?:[\w.:+]|-(?!-))*/,
   word: /[A-Za-z_]\w*/,
   other: /[^]/,
 };
-// Strings of the table model have no backslash escapes, and its names are in double quotes.
-const TABLE_KINDS = { ...KINDS, text: /'(?:''|[^'])*'?/, name: /"(?:""|[^"])*"?/, word: /[\p{L}_][\p{L}\d_]*/u };
+// Strings of the table model have no backslash escapes, and its names may also be in double quotes.
+const TABLE_KINDS = {
+  ...KINDS,
+  text: /'(?:''|[^'])*'?/,
+  name: /"(?:""|[^"])*"?|`(?:``|[^`])*`?/,
+  word: /[\p{L}_][\p{L}\d_]*/u,
+};
 const [TREE_TOKEN, TABLE_TOKEN] = [KINDS, TABLE_KINDS].map(
   (kinds) =>
     new RegExp(
@@ -47,22 +52,16 @@ const PASSWORD =
 /** Returns whether the text may contain a password, even in a comment. */
 export const hasPassword = (text) => PASSWORD.test(text) || PASSWORD.test(withoutComments(text));
 
-/** Returns whether a statement that returned rows can run again without changing data. */
-export const isRepeatable = ({ sql, database }) =>
-  !tokens(sql, database !== undefined).some(
-    ({ kind, text }) => kind === "word" && /^(?:into|delete|update)$/i.test(text),
-  );
-
 /** Returns the database that is selected after a statement. Undefined selects the tree. */
 export function databaseAfter({ sql, database }) {
   const model = /^set\s+sql_dialect\s*=\s*(tree|table)$/i.exec(sql)?.[1].toLowerCase();
   if (model) return model === "tree" ? undefined : (database ?? SYSTEM_DATABASE);
-  return USE.exec(sql)?.[1].toLowerCase() ?? database;
+  return USE.exec(sql)?.slice(1).join("").replaceAll('""', '"').toLowerCase() ?? database;
 }
 
 /**
- * Splits a script at semicolons into [{ sql, at, database }], without comments and empty statements. The script starts
- * in `database`, at the position `offset` of the editor.
+ * Splits a script at semicolons into [{ sql, at, end, database }], without comments and empty statements. The script
+ * starts in `database`, at the position `offset` of the editor. `end` is the position after the semicolon, if any.
  */
 export function split(script, database, offset) {
   const text = withoutComments(script, database !== undefined);
@@ -72,11 +71,17 @@ export function split(script, database, offset) {
   const statements = [];
   let begin = 0;
   for (const end of [...ends, text.length]) {
-    const sql = text.slice(begin, end);
-    const lead = sql.length - sql.trimStart().length;
-    const next = databaseAfter({ sql: sql.trim(), database });
-    if (sql.trim())
-      statements.push({ sql: sql.trim(), at: offset + begin + lead, database: USE.test(sql.trim()) ? next : database });
+    const part = text.slice(begin, end);
+    const sql = part.trim();
+    const at = offset + end - part.trimStart().length;
+    const next = databaseAfter({ sql, database });
+    if (sql)
+      statements.push({
+        sql,
+        at,
+        end: offset + Math.min(end + 1, text.length),
+        database: USE.test(sql) ? next : database,
+      });
     begin = end + 1;
     if (next !== database) return [...statements, ...split(script.slice(begin), next, offset + begin)];
   }
