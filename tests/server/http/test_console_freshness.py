@@ -127,6 +127,36 @@ def test_an_open_list_notices_dead_and_new_devices(page: Any, node: Processes, m
     page.screenshot(path=tmp_path / "silent.png")
 
 
+@pytest.mark.parametrize("model", MODELS)
+def test_a_device_that_lacks_a_selected_field_is_not_reporting(
+    page: Any, node: Processes, model: str, tmp_path: Path
+) -> None:
+    fleet = f"radio_{model}"
+    start = now(page)
+    write(node, fleet, (start, "well", 1), (start, "mute", 2), (start - 240 * MINUTE, "broken", 3))
+    execute(node, f"ALTER TABLE cold.{fleet} ADD COLUMN rssi INT32")
+    execute(node, f"CREATE TIMESERIES root.{fleet}.mute.rssi WITH DATATYPE=DOUBLE", api="v2")
+    for unit in "well", "broken":
+        execute(node, f"INSERT INTO cold.{fleet}(time, unit, rssi) VALUES ({start}, '{unit}', -60)")
+        execute(node, f"INSERT INTO root.{fleet}.{unit}(time, rssi) VALUES ({start}, -60)", api="v2")
+    subject = f"database=cold&table={fleet}" if model == "table" else ""
+    for fields, silent in (["temp"], ["broken"]), (["temp", "rssi"], ["mute", "broken"]):
+        selected = "".join(f"&field={name}" if subject else f"&s=root.{fleet}.*.{name}" for name in fields)
+        for mode in "devices", "top", "mean":
+            visit(page, f"explore?{subject}{selected}&mode={mode}")
+            expect_texts(page.locator(".reporting .warn"), [f"{3 - len(silent)} of 3 reporting in the last 15 min"])
+        page.locator(".stage:not(.busy)").wait_for()
+        page.screenshot(path=tmp_path / "reporting.png")
+        page.locator(".reporting button").click()
+        expect_texts(page.locator(".silent .link"), [MODELS[model][1].format(fleet, unit) for unit in silent])
+        page.screenshot(path=tmp_path / "silent.png")
+
+    visit(page, f"explore?{MODELS[model][0].format(fleet)}&silence={360 * MINUTE}")
+    expect_texts(page.locator(".reporting .soft"), ["3 of 3 reporting in the last 6 h"])
+    page.clock.fast_forward(180 * MINUTE)
+    expect_texts(page.locator(".reporting .warn"), ["2 of 3 reporting in the last 6 h"])
+
+
 def test_all_data_grows_and_each_field_has_its_own_age(page: Any, node: Processes) -> None:
     write(node, "grows", (now(page) - 2 * DAY, "a", 1))
     execute(node, "ALTER TABLE cold.grows ADD COLUMN door INT32")

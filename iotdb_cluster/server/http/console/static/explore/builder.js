@@ -80,8 +80,11 @@ function modeOptions(mode, selection, source, change) {
   return [drawing];
 }
 
-/** Shows the controls. `source` is null until it has opened. `change` and `remove` update the selection. */
-export function showBuilder(parent, { selection, source, paging }, change, remove) {
+/**
+ * Shows the controls, and the element `reporting` beside the number of devices. `source` is null until it has opened.
+ * `change` and `remove` update the selection.
+ */
+export function showBuilder(parent, { selection, source, paging, reporting }, change, remove) {
   const total = source && `${source.hasMoreDevices ? "at least " : ""}${countOf(source.deviceCount, "device")}`;
   const heading = make(
     "div",
@@ -89,6 +92,7 @@ export function showBuilder(parent, { selection, source, paging }, change, remov
     subjects(selection, remove),
     make("span", { class: "gap" }),
     make("span", { class: "soft total" }, total),
+    reporting,
   );
   if (!source) return refill(parent, heading);
   const current = modeOf(selection, source);

@@ -16,8 +16,9 @@ import { loadIncreases } from "./increases.js";
 import { withLasting } from "./lasting_lines.js";
 import { load, loadNew, loadOutline } from "./points.js";
 import { firstRange, mainExtent, rangeOf, recentBounds, writeRange } from "./ranges.js";
+import { Reporting } from "./reporting.js";
 import { NOTHING, RANKINGS, paramsOf, selectionOf, toggled } from "./selection.js";
-import { futureWarning, showSilent } from "./silent.js";
+import { futureWarning, pauseAfter, showSilent } from "./silent.js";
 import { TableSource } from "./table_source.js";
 import { makeToolbar } from "./toolbar.js";
 import { TreeSource } from "./tree_source.js";
@@ -26,13 +27,13 @@ import { welcome } from "./welcome.js";
 const [LIVE_MS_MIN, LIVE_MS_MAX] = [2_000, 60_000];
 // A live chart is reloaded for late points and new devices, after a pause of RELOAD_FACTOR times the last load.
 const [RELOAD_MS_MIN, RELOAD_MS_MAX, RELOAD_FACTOR] = [15_000, 300_000, 100];
-const SILENT_MS_MIN = 10_000;
-const SILENT_FACTOR = 10; // the pause between two lists of silent devices, as a multiple of the last load
 const NEWEST_MS = 30_000; // between refreshes of a chart that is not live
 const RETRY_MS = 15_000;
 const PICTURES_MAX = 20;
 
 const subjectOf = ({ paths, table, fields, filters }) => JSON.stringify([paths, table, fields, filters]);
+const countedBy = (selection) =>
+  JSON.stringify([subjectOf(selection), selection.silence, selection.until, selection.mode === "silent"]);
 const notice = (text) => make("p", { class: "soft" }, text);
 
 export function showExplore(view, params, updateUrl) {
@@ -44,6 +45,7 @@ class Explorer {
   source = null;
   picture = null; // of the current selection, possibly for another range
   pictures = new Map(); // URL parameters -> picture, shown while a view that the user returns to is loading
+  reporting = new Reporting(() => this.change({ mode: "silent" }));
   hasOutliers = false; // whether the initial range leaves out implausible times
   steps = 0; // history entries since this view was opened, which limit how far "Back" goes
 
@@ -85,6 +87,7 @@ class Explorer {
 
   stop() {
     this.stopPolling?.();
+    this.stopCounting?.();
     this.controller?.abort();
   }
 
@@ -163,6 +166,7 @@ class Explorer {
 
   select(selection, range) {
     if (String(paramsOf(selection)) !== String(paramsOf(this.selection))) this.picture = null;
+    if (countedBy(selection) !== countedBy(this.selection)) this.reporting.clear();
     if (subjectOf(selection) !== subjectOf(this.selection)) this.source = null;
     Object.assign(this, { selection, range, hasOutliers: false });
   }
@@ -186,6 +190,7 @@ class Explorer {
     } catch (error) {
       if (signal.aborted) return;
       if (!this.picture) this.stage.dataset.shows = this.source ? "range" : "message";
+      this.reporting.clear();
       this.showControls();
       this.openedAt = 0;
       fill(
@@ -246,6 +251,7 @@ class Explorer {
     const earlier = this.pictures.get(String(this.params()));
     if (earlier) this.show(earlier);
     await this.reload(signal, !earlier);
+    this.stopCounting = this.reporting.follow(() => this.source, this.selection);
     this.poll(
       (pollSignal) => this.refresh(pollSignal),
       () => (this.range.last ? this.livePause() : NEWEST_MS),
@@ -261,7 +267,7 @@ class Explorer {
     this.stage.dataset.shows = "silent";
     this.showControls();
     fill(this.message, this.futureWarning);
-    this.silentPause = Math.min(LIVE_MS_MAX, Math.max(SILENT_MS_MIN, SILENT_FACTOR * (Date.now() - startedAt)));
+    this.silentPause = pauseAfter(Date.now() - startedAt);
   }
 
   async openSource(signal) {
@@ -382,7 +388,12 @@ class Explorer {
     const signature = JSON.stringify([state.selection, state.source?.deviceCount, hasPages && state.paging]);
     // Replacing unchanged controls would close an open drop-down list.
     if (signature !== this.controls?.signature)
-      showBuilder(this.builder, state, this.change.bind(this), this.remove.bind(this));
+      showBuilder(
+        this.builder,
+        { ...state, reporting: this.reporting.element },
+        this.change.bind(this),
+        this.remove.bind(this),
+      );
     this.controls = { signature, subject, paging: state.paging };
   }
 

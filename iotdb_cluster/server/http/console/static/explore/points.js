@@ -1,7 +1,7 @@
 // Loads a picture from a source: the mean and range of windows about one pixel wide, or the points if there are few.
 //
 // A source hides the data model. It has `deviceCount`, the fields that can be `averaged`, the `labels` by which devices
-// can be grouped, and these methods:
+// can be grouped, the selected `fieldNames` unless they have wildcards, and these methods:
 //   extent(signal, bounds)              some times, among them the first and the last; `bounds` is optional
 //   planDevices(), planMean(), planTop() a plan, which is { series, isMean, paging }
 //   windows(plan), points(plan)         { samples, sql }; the SQL is for the user
@@ -9,7 +9,9 @@
 //   newest(plan, signal, before)        the id of each series -> { time, value }, by default before the future
 //   recent(series, count)               the newest samples of one series, in descending order
 //   lastSeen(bounds)                    { devices: [{ name, time, selection }], isComplete }; the time may be null
+//   countReporting(bounds)              the number of devices that `lastSeen` would give a time, or null if unknown
 //
+// The time of `lastSeen` is that of the selected field that a device has lacked longest, unless `ofAnyField` is set.
 // Bounds are { from, to } in ms. For `extent` and `lastSeen`, one of the two may be missing.
 
 import { readingsOf } from "../chart/lasting.js";

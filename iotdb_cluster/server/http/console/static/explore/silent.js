@@ -7,12 +7,22 @@ import { csv, fileName, save } from "../save.js";
 
 const PAGE_ROWS = 100;
 const NAMES_MAX = 5;
+const [PAUSE_MS_MIN, PAUSE_MS_MAX, PAUSE_FACTOR] = [10_000, 60_000, 10];
+
+/** Returns the pause between two searches for silent devices, given the duration of the last one. */
+export const pauseAfter = (tookMs) => Math.min(PAUSE_MS_MAX, Math.max(PAUSE_MS_MIN, PAUSE_FACTOR * tookMs));
+
+/** Returns the time until which a silence is measured. For "latest" without any data, it is -Infinity. */
+export async function silenceEnd(source, until, signal) {
+  if (until === "now") return Date.now();
+  return Math.min(Date.now(), Math.max(...(await source.extent(signal, { to: futureStart() }))));
+}
 
 /** Returns a warning about the devices with readings dated in the future, or false if there are none. */
 export async function futureWarning(source, signal) {
   const future = { from: futureStart() };
   if (!(await source.extent(signal, future)).length) return false;
-  const { devices, isComplete } = await source.lastSeen(future, signal);
+  const { devices, isComplete } = await source.lastSeen(future, signal, { ofAnyField: true });
   const names = devices.flatMap(({ name, time }) => (time === null ? [] : [name])).sort(byName);
   const count = `${isComplete ? "" : "At least "}${countOf(names.length, "device has", "devices have")}`;
   const shown = names.slice(0, NAMES_MAX).join(", ") + (names.length > NAMES_MAX ? " and others" : "");
@@ -25,9 +35,8 @@ export async function futureWarning(source, signal) {
  * is kept in the element, so it survives a refresh.
  */
 export async function showSilent(parent, source, { silence, until }, open, signal) {
-  const present = { to: futureStart() };
-  const end = Math.min(Date.now(), until === "now" ? Infinity : Math.max(...(await source.extent(signal, present))));
-  const { devices, isComplete } = await source.lastSeen(present, signal);
+  const end = await silenceEnd(source, until, signal);
+  const { devices, isComplete } = await source.lastSeen({ to: futureStart() }, signal);
   signal.throwIfAborted();
   const silent = devices.filter(({ time }) => time === null || time < end - silence);
   silent.sort((a, b) => (a.time ?? -Infinity) - (b.time ?? -Infinity) || byName(a.name, b.name));
@@ -36,10 +45,11 @@ export async function showSilent(parent, source, { silence, until }, open, signa
   const silentCount = silent.length + unlisted;
   const count = `${!isComplete && silent.length === devices.length ? "At least " : ""}${number(silentCount)}`;
   const total = countOf(Math.max(source.deviceCount, devices.length), "device");
+  const missing = source.fieldNames.map((name) => `no ${name}`).join(" or ") || "nothing";
   const title = make(
     "h2",
     { class: silentCount ? "warn" : "good" },
-    `${count} of ${total} sent nothing for ${span(silence / 1000)}`,
+    `${count} of ${total} sent ${missing} for ${span(silence / 1000)}`,
   );
 
   function saveCsv() {

@@ -41,6 +41,7 @@ export class TableSource {
     if (this.fields.includes(undefined))
       throw new Error(`${table.name} has no field ${fieldNames[this.fields.indexOf(undefined)]}`);
     if (!this.fields.length) this.fields = [available.find(({ type }) => isNumeric(type)) ?? available[0]];
+    this.fieldNames = this.fields.map(({ name }) => name);
     this.time = quoteName(inCategory("TIME")[0].name);
     this.tags = inCategory("TAG").map(({ name }) => name);
     this.labels = columns.filter(isLabel).map(({ name }) => name);
@@ -220,10 +221,24 @@ export class TableSource {
     return new Map(samples.map(({ series, value, at }) => [series?.id, { value, time: toMs(at, this.unitsPerMs) }]));
   }
 
-  async lastSeen(bounds, signal) {
+  /** Returns an aggregate for the time until which all selected fields have values. It is null if one has none. */
+  seenUntil() {
+    const times = this.fieldNames.map((name) => `last_by(${this.time}, ${quoteName(name)})`);
+    if (times.length === 1) return times[0];
+    return `CASE WHEN ${times.map((time) => `${time} IS NOT NULL`).join(" AND ")} THEN least(${times.join(", ")}) END`;
+  }
+
+  async countReporting(bounds, signal) {
+    const conditions = [this.during(bounds), ...this.conditions];
+    const times = this.select([`${this.seenUntil()} AS seen`], conditions, this.tags.map(quoteName));
+    return Number(await scalar(`SELECT count(seen) FROM (${times})`, signal, this.database));
+  }
+
+  async lastSeen(bounds, signal, { ofAnyField = false } = {}) {
     const tags = this.tags.map(quoteName);
     const conditions = [this.during(bounds), ...this.conditions];
-    const sql = this.select([`max(${this.time})`, ...tags], conditions, tags) + " ORDER BY 1";
+    const time = ofAnyField ? `max(${this.time})` : this.seenUntil();
+    const sql = `${this.select([time, ...tags], conditions, tags)} ORDER BY 1 NULLS FIRST`;
     const rows = await this.query(sql, signal);
     const isComplete = rows.length < ROWS_MAX;
     const seen = new Set(rows.map(([, ...values]) => JSON.stringify(values)));

@@ -74,6 +74,11 @@ export class TreeSource {
     this.series = isComplete ? fixedListing(series) : concatenated(listings);
     this.byDevice = Map.groupBy(series, ({ path }) => parentPath(path));
     this.hasOneMeasurement = byMeasurement.size === 1;
+    // All series that a wildcard matches count as one field, because most of them may rarely change.
+    this.patternsByField = Map.groupBy(paths, lastNode);
+    this.seriesByField = Map.groupBy(matches, ({ pattern }) => lastNode(pattern));
+    const nodes = [...this.patternsByField.keys()];
+    this.fieldNames = nodes.some((node) => node.includes("*")) ? [] : nodes.map(unquote);
     this.deviceCount = this.hasOneMeasurement ? this.series.total : this.byDevice.size;
     this.hasMoreDevices = !isComplete && !this.hasOneMeasurement;
     this.averaged = [...byMeasurement].map(([node, members]) => measurementOf(node, members)).filter(Boolean);
@@ -229,22 +234,45 @@ export class TreeSource {
     return newestOf(paths, signal, before);
   }
 
-  async lastSeen(bounds, signal) {
-    const operands = this.paths.map(belowRoot).join(", ");
+  /** Returns the newest time of each device that has a selected field as `times`, and whether there are `more`. */
+  async timesOfField(node, bounds, signal) {
+    const operands = this.patternsByField.get(node).map(belowRoot).join(", ");
     const sql = `SELECT LAST ${operands} FROM root WHERE ${this.during(bounds)} ORDER BY TIME ASC`;
     const { times, columns, more } = await rows(sql, ROWS_MAX, signal);
-    // A device would seem silent if its newer series were cut off.
-    if (more && !this.hasOneMeasurement && bounds.to !== undefined)
-      throw new Error("too many series are selected: choose one measurement");
-    const deviceOf = (name, time, path) => [
-      name,
-      { name, time, selection: { paths: this.byDevice.get(name)?.length > 1 ? [`${name}.*`] : [path] } },
-    ];
+    const withoutPoints = more ? [] : (this.seriesByField.get(node) ?? []).map(({ path }) => [path, null]);
+    const withPoints = (columns[0] ?? []).map((path, row) => [path, toMs(times[row], this.unitsPerMs)]);
     // Later entries replace earlier ones, which leaves the newest time of each device.
-    const devices = new Map([
-      ...(more ? [] : [...this.byDevice].map(([name, [{ path }]]) => deviceOf(name, null, path))),
-      ...(columns[0] ?? []).map((path, row) => deviceOf(parentPath(path), toMs(times[row], this.unitsPerMs), path)),
-    ]);
-    return { devices: [...devices.values()], isComplete: !more };
+    const entries = [...withoutPoints, ...withPoints].map(([path, time]) => [parentPath(path), { path, time }]);
+    return { times: new Map(entries), more };
+  }
+
+  async findLastSeen(bounds, signal, ofAnyField) {
+    const devices = new Map();
+    let isComplete = true;
+    for (const node of this.patternsByField.keys()) {
+      const { times, more } = await this.timesOfField(node, bounds, signal);
+      isComplete &&= !more;
+      for (const [name, { path, time }] of times) {
+        const other = devices.get(name);
+        const isOlder = other && (time ?? -Infinity) < (other.time ?? -Infinity);
+        if (other && isOlder === ofAnyField) continue;
+        const paths = this.byDevice.get(name)?.length > 1 ? [`${name}.*`] : [path];
+        devices.set(name, { name, time, selection: { paths } });
+      }
+    }
+    return { devices: [...devices.values()], isComplete };
+  }
+
+  async countReporting(bounds, signal) {
+    const { devices, isComplete } = await this.findLastSeen(bounds, signal, false);
+    return isComplete ? devices.filter(({ time }) => time !== null).length : null;
+  }
+
+  async lastSeen(bounds, signal, { ofAnyField = false } = {}) {
+    const seen = await this.findLastSeen(bounds, signal, ofAnyField);
+    // A device would seem silent if its newer series were cut off.
+    if (!seen.isComplete && !this.hasOneMeasurement && !ofAnyField)
+      throw new Error("too many series are selected: choose one measurement");
+    return seen;
   }
 }
