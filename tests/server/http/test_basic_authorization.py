@@ -11,7 +11,7 @@ from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.rest.logins import login
 
 
-@pytest.mark.parametrize("credentials", ["é", "\udce9", "!", "/zo=", "cm9vdA=="])
+@pytest.mark.parametrize("credentials", ["é", "\udce9", "!", "/w==", "cm9vdA=="])
 async def test_malformed_credentials_are_a_client_error(credentials: str) -> None:
     records = ClientRecords(lambda: 0)
     with pytest.raises(HttpError, match="Illegal format"):

@@ -43,11 +43,19 @@ def claimed_user(authorization: str | None) -> str:
         return ""
 
 
+def _decode(credentials: bytes) -> str:
+    """Decode UTF-8, or else Latin-1, which Python's HTTP clients send. The header does not name its encoding."""
+    try:
+        return credentials.decode()
+    except UnicodeDecodeError:
+        return credentials.decode("latin-1")
+
+
 def _parse_basic(authorization: str) -> tuple[str, str]:
     scheme, _, encoded = authorization.strip().rpartition(" ")  # Apache IoTDB also accepts the header without a scheme
     try:
-        user, colon, password = base64.b64decode(encoded.strip(), validate=True).decode().partition(":")
-    except ValueError:  # not ASCII, not base64 or not UTF-8
+        user, colon, password = _decode(base64.b64decode(encoded.strip(), validate=True)).partition(":")
+    except ValueError:  # not ASCII or not base64
         colon = ""
     if scheme.strip().lower() not in ("basic", "") or not colon:
         text = "Illegal format of authorization header: it must be Basic and USER:PASSWORD in base64"
