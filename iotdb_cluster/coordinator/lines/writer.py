@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.lines.catalog import LineCatalog
+from iotdb_cluster.coordinator.lines.probe import require_writable_table
 from iotdb_cluster.coordinator.lines.request import LineRequest
 from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.write.service import WriteService
@@ -51,6 +52,8 @@ class LineWriter:
         request = await self.attempt(session, bucket, body, unit_ns)
         if request.rejections:
             raise await report_rejections(request)
+        if not request.has_stored:
+            await require_writable_table(self._node, session, bucket)
 
     async def begin(self, session: Session, bucket: str, body_bytes: int, unit_ns: int) -> LineRequest:
         """Return a request that has not written anything yet."""

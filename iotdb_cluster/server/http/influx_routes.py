@@ -62,6 +62,7 @@ _V2_CODES = {
     503: "unavailable",
 }
 _USE_SQL = "Flux is not supported: query the tables with SQL in a table session; see docs/influx.md"
+_USE_VERSION_1 = "organizations and buckets cannot be listed or managed: set the client to InfluxDB 1.x"
 
 
 class Site(Protocol):
@@ -194,8 +195,7 @@ async def _write(path: str, site: Site, request: web.Request) -> web.Response:
         raise _invalid("invalid precision: use ns, us, ms, s, m or h")
 
     async def store(body: bytes) -> None:
-        if body and not body.isspace():
-            await site.change(path, session, lambda node: node.handler.insert_lines(session, bucket, body, unit_ns))
+        await site.change(path, session, lambda node: node.handler.insert_lines(session, bucket, body, unit_ns))
 
     await site.admit_write(request, store)
     return web.Response(status=204)
@@ -220,8 +220,7 @@ async def _write_v3(site: Site, request: web.Request) -> web.Response:
         await clients.handler.insert_lines(session, bucket, body, unit_ns)
 
     async def store(body: bytes) -> None:
-        if body and not body.isspace():
-            await site.change(_V3_WRITE, session, partial(write, body))
+        await site.change(_V3_WRITE, session, partial(write, body))
 
     try:
         await site.admit_write(request, store)
@@ -258,6 +257,8 @@ async def _flux(_: Site, __: web.Request) -> web.Response:
 async def _unknown(_: Site, request: web.Request) -> web.Response:
     if request.path in _WRITE_PATHS:
         raise HttpError(405, Status.ILLEGAL_PARAMETER, f"{request.path} requires POST")
+    if request.path in ("/api/v2/orgs", "/api/v2/buckets"):
+        raise HttpError(404, Status.ILLEGAL_PARAMETER, _USE_VERSION_1)
     raise HttpError(
         404,
         Status.ILLEGAL_PARAMETER,

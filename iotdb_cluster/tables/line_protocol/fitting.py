@@ -42,6 +42,12 @@ from iotdb_cluster.tables.rows import TableRows
 CELLS_MAX = 1 << 20  # cells per `TableRows`, including nulls
 _EXACT_INTEGER_MAX = (1 << 53) - 1  # a larger float may have been rounded by the parser
 _NARROW_TYPES = (ClientType.INT32, ClientType.INT64, ClientType.FLOAT)
+_INFLUX_TYPES = {
+    ClientType.BOOLEAN: "boolean",
+    **dict.fromkeys((ClientType.INT32, ClientType.INT64, ClientType.TIMESTAMP), "integer"),
+    **dict.fromkeys((ClientType.FLOAT, ClientType.DOUBLE), "float"),
+    **dict.fromkeys((ClientType.TEXT, ClientType.STRING, ClientType.BLOB), "string"),
+}
 _TOO_WIDE = f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags"
 
 
@@ -140,9 +146,15 @@ def _cells_of(keys: Array, wanted: Sequence[int], key_count: int) -> Int64Array:
     return np.flatnonzero(is_wanted.take(keys))
 
 
-def _type_conflict(column: TableColumn, key: LineKey) -> CallerError:
-    text = f"field type conflict: '{column.name}' has the type {column.type.name}, not {key.type.name}"
-    return table_error(TableStatus.TYPE_MISMATCH, text)
+def _type_conflict(measurement: str, column: TableColumn, key: LineKey) -> CallerError:
+    """Return the error for a value that its column cannot store. Clients convert it if they find InfluxDB's wording."""
+    text = f"'{column.name}' has the type {column.type.name}, not {key.type.name}"
+    written = _INFLUX_TYPES[key.type]
+    stored = _INFLUX_TYPES.get(column.type)
+    if stored not in (None, written):
+        subject = f'input field "{key.name}" on measurement "{measurement}"'
+        text = f"{subject} is type {written}, already exists as type {stored} ({text})"
+    return table_error(TableStatus.TYPE_MISMATCH, f"field type conflict: {text}")
 
 
 class _Fitter:
@@ -196,7 +208,7 @@ class _Fitter:
             keys = {lines.keys[index]: spans[index] for index in indexes}
             for key in keys:
                 if len(conflicts := self._conflicting_rows(key, rows)):
-                    lines.reject(conflicts, _type_conflict(self._variants(key)[0], key), rejections)
+                    lines.reject(conflicts, _type_conflict(lines.measurement, self._variants(key)[0], key), rejections)
             try:
                 if lines.accepted[rows].any():
                     self._assign(keys)
@@ -219,9 +231,8 @@ class _Fitter:
         cells = np.concatenate(misfits)
         for index in np.unique(lines.columns[cells]).tolist() if len(cells) else ():
             key = lines.keys[index]
-            lines.reject(
-                lines.rows[cells[lines.columns[cells] == index]], _type_conflict(columns[key], key), rejections
-            )
+            error = _type_conflict(lines.measurement, columns[key], key)
+            lines.reject(lines.rows[cells[lines.columns[cells] == index]], error, rejections)
 
     def _unused(self, key: LineKey) -> TableColumn | None:
         """Return the column with the name of a new key, if line protocol has not written to it yet."""
@@ -372,7 +383,7 @@ class _Fitter:
         if (unused := columns.get(name)) is None:
             return TableColumn(name, kind, key.category, spelling=key.name, typed_weeks=weeks)
         if not _accepts(unused, key):
-            raise _type_conflict(unused, key)
+            raise _type_conflict(self._lines.measurement, unused, key)
         return structs.replace(unused, spelling=key.name, typed_weeks=())
 
 

@@ -1,5 +1,6 @@
 """InfluxDB's API with the official clients, on the web port and on its own port."""
 
+import base64
 import gzip
 import json
 import re
@@ -176,6 +177,93 @@ def test_influx_endpoints_enforce_table_privileges(server: Server) -> None:
         for statement in "DROP DATABASE guarded", "SHOW RETENTION POLICIES ON another":
             with pytest.raises(influxdb.exceptions.InfluxDBClientError, match="403"):
                 client.query(statement)
+
+
+WRITE_ROUTES = ("/write?db=", "/api/v2/write?bucket=", "/api/v3/write_lp?db=")
+
+
+@pytest.mark.parametrize(("number", "route"), list(enumerate(WRITE_ROUTES)))
+def test_a_type_conflict_has_the_wording_of_influxdb(server: Server, number: int, route: str) -> None:
+    def write(line: str) -> requests.Response:
+        return requests.post(f"{server.url}{route}types{number}", line, auth=ROOT)
+
+    values = {"float": "1.5", "integer": "1i", "boolean": "true", "string": '"on"'}
+    for stored, first in values.items():
+        assert write(f"M{stored} Value={first}").status_code == 204
+        for written in values.keys() - {stored, "integer" if stored == "float" else stored}:
+            body = write(f"M{stored} Value={values[written]}").json()
+            message = body["data"][0]["error_message"] if "data" in body else body.get("error") or body["message"]
+            subject = f'input field "Value" on measurement "M{stored}"'
+            assert f"field type conflict: {subject} is type {written}, already exists as type {stored}" in message
+    server.sql.execute(f"CREATE TABLE types{number}.narrow (i INT32, f FLOAT, t TEXT, d DATE)")
+    for field, phrase in (
+        ("i=0.5", "is type float, already exists as type integer"),
+        ("f=true", "is type boolean, already exists as type float"),
+        ("t=1", "is type float, already exists as type string"),
+        ("i=3000000000i", "conflict: 'i' has the type INT32, not INT64"),
+        ("d=1", "conflict: 'd' has the type DATE, not DOUBLE"),
+    ):
+        assert phrase in write(f"narrow {field}").text
+
+
+@pytest.mark.parametrize(
+    ("grants", "has_table", "status"),
+    [
+        ([], True, 403),
+        (["INSERT, CREATE ON DATABASE other"], False, 403),
+        (["SELECT, CREATE ON DATABASE {}"], True, 403),
+        (["INSERT ON DATABASE {}"], False, 403),
+        (["INSERT ON DATABASE {}"], True, 204),
+        (["INSERT, CREATE ON DATABASE {}"], False, 204),
+        (["INSERT ON {}.m"], True, 204),
+        (["INSERT ON {}.m"], False, 403),
+        (["INSERT ON {}.m", "CREATE ON DATABASE {}"], False, 204),
+        (["INSERT ON DATABASE {} WHERE site = 'a'"], True, 204),
+        (["INSERT ON DATABASE {} WHERE plant = 'a'"], True, 403),
+    ],
+)
+def test_an_empty_write_predicts_a_real_one(server: Server, grants: list[str], has_table: bool, status: int) -> None:
+    name = f"probe{len(server.rows('LIST USER'))}"
+    server.sql.execute(f"CREATE USER {name} 'collector-1'")
+    if has_table:
+        assert server.write(name, "m,site=a v=1 1").status_code == 204
+    for grant in grants:
+        server.sql.execute(f"GRANT {grant.format(name)} TO USER {name}")
+    databases = server.rows("SHOW DATABASES")
+    for route in WRITE_ROUTES:
+        for body in "", "\n", "# nothing\n":
+            response = requests.post(f"{server.url}{route}{name.title()}", body, auth=(name, "collector-1"))
+            assert response.status_code == status, (route, body, response.text)
+    assert server.rows("SHOW DATABASES") == databases
+    assert server.write(name, "m,site=a v=2 2", (name, "collector-1")).status_code == status
+
+
+def test_an_empty_write_to_an_impossible_database_is_refused(server: Server) -> None:
+    for database in "information_schema", "x" * 300:
+        assert [server.write(database, body).status_code for body in ("", "m v=1")] == [400, 400]
+    response = requests.get(f"{server.url}/api/v2/orgs?org=home", auth=ROOT)
+    assert (response.status_code, response.json()["message"][-12:]) == (404, "InfluxDB 1.x")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
+def test_a_login_may_be_in_utf_8_or_latin_1(server: Server, encoding: str) -> None:
+    user = f"Kühlraum {encoding}"
+    server.sql.execute(f"CREATE ROLE cold_{encoding[:3]}")
+    server.sql.execute(f"GRANT INSERT, CREATE ON DATABASE cold TO ROLE cold_{encoding[:3]}")
+    server.sql.execute(f'CREATE USERS "{user}" WITH ROLE cold_{encoding[:3]}')
+    ((*_, secret),) = server.rows(f'CREATE SECRET first FOR USER "{user}"')
+    for password, statuses in (secret, [204, 204, 204, 200]), ("größer", [401] * 4):
+        login = f"{user}:{password}".encode(encoding)
+        basic = b"Basic " + base64.b64encode(login)
+        responses = [
+            requests.post(f"{server.url}{route}cold", "m v=1 1", headers={"Authorization": header})
+            for route, header in zip(WRITE_ROUTES, (basic, b"Token " + login, b"Bearer " + login), strict=True)
+        ]
+        query = {"sql": "SHOW DATABASES"}
+        responses.append(
+            requests.post(f"{server.web}/rest/table/v1/query", json=query, headers={"Authorization": basic})
+        )
+        assert [response.status_code for response in responses] == statuses
 
 
 def test_every_final_error_of_write_has_a_phrase_that_stops_the_retries_of_the_java_client(server: Server) -> None:
