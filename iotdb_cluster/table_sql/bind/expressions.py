@@ -169,6 +169,8 @@ class SqlCompiler:
             value = translation(self, node)
         if self.workspace.warnings.sundays:
             check_weekdays(self.workspace.warnings, node, value, self.value_or_months)
+        if self.workspace.span_weights:
+            self.workspace.predicate_log.record(node, value, COMPARISONS.get(type(node)), self.rules)
         if value.derivation and value.sql in self.select_state.numeric_keys:  # groups lack the inputs of their keys
             return replace(value, derivation=None)
         return value

@@ -10,6 +10,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.table_sql.bind.added_columns import with_added_columns
 from iotdb_cluster.table_sql.bind.expressions import SelectState
 from iotdb_cluster.table_sql.bind.grouping_sets import GroupKey
+from iotdb_cluster.table_sql.bind.hold.calls import length_of_single_span
 from iotdb_cluster.table_sql.bind.scopes import GroupedSelect, IndexedFields, Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.nodes import Or
@@ -87,6 +88,14 @@ class GroupByBinder:
                     column_value(name, key.value.type) if grouped.name else SqlValue(grouped, key.value.type)
                 )
         return self._names[identity]
+
+    def keep_span_length(self) -> SqlValue | None:
+        """If each group is one span of HOLD, add its length to the keys and return that column."""
+        length = length_of_single_span(self._workspace, list(self._keys.values()))
+        if length is None or self._has_subtotals or self._select_state.gap_filled or length.name not in self._labels:
+            return None
+        self._sets[0].add(self._add_key(GroupKey(length, length.sql)))
+        return length
 
     def record(self, fields: Sequence[RelationField]) -> None:
         """Record the grouping and its select list in the workspace, for the analysis of materialized views."""

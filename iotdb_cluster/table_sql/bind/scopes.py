@@ -12,6 +12,7 @@ from sqlglot import exp
 
 from iotdb_cluster.common.postgres.queries import PostgresSession
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
+from iotdb_cluster.table_sql.bind.hold.predicates import PredicateLog
 from iotdb_cluster.table_sql.bind.warnings.notes import WarningNotes
 from iotdb_cluster.table_sql.errors import shorten
 from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction, TableSqlFunction
@@ -223,6 +224,8 @@ class Workspace:
     time_keys: TimeKeys = field(default_factory=TimeKeys)
     device_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)  # the columns that identify a column's device
     span_weights: dict[str, str] = field(default_factory=dict)  # for a value of HOLD, the column with its seconds
+    group_weights: dict[str, str] = field(default_factory=dict)  # the same for a group that is one span; only for `avg`
+    predicate_log: PredicateLog = field(default_factory=PredicateLog)
     has_column_patterns: bool = False  # the statement may call COLUMNS
     computing_selects: int = 0  # the number of SELECTs with an expression in their select list
     session: PostgresSession | None = None

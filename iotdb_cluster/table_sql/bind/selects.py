@@ -18,7 +18,12 @@ from iotdb_cluster.table_sql.bind.expressions import SelectState, SqlCompiler, c
 from iotdb_cluster.table_sql.bind.fill import fill_groups, translate_fill
 from iotdb_cluster.table_sql.bind.grouping import GroupByBinder, times_last
 from iotdb_cluster.table_sql.bind.grouping_sets import GroupKey, expand_sets, has_grouping_sets
-from iotdb_cluster.table_sql.bind.hold.calls import export_weights, record_unweighted_copy
+from iotdb_cluster.table_sql.bind.hold.calls import (
+    export_group_weights,
+    export_weights,
+    length_of_single_span,
+    record_unweighted_copy,
+)
 from iotdb_cluster.table_sql.bind.scopes import (
     ColumnScope,
     Relation,
@@ -179,6 +184,7 @@ class SelectBinder:
         options = limit.args.get("limit_options") if (limit := node.args.get("limit")) else None
         self._has_ties = bool(options and options.args.get("with_ties") and self._clauses.has_ties)
         self._result_scope: ColumnScope | None = None
+        self._span_length: SqlValue | None = None
         self._window_sql: dict[str, Sql] = {}  # by column, the window calls that ORDER BY may apply to the results
 
     def bind(self) -> Relation:
@@ -204,6 +210,7 @@ class SelectBinder:
         is_barrier = self._is_barrier(fields)
         rows = self._with_row_columns(rows)
         resolve: Callable[[Sql], Sql] = as_sql
+        self._span_length = self._single_span_length(fields, grouping)
         if grouping is not None:
             grouping.record(fields)
             rows = grouping.groups(rows, self._conditions, having)
@@ -227,6 +234,14 @@ class SelectBinder:
             if self._workspace.unlisted_columns and not item.has_cast:
                 self._workspace.record_copy(original.value, copy.value)
         return result
+
+    def _single_span_length(self, fields: Sequence[RelationField], grouping: GroupByBinder | None) -> SqlValue | None:
+        """Return the length of a span of HOLD, if this is a subquery whose groups or distinct rows are single spans."""
+        if not (self._workspace.span_weights and self._derived) or self._distinct == (grouping is not None):
+            return None
+        if grouping is not None:
+            return grouping.keep_span_length()
+        return length_of_single_span(self._workspace, [field.value for field in fields])
 
     def _expand(
         self, rows: PlanNode, order: list[OrderTerm], resolve: Callable[[Sql], Sql]
@@ -511,6 +526,8 @@ class SelectBinder:
         kept_order = (
             self._export_keys(outputs, names, order or row_order, fields, grouping) if self._keeps_order else []
         )
+        if self._span_length is not None:
+            export_group_weights(workspace, outputs, self._span_length, self._select_state.aggregates.values())
         if workspace.span_weights and grouping is None and not self._distinct:
             if self._derived:
                 export_weights(workspace, outputs)

@@ -17,7 +17,7 @@ from iotdb_cluster.table_sql.expressions.preimages import UNLIMITED, Edge, Range
 from iotdb_cluster.table_sql.expressions.temporal.units import MONTH_DAYS
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, DecimalType, Interval, Type
-from iotdb_cluster.table_sql.expressions.variables import Late, derive, late_tuple
+from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, late_tuple
 
 SPANS_MAX = 32  # separate time ranges of one scan; each costs a request
 INVERTED_VALUES_MAX = 256  # of an IN list; of more, only the least and the greatest count
@@ -183,6 +183,18 @@ def satisfying_times(tests: RangeTests, low: Late[int], high: Late[int], per_sec
 def boundary_times(tests: RangeTests) -> Late[Sequence[int]]:
     """Return the times at which the result of a comparison changes, except for those of recurring values."""
     return derive(_boundaries, *_times_of_each(tests))
+
+
+def has_exact_boundaries(test: RangeTest, per_second: int) -> bool:
+    """Return whether `boundary_times` is right to the millisecond for a test with > or >=.
+
+    Preimages are never too narrow, so those of a test and of its negation are exact unless they overlap.
+    """
+    if not test.steps:
+        return True
+    negation = test._replace(symbol="<" if test.symbol == ">=" else "<=")
+    both = _times_of_all((test, negation), UNLIMITED)
+    return assume(lambda times: sum(high + 1 - low for low, high in times) < per_second // 1_000, both)
 
 
 def _times_of_each(tests: RangeTests) -> Iterator[Late[Intervals]]:

@@ -13,6 +13,7 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.table_sql.expressions.temporal.bins import LISTED_YEARS_MAX, Bins
 from iotdb_cluster.table_sql.expressions.tree import Sql
+from iotdb_cluster.table_sql.plan.window_cuts import WindowCut
 
 TIME_MAX = INT64_MAX // 2 - 1  # spans lie this close to 1970, so that no difference of two times overflows
 
@@ -64,6 +65,7 @@ class HeldSpans:
 
     The scan's time range is that of the spans; the readings can lie outside it. If it `is_sampled`, a span stands only
     for its first instant. If it `skips_silence`, a device has no spans in a window that none of its rows lasts into.
+    Each window is also cut at the `window_cuts`.
     With `means`, the scan returns totals of spans, and these are the query's aggregates of a group that has one row.
     """
 
@@ -72,6 +74,7 @@ class HeldSpans:
     per_second: int
     columns: dict[str, SpanColumn] = field(default_factory=dict)
     tracks: tuple[Track, ...] = ()
+    window_cuts: tuple[WindowCut, ...] = ()
     is_sampled: bool = False
     skips_silence: bool = False
     means: dict[str, Sql] = field(default_factory=dict)

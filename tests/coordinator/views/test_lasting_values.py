@@ -126,6 +126,17 @@ def test_view_follows_attributes_and_survives_renamed_and_clashing_columns(sql: 
     assert refreshed(sql) == [(0, "x", 6), (HOUR, "x", 6)]
 
 
+def test_a_filter_cuts_each_window_or_its_creator_is_warned(sql: SqlSession) -> None:
+    insert(sql, [(0, "a", 0), (7 * HOUR, "a", 6), (17 * HOUR, "a", 0)])
+    peak = "sum(kw * seconds) FILTER (WHERE time >= window_start + 6h AND {} < window_start + 9h) / 3600"
+    assert not sql.warnings(create(peak.format("time"), "SIZE => 1d, MAX_AGE => 1d"))
+    assert by_hour(sql) == {0: 12, 24: 0}
+    insert(sql, [(8 * HOUR, "a", 2)])
+    assert by_hour(sql) == {0: 8, 24: 0}
+    (warning,) = sql.warnings(create(peak.format("span_end"), "SIZE => 1d, MAX_AGE => 1d"))
+    assert "counts as a whole" in warning
+
+
 def test_unsuitable_definitions_are_refused_or_warned_about(sql: SqlSession) -> None:
     refuses(sql, create(arguments="SIZE => 1h"), "needs a SIZE, and a MAX_AGE")
     refuses(sql, create().replace("window_start", "date_bin(1h, time)"), "GROUP BY window_start")

@@ -81,6 +81,55 @@ def test_result(db, run, text):
         assert [value for (value,) in run(db, text, pushdown=pushdown)[1]] == pytest.approx(RESULTS[text], abs=1e-11)
 
 
+NOON = "'1970-01-02 12:00'"
+ENERGY = f"SELECT sum(kw * seconds) / 3600 FROM {DAYS} WHERE {SECOND_DAY} AND"
+PEAK = "time >= window_start + INTERVAL '6 hours' AND time < window_start + INTERVAL '9 hours'"
+CUT = {
+    f"{ENERGY} {PEAK}": [12],
+    f"{ENERGY} time >= window_end - INTERVAL '8 hours'": [6],
+    f"{ENERGY} time < date_trunc('day', time) + INTERVAL '9 hours'": [12],
+    f"{ENERGY} time NOT BETWEEN '1970-01-02 08:00' AND '1970-01-02 09:59:59.999'": [48],
+    f"SELECT sum(kw * seconds) FILTER (WHERE {PEAK}) / 3600 FROM {DAYS} GROUP BY window_start ORDER BY 1": [
+        12,
+        12,
+        18,
+        None,
+    ],
+    f"SELECT sum(counter_diff(kwh)) FROM {DAYS} WHERE {SECOND_DAY} AND {PEAK}": [1 + 12],
+    f"SELECT sum(seconds) FILTER (WHERE time >= {NOON}) / 3600 FROM {DAYS}": [48],
+    f"SELECT sum(seconds) / 3600 FROM {DAYS} WHERE time < {NOON} OR fan = 'g'": [36],
+    f"SELECT kw FROM {DAYS} WHERE time = window_start + INTERVAL '12 hours' ORDER BY time": [None, 6, 6, 6],
+    f"SELECT kw FROM {LINES} WHERE {SECOND_DAY} AND time = window_start + INTERVAL '8 hours'": [5.4],
+    "SELECT sum(seconds) / 3600 FROM HOLD(fans, '1 month') WHERE time >= window_end - INTERVAL '1 month -2 days'": [36],
+    f"SELECT avg(kw) FROM (SELECT DISTINCT time, fan, kw FROM {DAYS} WHERE {SECOND_DAY}) s": [2.5],
+    f"SELECT avg(x) FROM (SELECT time, max(kw) AS x FROM {DAYS} WHERE {SECOND_DAY} GROUP BY time, fan) s": [2.5],
+    # These comparisons add no rows.
+    f"SELECT time > window_start FROM {DAYS} WHERE {SECOND_DAY} ORDER BY time": [False, True, True],
+    f"SELECT seconds / 3600 FROM {DAYS} WHERE {SECOND_DAY} AND time <= window_start + INTERVAL '12 hours' "
+    "AND span_end > window_start + INTERVAL '12 hours'": [10],
+}
+
+
+@both_dialects
+@pytest.mark.parametrize("text", CUT)
+def test_result_without_a_warning(db, run, text):
+    for pushdown in (True, False):
+        assert [value for (value,) in run(db, text, pushdown=pushdown)[1]] == pytest.approx(CUT[text], abs=1e-11)
+        assert not db.warnings
+
+
+@both_dialects
+@pytest.mark.parametrize(("precision", "per_ms"), [("ms", 1), ("us", 10**3), ("ns", 10**6)])
+def test_a_cached_plan_cuts_at_each_bound(db, run, precision, per_ms):
+    db.now *= per_ms
+    for row in db.rows["fans"]:
+        row["time"] *= per_ms
+    for hour in (8, 9, 12):
+        for bound in (f"window_start + INTERVAL '{hour} hours'", f"'1970-01-02 {hour:02}:00'"):
+            text = f"{ENERGY} NOT time >= {bound}"
+            assert run(db, text, precision=precision)[1] == [(6 * (hour - 7),)]
+
+
 ERRORS = {
     "SELECT * FROM HOLD(jobs)": "adds a column 'seconds'.* PREFIX",
     "SELECT * FROM HOLD(SIZE => '1 day')": "needs the argument DATA",
@@ -109,7 +158,6 @@ def test_error(db, run, text):
 
 CHANGES = "(SELECT *, lag(kw) OVER (ORDER BY time) AS earlier FROM HOLD(fans)) c"
 LOOKUP = "fans f JOIN HOLD(fans) h ON h.time < f.time AND h.span_end >= f.time"
-NOON = "'1970-01-02 12:00'"
 WARNINGS = {
     f"SELECT count(kw) FROM {DAYS}": "each span of HOLD once",
     f"WITH s AS MATERIALIZED (SELECT * FROM {DAYS}) SELECT count(*) FROM s UNION SELECT 1 FROM s": "of HOLD once",
@@ -121,10 +169,31 @@ WARNINGS = {
     f"SELECT max(seconds) FROM {DAYS} WHERE {SECOND_DAY}": "not that of a state",
     f"SELECT avg(counter_diff(kwh)) FROM {DAYS}": "not that of a state",
     f"SELECT max(counter_diff(kwh) / seconds), max(span_end), count(DISTINCT fan), last(kw, time) FROM {DAYS}": None,
-    f"SELECT sum(seconds) FILTER (WHERE time >= {NOON}) FROM {DAYS}": "only at constant times",
     f"SELECT sum(seconds) FROM {CHANGES} WHERE time >= {NOON}": "only at constant times",
     f"SELECT sum(seconds) FROM {DAYS} WHERE span_end <= {NOON}": "only at constant times",
-    f"SELECT sum(seconds) FROM {DAYS} WHERE time < {NOON} OR fan = 'g'": "only at constant times",
+    f"SELECT sum(seconds) FROM {DAYS} h WHERE EXISTS (SELECT 1 FROM fans f WHERE h.time > f.time)": "only at constant",
+    f"SELECT kw FROM {DAYS} WHERE time IN (SELECT time FROM fans)": "only at constant times",
+    f"SELECT h.kw FROM {DAYS} h JOIN fans USING (time)": "only at constant times",
+    f"SELECT time FROM {DAYS} INTERSECT SELECT time FROM fans": "only at constant times",
+    f"SELECT max(kw) FROM {DAYS} WHERE span_end <= {NOON}": "only at constant times",
+    f"SELECT kw FROM {DAYS} WHERE time > window_start": "only at constant times",
+    f"SELECT * FROM (SELECT * FROM {DAYS} ORDER BY time LIMIT 3) s WHERE time > {NOON}": "only at constant times",
+    f"SELECT h.kw FROM fans f JOIN {LINES} h ON h.time <= f.time AND h.span_end > f.time": "only at constant times",
+    f"SELECT sum(extract(epoch FROM span_end - h.time)) FROM {LOOKUP}": "only at constant times",
+    f"SELECT avg(kw) FROM (SELECT time, max(kw) AS kw FROM {DAYS} GROUP BY 1) s": "each span of HOLD once",
+    f"SELECT sum(kw) FROM (SELECT DISTINCT time, fan, kw FROM {DAYS}) s": "each span of HOLD once",
+    f"SELECT sum(e) FROM (SELECT time, sum(kw * seconds) AS e FROM {DAYS} GROUP BY 1) s": None,
+    f"SELECT avg(kw) FROM (SELECT DISTINCT time, kw FROM {DAYS} WHERE time = window_start) s": None,
+    f"SELECT time_weighted_avg(kw) FROM (SELECT DISTINCT time, fan, kw FROM {DAYS} WHERE time = window_start) s": None,
+    f"SELECT fan FROM {DAYS} GROUP BY fan HAVING max(time) > {NOON} AND min(span_end) < now()": None,
+    f"SELECT kw FROM {DAYS} WHERE span_end = window_end AND span_end - time > INTERVAL '1 hour'": None,
+    f"SELECT kw FROM {DAYS} h WHERE NOT EXISTS (SELECT 1 FROM jobs WHERE due = CAST(h.time AS DATE))": None,
+    "SELECT 1 FROM fans f WHERE NOT EXISTS (SELECT 1 FROM HOLD(fans) WHERE time <= f.time AND span_end > f.time)": None,
+    f"SELECT kw FROM (SELECT *, lag(span_end) OVER (ORDER BY time) AS e FROM {DAYS}) s WHERE e < time": None,
+    f"SELECT sum(h.kw * extract(epoch FROM least(span_end, f.time) - h.time)) FROM {LOOKUP}": None,
+    f"SELECT max(CASE WHEN span_end > f.time THEN f.time ELSE span_end END) FROM {LOOKUP}": None,
+    f"SELECT avg(kw) FROM {DAYS} GROUP BY date_trunc('day', time - INTERVAL '6 hours')": "in which it starts",
+    f"SELECT avg(kw) FROM {LINES} GROUP BY date_trunc('day', time - INTERVAL '12 hours')": None,
     f"SELECT sum(seconds * f.kw) FROM {DAYS} h ASOF JOIN fans f ON h.time >= f.time": "only at constant times",
     f"SELECT avg(h.kw) FROM {LOOKUP}": "only at constant times",
     f"SELECT count(*), sum(f.kwh * h.kw) FROM {LOOKUP}": None,

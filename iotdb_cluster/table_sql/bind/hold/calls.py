@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from enum import StrEnum
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.bind.scopes import Workspace
-from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction, SqlCall
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlAggregateFunction, SqlCall
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, DOUBLE, INT16, is_numeric
 from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value, computed_value
@@ -41,10 +41,38 @@ def span_column(
 
 def weight_of(workspace: Workspace, sql: Sql) -> str | None:
     """Return the column with the seconds for which an expression's value lasts, a `Weight`, or None without HOLD."""
-    weights = {workspace.span_weights[name] for name in sql.columns if name in workspace.span_weights}
+    return _common_weight(workspace.span_weights, sql)
+
+
+def _common_weight(by_column: Mapping[str, str], sql: Sql) -> str | None:
+    weights = {by_column[name] for name in sql.columns if name in by_column}
     if Weight.INCLUDED in weights:
         return Weight.INCLUDED
     return Weight.LOST if len(weights) > 1 else next(iter(weights), None)
+
+
+def length_of_single_span(workspace: Workspace, keys: Sequence[SqlValue]) -> SqlValue | None:
+    """Return the column `seconds` of a HOLD if some keys include its time and tags, and so identify one span."""
+    names = {key.name for key in keys}
+    for scan in workspace.scans:
+        if isinstance(form := scan.form, HeldSpans) and names >= {scan.time, *workspace.device_keys[scan.time]}:
+            return column_value(form.name_of(SpanPart.SECONDS), DOUBLE)
+    return None
+
+
+def export_group_weights(
+    workspace: Workspace, outputs: dict[str, SqlValue], length: SqlValue, aggregates: Iterable[SqlAggregate]
+) -> None:
+    """Add the `length` of a span to the outputs of a subquery whose groups or distinct rows are single spans.
+
+    Only `avg` uses it. To other functions, such as `time_weighted_avg`, these rows are readings.
+    """
+    arguments = {each.column.name: each.call.sql[0] for each in aggregates}
+    copy = workspace.names.new()
+    for name, value in outputs.items():
+        if (weight := weight_of(workspace, value.sql.with_columns(arguments))) in (length.name, Weight.INCLUDED):
+            workspace.group_weights[name] = copy if weight == length.name else Weight.INCLUDED
+    outputs[copy] = length
 
 
 def export_weights(workspace: Workspace, outputs: dict[str, SqlValue]) -> None:
@@ -74,6 +102,8 @@ def aggregate_over_spans(
     weight = weight_of(workspace, value.sql)
     if weight is not None:
         workspace.warnings.span_calls.append((function, call))
+    elif function.name == "avg" and (of_group := _common_weight(workspace.group_weights, value.sql)) != Weight.LOST:
+        weight = of_group
     if weight is None or weight == Weight.INCLUDED:
         return function, call
     if function.is_per_device:

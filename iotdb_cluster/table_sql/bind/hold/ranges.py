@@ -5,14 +5,15 @@ Both decide where spans are cut, so this is a part of binding, and not a rule th
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from operator import itemgetter, sub
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.table_sql.bind.hold.bounds import SpanBounds, span_bounds
+from iotdb_cluster.table_sql.bind.hold.readers import SpanReaders
 from iotdb_cluster.table_sql.bind.hold.warnings import HeldScan, warn_about_spans
 from iotdb_cluster.table_sql.bind.scopes import Workspace
-from iotdb_cluster.table_sql.expressions.nodes import Compare
 from iotdb_cluster.table_sql.expressions.range_tests import RangeTests, boundary_times, carried, satisfying_times
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef
@@ -36,17 +37,20 @@ def complete_held_scans(workspace: Workspace, plan: QueryPlan) -> None:
                 conditions[scan].append(arrived)
 
     used = plan.used_columns()
+    nodes = plan.bottom_up()
     held = []
     for scan, own in conditions.items():
         if isinstance(form := scan.form, HeldSpans):
             tracks = (track for name, (_, track) in form.columns.items() if track and name in used)
             form.tracks = tuple(dict.fromkeys(tracks))
             _select_times(scan, form, own)
+            readers = SpanReaders(workspace, nodes, form, own)
+            bounds = SpanBounds() if form.is_sampled else span_bounds(workspace, readers)
+            _cut_at_bounds(scan, form, own, bounds)
             # Spans end at now, but that instant has a value.
             scan.narrow(INT64_MIN, plan.now if form.is_sampled else derive(sub, plan.now, 1))
-            cutting = [each for each in own if scan.time in each.facts.ranges or _tests_of(scan.time, [each])]
-            held.append(HeldScan(scan, form, own, cutting))
-    warn_about_spans(workspace, plan, held)
+            held.append(HeldScan(readers, bounds.effects))
+    warn_about_spans(workspace, held)
     plan.replace_nodes(_without_applied_conditions)
 
 
@@ -77,10 +81,17 @@ def _select_times(scan: ScanPlan, form: HeldSpans, conditions: list[Condition]) 
             covered: Late[tuple[int, int]] = derive(_covered_times, form.bins, part, bounds)
             scan.narrow(derive(itemgetter(0), covered), derive(itemgetter(1), covered))
 
-    starts = {scan.time, form.name_of(SpanPart.WINDOW_START)}
-    for sql in (condition.sql.unwrapped() for condition in conditions if condition.is_whole and form.bins):
-        if isinstance(sql, Compare) and sql.symbol == "=" and {sql.left.name, sql.right.name} == starts:
-            form.is_sampled = True
+
+def _cut_at_bounds(scan: ScanPlan, form: HeldSpans, conditions: list[Condition], bounds: SpanBounds) -> None:
+    form.window_cuts = tuple(dict.fromkeys(bounds.in_windows))
+    if bounds.constants:
+        times = scan.late("cuts"), boundary_times(tuple(bounds.constants))
+        scan.cuts = derive(_times_within, scan.late("low"), scan.late("high"), *times)
+    form.is_sampled |= any(bounds.selects_instants(each.node) for each in conditions if each.node and each.is_whole)
+
+
+def _times_within(low: int, high: int, *lists: Sequence[int]) -> list[int]:
+    return sorted({time for times in lists for time in times if low < time <= high})
 
 
 def _tests_of(name: str, conditions: list[Condition]) -> RangeTests:

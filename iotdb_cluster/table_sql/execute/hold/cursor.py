@@ -77,6 +77,7 @@ class SpanCursor:
     def _batches(self) -> _Batches:
         plan, devices = self._plan, self._devices
         cells = max(1, scale_to_budget(PERIOD_CELLS_MAX) // max(1, len(self._form.tracks)))
+        cells = max(1, cells // (1 + len(self._form.window_cuts)))
         size = max(1, min(GROUP_DEVICES_MAX, cells // (1 + len(plan.cuts))))
         for first in range(0, len(devices) if plan.low <= plan.high else 0, size):
             positions = np.arange(first, min(first + size, len(devices)))
@@ -146,6 +147,7 @@ class _DeviceGroup:
     def _periods(self, low: int, windows: int) -> Iterator[tuple[Grid, int]]:
         """Yield the grid and the exclusive end of each period, which has about this many windows at most."""
         bins, high = self._form.bins, self._plan.high
+        window_cuts = self._form.window_cuts
         while low <= high:
             if bins is None:
                 edges: Int64Array = np.array([low, high + 1])
@@ -153,12 +155,16 @@ class _DeviceGroup:
                 stop = low + max(1, windows) * bins.longest
                 partition_start = stop - stop % self._reader.partition_interval  # shards should be read only once
                 last = min(high, (partition_start if low < partition_start and stop <= high else stop) - 1)
-                self._count_values(bins.count(low, last) * len(self._devices))
+                self._count_values(bins.count(low, last) * len(self._devices) * (1 + len(window_cuts)))
                 edges = window_edges(bins, low, last)
             end = min(high + 1, int(edges[-1]))
             grid = Grid(np.maximum(edges[:-1], low), edges[:-1], edges[1:])
-            if inner := [time for time in self._plan.cuts if low < time < end]:
-                cuts = np.union1d(grid.cuts, inner)
+            inner = [cut.times(grid.window_starts, grid.window_ends) for cut in window_cuts]
+            if constants := [time for time in self._plan.cuts if low < time < end]:
+                inner.append(np.array(constants))
+            if inner:
+                cuts = np.unique(np.concatenate([grid.cuts, *inner]))
+                cuts = cuts[(low <= cuts) & (cuts < end)]
                 following = edges.searchsorted(cuts, "right")
                 grid = Grid(cuts, edges[following - 1], edges[following])
             yield grid, end

@@ -37,9 +37,9 @@ _FIRST_CHANGE_US = -130 * _YEAR_US
 _REGULAR_CHANGES_US = 70 * _YEAR_US
 
 
-def shift_months(local: int, months: Int64Array) -> Int64Array:
-    """Add each number of months to a wall-clock time in microseconds. A missing day becomes the last of its month."""
-    day = np.datetime64(local // DAY_US, "D")
+def shift_months(local: int | Int64Array, months: Int64Array) -> Int64Array:
+    """Add numbers of months to wall-clock times in microseconds. A missing day becomes the last of its month."""
+    day = np.asarray(local // DAY_US, np.int64).astype("M8[D]")
     month = day.astype("M8[M]")
     first, following = ((month + (months + step).astype("m8[M]")).astype("M8[D]").astype(np.int64) for step in (0, 1))
     days: Int64Array = np.minimum(first + (day - month).astype(np.int64), following - 1)

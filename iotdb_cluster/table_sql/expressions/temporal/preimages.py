@@ -50,7 +50,7 @@ def _offsets_near(zone: tzinfo, time: int) -> list[int]:
 
 
 @dataclass(frozen=True, slots=True)
-class _ZoneConversion(_CalendarStep):
+class ZoneConversion(_CalendarStep):
     """The wall-clock time of an instant if its `sign` is 1, and the reverse if that is -1."""
 
     zone: tzinfo
@@ -64,7 +64,7 @@ class _ZoneConversion(_CalendarStep):
 
 
 def _in_zone(zone: tzinfo, sign: int) -> Step:
-    return _ZoneConversion(zone, sign) if (offset := fixed_offset(zone)) is None else Linear(1, sign * offset)
+    return ZoneConversion(zone, sign) if (offset := fixed_offset(zone)) is None else Linear(1, sign * offset)
 
 
 def _shifted(local: int, months: int) -> int:
@@ -72,7 +72,7 @@ def _shifted(local: int, months: int) -> int:
 
 
 @dataclass(frozen=True, slots=True)
-class _MonthShift(_CalendarStep):
+class MonthShift(_CalendarStep):
     """A wall-clock time some `months` later. Several days can become the last of a month, each with all its hours."""
 
     months: int
@@ -86,7 +86,7 @@ class _MonthShift(_CalendarStep):
 
 
 def month_shift(months: int) -> Step:
-    return _MonthShift(months) if abs(months) <= 12 * YEARS_MAX else Step()
+    return MonthShift(months) if abs(months) <= 12 * YEARS_MAX else Step()
 
 
 @dataclass(frozen=True, slots=True)
