@@ -49,7 +49,14 @@ from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.errors import no_database_selected, semantic_error
 from iotdb_cluster.tables.line_protocol import requests as line_requests
 from iotdb_cluster.tables.link_statements import LinkStatement
-from iotdb_cluster.tables.parsing.parser import is_execute, is_insert, is_query, needs_warm_up, parse_statement
+from iotdb_cluster.tables.parsing.parser import (
+    has_quotes,
+    is_execute,
+    is_insert,
+    is_query,
+    needs_warm_up,
+    parse_statement,
+)
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.secret_statements import SecretStatement
 
@@ -93,7 +100,7 @@ class TableStatements:
             raise no_database_selected()
         if max(codes, default=0) > max(Category):
             raise semantic_error(f"unknown column category {max(codes)}")
-        table = ObjectName(session.database, tablet.device.lower())
+        table = TableAccess(self._node, session).stored_scope(ObjectName(session.database, tablet.device))
         rows = TableRows(
             table, tablet.shape, tuple(map(Category, codes)), tablet.times, tablet.columns, formats_text=True
         )
@@ -164,7 +171,10 @@ class TableStatements:
         await confirm_clock_for(node, call.text)
         now_ms, remainder_ns = divmod(node.world.clock.wall_ns(), 1_000_000)
         context = ParseContext(call.zone, now_ms, node.settings.timestamp_precision, remainder_ns)
-        parse = partial(parse_statement, call.text, context, call.session.database)
+        if has_quotes(call.text) and not (is_query(call.text) or is_insert(call.text) or is_execute(call.text)):
+            await node.meta.barrier(node.write_deadline())  # a sender may just have added the spelling of a name
+        find = TableAccess(node, call.session).spelled_table
+        parse = partial(parse_statement, call.text, context, call.session.database, find)
         cost = len(call.text) / INLINE_STATEMENT_CHARS_MAX
         if fits_inline(cost) and not is_query(call.text) and needs_warm_up():
             cost = UNBOUNDED_COST

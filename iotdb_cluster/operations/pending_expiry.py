@@ -14,6 +14,7 @@ from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.storage import Store
+from iotdb_cluster.tables.spellings import stored_full_name
 
 REPORTED_STEP_MS_MIN = 3_600_000  # every stop of the whole cluster looks like a step, so short ones are not reported
 NAMES_SHOWN_MAX = 5
@@ -92,7 +93,8 @@ class PendingExpiry:
 
     def _databases_named(self, path: str) -> list[int]:
         """Return the id of a tree database, or those that store a table or all tables of a database."""
-        state, name = self._node.meta.state, path.lower()
+        state = self._node.meta.state
+        name = stored_full_name(path, state.tables.all_tables())
         tables = [table for table in state.tables.all_tables() if name in (table.database, table.full_name)]
         paths = {path, *(table.storage_path for table in tables)}
         database_ids = [item.id for item in state.databases(hidden=True) if item.path in paths]

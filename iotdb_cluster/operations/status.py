@@ -31,6 +31,7 @@ from iotdb_cluster.query.metadata.schema_reads import ListDevices
 from iotdb_cluster.schema import NO_FILTER, PathPattern, parent_path
 from iotdb_cluster.schema.globs import prefix_globs
 from iotdb_cluster.tables.display import DisplayNames
+from iotdb_cluster.tables.spellings import stored_full_name
 
 PROBE_MS = 1_000  # a node that does not respond within this time is shown as off
 DIGEST_MS = 600_000  # a digest reads all data of a group
@@ -44,7 +45,7 @@ def resolve_path(state: MetaState, name: str) -> tuple[DatabaseRecord | None, st
     """Return the database and the path that a tree path, `database.table` or `database.view` refers to."""
     if (database := state.database_of(name)) is not None:
         return database, name
-    spellings = {name.lower(), name.lower().replace('"', "")}
+    spellings = {stored_full_name(text, state.tables.all_tables()) for text in (name, name.replace('"', ""))}
     table = next((table for table in state.tables.all_tables() if table.full_name in spellings), None)
     if table is None or table.query is not None:
         return None, name

@@ -20,6 +20,25 @@ def stored_name(written: str, candidates: Iterable[Table | TableColumn]) -> str:
     return min(spelled, key=lambda each: (each.name != folded, each.id)).name if spelled else folded
 
 
+def stored_full_name(written: str, tables: Iterable[Table]) -> str:
+    """Return `stored_name` for the form `database.table`, in which commands name a table."""
+    spelled = [
+        table
+        for table in tables
+        if table.spelling and written.endswith(table.spelling)
+        if written.lower() == f"{table.database}.{table.spelling.lower()}"
+    ]
+    if not spelled:
+        return written.lower()
+    return f"{spelled[0].database}.{stored_name(spelled[0].spelling or '', spelled)}"
+
+
+def is_stored_apart(candidate: Table | TableColumn) -> bool:
+    """Return whether a sender's spelling has capitals, and was stored with a suffix."""
+    spelling = candidate.spelling or ""
+    return spelling != spelling.lower() != candidate.name
+
+
 def column_name(table: Table, written: str) -> str:
     """Return `stored_name` for a column of a table, which need not exist."""
     return stored_name(written, table.by_spelling.get(written, ()))

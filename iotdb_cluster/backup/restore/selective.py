@@ -20,6 +20,7 @@ from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.meta.saved_queries import with_owner
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.tables.catalog import Database, Table
+from iotdb_cluster.tables.spellings import stored_name
 
 NAMES_SHOWN_MAX = 20
 
@@ -47,12 +48,16 @@ class RestoreSelection(NamedTuple):
             subject.snapshot for subject in subjects if subject.tree_path in ("", self.new_database or self.database)
         ]
 
+    def table_in(self, backup: MetaState) -> str:
+        """Return the name that the table has in a backup, where a sender's spelling may have got a suffix."""
+        return stored_name(self.table, backup.tables.spelled(self.database.lower(), self.table))
+
     def is_in(self, backup: MetaState) -> bool:
         """Return whether a backup has this table or database. For a tree database, the table is ignored."""
         if any(database.path == self.database for database in backup.databases()):
             return True
         catalog, name = backup.tables, self.database.lower()
-        return (catalog.get(name, self.table.lower()) if self.table else catalog.database(name)) is not None
+        return (catalog.get(name, self.table_in(backup)) if self.table else catalog.database(name)) is not None
 
     def not_found(self, backup: MetaState, advice: str = "choose another one") -> CallerError:
         """Return the error for a backup that lacks this table or database. It lists those that the backup has."""
@@ -146,7 +151,8 @@ class SelectiveRestore:
         self._node.meta.state.partial_restores.by_attempt(self._attempt)
 
     async def _restore_tables(self, source: Database) -> list[str]:
-        name, target = self._selection.table.lower(), self._selection.new_database.lower() or source.name
+        name = self._selection.table_in(self._backup)
+        target = self._selection.new_database.lower() or source.name
         tables = [table for table in self._backup.tables.tables(source.name) if name in ("", table.name)]
         if name and not tables:
             raise self._selection.not_found(self._backup)

@@ -23,6 +23,7 @@ from iotdb_cluster.coordinator.corrections.statement_queue import not_executed
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
+from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.data.receipt_entries import BatchProgress, FindReceipts, Receipt, SettleReceipts
 from iotdb_cluster.rpc.deliveries import DeliveryState
@@ -34,6 +35,7 @@ from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.parsing.lexer import TOKEN
+from iotdb_cluster.tables.parsing.names import FindSpelled
 from iotdb_cluster.tables.parsing.parser import parse_statement
 from iotdb_cluster.tables.writes.corrections import is_independent
 
@@ -58,7 +60,7 @@ class _Outline:
     session_changes: set[int] = field(default_factory=set)
 
 
-def _outline(session: Session, statements: Sequence[str], context: ParseContext) -> _Outline:
+def _outline(session: Session, statements: Sequence[str], context: ParseContext, find: FindSpelled) -> _Outline:
     outline = _Outline()
     database = session.database
     for position, text in enumerate(statements):
@@ -66,7 +68,7 @@ def _outline(session: Session, statements: Sequence[str], context: ParseContext)
         if first is None or first[first.lastgroup or 0].lower() not in ("update", "delete", "use", "set"):
             continue
         try:
-            statement = parse_statement(text, context, database)
+            statement = parse_statement(text, context, database, find)
         except CallerError as error:
             logger.debug("statement %d of a batch will be refused: %s", position, error.message)
             continue
@@ -146,7 +148,8 @@ class BatchGuard:
         outline = _Outline()
         if len(statements) > 1:
             context = ParseContext(zone_info(session.zone), now_ms, node.settings.timestamp_precision)
-            outline = await node.world.workers.run(_outline, session, statements, context, pool=Pool.SHORT)
+            find = TableAccess(node, session).spelled_table
+            outline = await node.world.workers.run(_outline, session, statements, context, find, pool=Pool.SHORT)
         if delivery is None or not outline.key:
             return [await run(text) for text in statements]
         token = 1 + node.world.random.getrandbits(62)

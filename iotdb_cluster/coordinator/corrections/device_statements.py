@@ -276,7 +276,7 @@ class DeviceStatements:
         self, table: Table, where: str | None, context: ParseContext
     ) -> dict[tuple[int, int], list[PathPattern]]:
         def translate() -> dict[tuple[int, int], list[PathPattern]]:
-            return deleted_ranges(table, None if where is None else parse_condition(where, context), context)
+            return deleted_ranges(table, None if where is None else parse_condition(where, context, table), context)
 
         return await self._node.world.workers.run(translate, pool=Pool.SHORT)
 

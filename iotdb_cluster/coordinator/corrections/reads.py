@@ -47,7 +47,7 @@ class _TargetReader(ClusterTableReader):
         self._target = target
 
     def table(self, database: str | None, name: str) -> Table:
-        is_target = (database or self._database, name) == (self._target.database, self._target.name)
+        is_target = self._stored_scope(database, name) == (self._target.database, self._target.name)
         return self._target if is_target else super().table(database, name)
 
 

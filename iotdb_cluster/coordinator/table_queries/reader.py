@@ -34,7 +34,6 @@ from iotdb_cluster.tables.scans.interface import (
 )
 from iotdb_cluster.tables.scans.row_scans import RowCursor
 from iotdb_cluster.tables.scans.state_scans import AggregateCursor, LatestCursor
-from iotdb_cluster.tables.spellings import stored_name
 
 
 class ClusterTableReader:
@@ -50,10 +49,13 @@ class ClusterTableReader:
         self.partition_interval = node.partition_interval
 
     def table(self, database: str | None, name: str) -> Table:
+        return self._access.readable_table(self._stored_scope(database, name))
+
+    def _stored_scope(self, database: str | None, name: str) -> ObjectName:
         database = database or self._database
         if database is None:
             raise no_database_selected()
-        return self._access.readable_table(ObjectName(database, name))
+        return self._access.stored_scope(ObjectName(database, name))
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
@@ -135,4 +137,4 @@ def postgres_scope(access: TableAccess, database: str | None, schema: str | None
         raise unknown_table(schema, name, "the tables of the connected database are in the schema public")
     if database is None:
         raise no_database_selected()
-    return ObjectName(database, stored_name(name, access.tables(database) if name != name.lower() else ()))
+    return access.stored_scope(ObjectName(database, name))

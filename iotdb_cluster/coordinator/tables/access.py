@@ -183,8 +183,13 @@ class TableAccess:
         """Return the table that a name denotes, which may have capitals. The table need not exist."""
         if written.table == written.table.lower():
             return written
-        candidates = self._node.meta.state.tables.spelled(*written)
-        return ObjectName(written.database, stored_name(written.table, filter(self.sees, candidates)))
+        candidates = [table for table in self._node.meta.state.tables.spelled(*written) if self.sees(table)]
+        return ObjectName(written.database, stored_name(written.table, candidates))
+
+    def spelled_table(self, written: ObjectName) -> Table | None:
+        """Return the table for `stored_scope`, or None unless it exists and the user sees it."""
+        table = self._node.meta.state.tables.get(*self.stored_scope(written))
+        return table if table is not None and self.sees(table) else None
 
     def _existing(self, scope: ObjectName) -> Table:
         is_system = scope.database == INFORMATION_SCHEMA

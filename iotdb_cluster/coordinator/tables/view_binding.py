@@ -107,9 +107,15 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
 
 
 def with_query_names(source: Table, rollup: Rollup) -> Table:
-    """Return a view's source with the column names of its query. The other columns cannot hide an alias in it."""
+    """Return a view's source with the column names of its query. The other columns cannot hide an alias in it.
+
+    Without their spellings, a quoted name keeps the meaning that it had when the view was defined.
+    """
     names = {number: name for name, number in rollup.source_columns}
-    columns = (structs.replace(each, name=names.get(each.id, f"{UNNAMED_PREFIX}{each.id}")) for each in source.columns)
+    columns = (
+        structs.replace(each, name=names.get(each.id, f"{UNNAMED_PREFIX}{each.id}"), spelling=None)
+        for each in source.columns
+    )
     return structs.replace(source, columns=tuple(columns))
 
 

@@ -70,7 +70,7 @@ class RollupStatements:
 
         def lookup(database: str | None, name: str) -> Table:
             scope = ObjectName(database or session.database or statement.table.database, name)
-            source = access.table(scope, TablePrivilege.SELECT)
+            source = access.table(access.stored_scope(scope), TablePrivilege.SELECT)
             if source.query is not None:
                 text = f"the view '{source.full_name}' is a query and cannot be the source of a materialized view"
                 raise semantic_error(f"{text}: select from its table, and define a view over the result if needed")
@@ -78,9 +78,12 @@ class RollupStatements:
 
         def analyze() -> tuple[RollupPlan, str]:
             from iotdb_cluster.table_sql.views.analysis import plan_rollup
+            from iotdb_cluster.table_sql.views.quoted_names import check_quoted_names
 
             zone = session.zone if statement.zone is None else checked_zone(statement.zone)
-            return plan_rollup(statement.query, replace(context, zone=zone_info(zone)), lookup), zone
+            times = replace(context, zone=zone_info(zone))
+            check_quoted_names(statement.query, times, lookup)
+            return plan_rollup(statement.query, times, lookup), zone
 
         await self._services.queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)

@@ -41,7 +41,7 @@ class ScopedReader(ClusterTableReader):
         self._settlement = settlement
 
     def table(self, database: str | None, name: str) -> Table:
-        return structs.replace(self._table, database=database or self._table.database, name=name)
+        return structs.replace(self._table, database=database or self._table.database, name=name.lower())
 
     def scan(self, request: TableScan) -> BatchCursor:
         cursor = super().scan(request)

@@ -63,14 +63,17 @@ class SavedQueryStatements:
 
         def lookup(database: str | None, name: str) -> Table:
             scope = ObjectName(database or session.database or statement.table.database, name)
-            return access.readable_table(scope)
+            return access.readable_table(access.stored_scope(scope))
 
         def analyze() -> tuple[ViewPlan, str]:
+            from iotdb_cluster.table_sql.views.quoted_names import check_quoted_names
             from iotdb_cluster.table_sql.views.saved_queries import plan_view
 
             zone = session.zone if statement.zone is None else checked_zone(statement.zone)
             names = [name for name, _ in statement.columns]
-            return plan_view(statement.query, names, replace(context, zone=zone_info(zone)), lookup), zone
+            times = replace(context, zone=zone_info(zone))
+            check_quoted_names(statement.query, times, lookup)
+            return plan_view(statement.query, names, times, lookup), zone
 
         await self._queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)

@@ -9,7 +9,14 @@ from sqlglot import exp
 from iotdb_cluster.table_sql.bind.conditions import bound_conditions
 from iotdb_cluster.table_sql.bind.expressions import COMPARISONS, SqlCompiler
 from iotdb_cluster.table_sql.bind.listed_types import combine_over_views
-from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, only_field, stored_field
+from iotdb_cluster.table_sql.bind.scopes import (
+    ColumnScope,
+    Relation,
+    RelationField,
+    only_field,
+    spelled_field,
+    stored_field,
+)
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED
 from iotdb_cluster.table_sql.expressions.temporal.conversions import duration_from, micros_of
@@ -63,11 +70,21 @@ def _check_asof_alias(left: Relation, node: exp.Join, compiler: SqlCompiler) -> 
         )
 
 
+def _joined_name(name: exp.Expr, left: Relation, right: Relation) -> str:
+    """Return the label in lower case for a column of USING. Raises CallerError if the two sides disagree on it."""
+    identifier = name.this if isinstance(name, exp.Column) else name
+    spelled = (spelled_field(relation.fields, identifier) for relation in (left, right))
+    first, second = (((field and field.label) or name.name).lower() for field in spelled)
+    if first != second:
+        raise semantic_error(f'"{shorten(name.name)}" is {first} on the left and {second} on the right: join with ON')
+    return first
+
+
 def _using(
     left: Relation, right: Relation, node: exp.Join, side: str, compiler: SqlCompiler
 ) -> tuple[list[RelationField], list[SqlValue]]:
     """Return the columns and the conditions of JOIN ... USING or NATURAL JOIN."""
-    names = [name.name.lower() for name in node.args.get("using") or ()]
+    names = [_joined_name(name, left, right) for name in node.args.get("using") or ()]
     if node.method == "NATURAL":
         shared = {field.label.lower() for field in right.fields if field.label and not field.hidden}
         names = [field.label.lower() for field in left.fields if field.label and not field.hidden]

@@ -45,6 +45,7 @@ from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.tables.catalog import QuerySource, SavedQuery, Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.saved_queries import ExpandedView
+from iotdb_cluster.tables.spellings import is_stored_apart
 
 QUERIES_MAX = 1_000  # subqueries in one query, with its CTEs and views expanded
 
@@ -105,8 +106,22 @@ def bind_query(workspace: Workspace, tree: exp.Expr, lookup: Callable[[str | Non
     """Resolve the names and types of a parsed query, and build its plan. Raises CallerError."""
     binder = _Binder(workspace, lookup, tree)
     result = binder.query(tree, _Context(ColumnScope(()), {}), derived=False)
+    _check_qualifiers(tree, binder.tables.values())
     labels = [f"_col{index}" if field.label is None else field.label for index, field in enumerate(result.fields)]
     return BoundQuery(_plan_of(workspace, result), labels, binder.tables)
+
+
+def _check_qualifiers(tree: exp.Expr, tables: Collection[Table]) -> None:
+    """Refuse a column such as "MW".v if the query reads both spellings of its table, because qualifiers ignore case."""
+    for table in filter(is_stored_apart, tables):
+        folded = (table.spelling or "").lower()
+        if all(other.name != folded for other in tables):
+            continue
+        is_alias = any(alias.name.lower() == folded for alias in tree.find_all(exp.TableAlias))
+        qualifiers = (column.args["table"] for column in tree.find_all(exp.Column) if column.table == table.spelling)
+        if not is_alias and any(qualifier.quoted for qualifier in qualifiers):
+            text = f'"{table.spelling}" before a column could be {table.name} or {folded}'
+            raise semantic_error(f"{text}: name the table {table.name} throughout the statement", "42702")
 
 
 def bind_view_query(workspace: Workspace, lookup: Callable[[str | None, str], Table]) -> BoundViewQuery:
@@ -301,7 +316,7 @@ class _Binder:
         if cte is not None:
             relation, cte.unused = cte.unused, None
             return relation or self._apply_alias(self.query(cte.node.this, cte.context, derived=True), cte.node)
-        written = name[0], decode_names(name[1])
+        written = name[0], decode_names(node.name if node.this.quoted else name[1])
         if written not in self.tables:
             self.tables[written] = self._lookup(*written)
         table = self.tables[written]

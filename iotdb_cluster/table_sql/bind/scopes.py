@@ -34,7 +34,7 @@ from iotdb_cluster.table_sql.plan.subqueries import Subqueries
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error, unknown_column
 from iotdb_cluster.tables.pg_catalog.session_catalog import SessionCatalog
-from iotdb_cluster.tables.spellings import stored_name
+from iotdb_cluster.tables.spellings import is_stored_apart, stored_name
 
 SCANS_MAX = 100  # table references in one query, with its CTEs and views expanded
 
@@ -56,6 +56,11 @@ class RelationField:
     is_listing_key: bool = False  # it sorts the rows of a statement that has no ORDER BY
     stored: TableColumn | None = None  # the column of a table that it is, if no alias has renamed it
 
+    @property
+    def is_spelled(self) -> bool:
+        """Whether its label is a sender's spelling, whose lower case is not the name of the stored column."""
+        return self.stored is not None and self.label == self.stored.spelling and is_stored_apart(self.stored)
+
     def belongs_to(self, qualifier: tuple[str, ...]) -> bool:
         return self.qualifier[-len(qualifier) :] == qualifier if qualifier else self.is_system or not self.hidden
 
@@ -72,8 +77,17 @@ class IndexedFields(list[RelationField]):
         """The fields with each label, in lower case."""
         fields: dict[str, list[RelationField]] = {}
         for column in self:
-            if column.label is not None:
+            if column.label is not None and not column.is_spelled:
                 fields.setdefault(column.label.lower(), []).append(column)
+        return fields
+
+    @cached_property
+    def by_spelling(self) -> dict[str, list[RelationField]]:
+        """The fields whose stored columns have each spelling."""
+        fields: dict[str, list[RelationField]] = {}
+        for column in self:
+            if column.stored is not None and column.stored.spelling is not None:
+                fields.setdefault(column.stored.spelling, []).append(column)
         return fields
 
     @cached_property
@@ -122,6 +136,21 @@ def stored_field(fields: Sequence[RelationField], name: str, qualifier: tuple[st
     return _unambiguous([column for column, stored in candidates if stored.name == wanted], name)
 
 
+def spelled_field(
+    fields: Sequence[RelationField], name: exp.Expr, qualifier: tuple[str, ...] = ()
+) -> RelationField | None:
+    """Return the field with a suffix that a quoted name with capitals denotes in a table session, or None."""
+    written = name.name
+    if not name.args.get("quoted") or written == written.lower():
+        return None
+    spelled = [
+        column for column in IndexedFields.of(fields).by_spelling.get(written, ()) if column.belongs_to(qualifier)
+    ]
+    if (wanted := stored_name(written, (column.stored for column in spelled if column.stored))) == written.lower():
+        return None
+    return _unambiguous([column for column in spelled if column.stored and column.stored.name == wanted], written)
+
+
 def _unambiguous(matches: Sequence[RelationField], name: str) -> RelationField | None:
     if any(match.value.sql != matches[0].value.sql for match in matches):
         raise semantic_error(f"column '{shorten(name)}' is ambiguous: qualify it with its table, or rename it", "42702")
@@ -136,8 +165,24 @@ class ColumnScope:
     outer: ColumnScope | None = None
 
     @cached_property
+    def _indexed(self) -> IndexedFields:
+        return IndexedFields.of(self.fields)
+
+    @cached_property
     def _by_name(self) -> dict[str, list[RelationField]]:
-        return IndexedFields.of(self.fields).by_name
+        return self._indexed.by_name
+
+    def _spelled(self, node: exp.Column, qualifier: tuple[str, ...]) -> RelationField | None:
+        """Return the innermost `spelled_field`, unless an alias in exactly that case or a nearer column hides it."""
+        scope: ColumnScope | None = self
+        while scope is not None:
+            named = [column for column in scope._by_name.get(node.name.lower(), ()) if column.belongs_to(qualifier)]
+            if any(column.stored is None and column.label == node.name for column in named):
+                return None
+            if (spelled := spelled_field(scope._indexed, node.this, qualifier)) is not None:
+                return spelled
+            scope = None if any(column.stored for column in named) else scope.outer
+        return None
 
     def find(self, node: exp.Column) -> RelationField | None:
         """Return the innermost column with a name, or None. Raises CallerError if the name is ambiguous.
@@ -146,6 +191,8 @@ class ColumnScope:
         """
         name = node.name
         qualifier = tuple(part.lower() for part in (node.db, node.table) if part)
+        if name != name.lower() and (spelled := self._spelled(node, qualifier)) is not None:
+            return spelled
         scope: ColumnScope | None = self
         stored = None
         while scope is not None:

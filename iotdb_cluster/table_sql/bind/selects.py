@@ -345,7 +345,8 @@ class SelectBinder:
         """Translate an entry of the select list. A subquery that ORDER BY might repeat is computed beforehand."""
         value, order = item.value(compiler), self._node.args.get("order")
         has_windows = self._select_state.window_calls
-        if self._node.parent is not None and (stored := item.stored_column(compiler.scope)) is not None:
+        has_capitals = item.label is not None and item.label != item.label.lower()
+        if (self._node.parent is not None or has_capitals) and (stored := item.stored_column(compiler.scope)):
             return RelationField(item.label, value, stored=stored)
         if order is None or value.is_repeatable or isinstance(item.source, RelationField) or has_windows:
             return RelationField(item.label, value)

@@ -17,6 +17,7 @@ from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import LOCAL_TIMESTAMP, Type
+from iotdb_cluster.table_sql.parse.literals import with_folded_names
 from iotdb_cluster.table_sql.plan.nodes import Compute
 from iotdb_cluster.tables.catalog import Category, QuerySource, SavedQuery, Table
 
@@ -26,7 +27,8 @@ def view_workspace(outer: Workspace, view: Table, query: SavedQuery, zone: tzinf
     """Provide the workspace for a view's query. It shares the scans, column names and clock of the outer one."""
     calendar = Calendar(zone, outer.calendar.precision)
     try:
-        inner = replace(outer, dialect=TABLE_DIALECT, statement=TABLE_DIALECT.split(query.text), calendar=calendar)
+        statement = TABLE_DIALECT.split(with_folded_names(query.text))
+        inner = replace(outer, dialect=TABLE_DIALECT, statement=statement, calendar=calendar)
         yield inner
     except CallerError as error:
         error.message = f"in the view '{view.full_name}': {error.message}"

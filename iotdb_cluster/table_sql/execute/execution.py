@@ -232,7 +232,9 @@ def check_expression_syntax(text: str) -> None:
 def compile_row_expression(table: Table, times: ParseContext, text: str, clause: str) -> SqlValue:
     """Translate an expression over one row of a table, whose column i is `c<i>`. Raises CallerError."""
     fields = [
-        RelationField(column.name, SqlValue(ColumnRef(f"c{index}"), column.type), (table.database, table.name))
+        RelationField(
+            column.name, SqlValue(ColumnRef(f"c{index}"), column.type), (table.database, table.name), stored=column
+        )
         for index, column in enumerate(table.columns)
     ]
     workspace = TableQueryOptions(times).workspace(split_statement(f"SELECT {text}"))

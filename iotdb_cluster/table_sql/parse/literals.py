@@ -130,6 +130,13 @@ def query_tokens(text: str) -> Iterator[re.Match[str]]:
         position, previous = token.end(), previous if token.lastgroup == "space" else token[0]
 
 
+def with_folded_names(text: str) -> str:
+    """Return a query with its quoted names in lower case, so that none stands for a sender's spelling."""
+    if '"' not in text:
+        return text
+    return "".join(token[0].lower() if token[0].startswith('"') else token[0] for token in query_tokens(text))
+
+
 def marker_tokens(text: str) -> Iterator[re.Match[str]]:
     """Split a statement into tokens, with one `list` token for a run of markers, commas, parentheses and spaces."""
     return _TOKEN_OR_LIST.finditer(text)

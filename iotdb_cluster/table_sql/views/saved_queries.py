@@ -11,6 +11,7 @@ from iotdb_cluster.table_sql.bind.queries import bind_view_query
 from iotdb_cluster.table_sql.bind.scopes import RelationField
 from iotdb_cluster.table_sql.execute.options import TableQueryOptions
 from iotdb_cluster.table_sql.expressions.types import TIMESTAMP, client_type
+from iotdb_cluster.table_sql.parse.literals import with_folded_names
 from iotdb_cluster.table_sql.planner import translate
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, QuerySource, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
@@ -31,7 +32,7 @@ def plan_view(
 ) -> ViewPlan:
     """Analyze the query of a view. `names` replace those of its results, unless there are none. Raises CallerError."""
     options = TableQueryOptions(times, pushdown=False)
-    statement = options.dialect.split(query)
+    statement = options.dialect.split(with_folded_names(query))
     translation = translate(options.workspace(statement), lookup)  # reports everything that a reader would meet
     bound = bind_view_query(options.workspace(statement), lookup)
     sources = []

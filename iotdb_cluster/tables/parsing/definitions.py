@@ -21,7 +21,7 @@ from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TreeSource
 from iotdb_cluster.tables.columns import ColumnSpec
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.parsing.lexer import QUERY_START, QUOTED_NAME, SPACE
-from iotdb_cluster.tables.parsing.names import fold_name, resolve_table
+from iotdb_cluster.tables.parsing.names import fold_name, new_table_name, resolve_column, resolve_table
 from iotdb_cluster.tables.statements import CreateMaterializedView, CreateView, Define, RelationKind
 
 Properties: TypeAlias = dict[str, str]
@@ -154,7 +154,8 @@ class DefinitionRules:
         if category is None:
             is_time = fold_name(name) == TIME_COLUMN and kind in (None, ClientType.TIMESTAMP)
             category = Category.TIME if is_time else Category.FIELD
-        return ColumnSpec(unquote(name), kind, category, source, comment)
+        stored = resolve_column(name)
+        return ColumnSpec(unquote(name) if stored == fold_name(name) else stored, kind, category, source, comment)
 
     def columns(self, *columns: ColumnSpec) -> tuple[ColumnSpec, ...]:
         categories = {column.name: column.category for column in columns}
@@ -230,19 +231,19 @@ class DefinitionRules:
         return partial(changes.AddColumns, columns=(), if_column_not_exists=if_not_exists), (column,)
 
     def drop_column(self, if_exists: bool, name: Token) -> Alteration:
-        return partial(changes.DropColumn, column=fold_name(name), if_column_exists=if_exists), ()
+        return partial(changes.DropColumn, column=resolve_column(name), if_column_exists=if_exists), ()
 
     def rename_column(self, if_exists: bool, old: Token, new: Token) -> Alteration:
-        return partial(
-            changes.RenameColumn, column=fold_name(old), new_name=fold_name(new), if_column_exists=if_exists
-        ), ()
+        column = resolve_column(old)
+        new_name = fold_name(new) if resolve_column(new) == column else resolve_column(new)
+        return partial(changes.RenameColumn, column=column, new_name=new_name, if_column_exists=if_exists), ()
 
     def set_column_type(self, name: Token, *type_words: Token) -> Alteration:
         kind = _type_named(" ".join(type_words))
-        return partial(changes.SetColumnType, column=fold_name(name), new_type=kind), ()
+        return partial(changes.SetColumnType, column=resolve_column(name), new_type=kind), ()
 
     def rename_table(self, name: Token) -> Alteration:
-        return partial(changes.RenameTable, new_name=fold_name(name)), ()
+        return partial(changes.RenameTable, new_name=new_table_name(name)), ()
 
     def set_properties(self, properties: Properties) -> Alteration:
         ttl_ms = _table_ttl(properties)
@@ -271,7 +272,7 @@ class DefinitionRules:
         )
 
     def dotted(self, *names: Token) -> tuple[ObjectName, str]:
-        return resolve_table(*names[:-1]), fold_name(names[-1])
+        return resolve_table(*names[:-1]), resolve_column(names[-1])
 
     def comment_on_column(self, column: tuple[ObjectName, str], comment: str | None) -> Define:
         (database, table), name = column

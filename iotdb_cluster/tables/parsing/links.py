@@ -18,7 +18,7 @@ from iotdb_cluster.sql.times import duration_of, integer_of, is_duration
 from iotdb_cluster.tables import link_statements as st
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, TIME_COLUMN
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
-from iotdb_cluster.tables.parsing.names import fold_name
+from iotdb_cluster.tables.parsing.names import fold_name, written_name
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.statements import Condition
 
@@ -168,7 +168,7 @@ class LinkRules:
         return st.AcceptLinkGaps(fold_name(name))
 
     def overwrite_table(self, name: Token, table: Token) -> st.OverwriteTable:
-        return st.OverwriteTable(fold_name(name), fold_name(table))
+        return st.OverwriteTable(fold_name(name), written_name(table))
 
     def drop_link(self, if_exists: bool, name: Token) -> st.DropLink:
         return st.DropLink(fold_name(name), if_exists)

@@ -12,11 +12,12 @@ from iotdb_cluster.sql.lalr import TreeBuilder, build_parser, run_parser
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import abbreviate, account_hint, with_hint
 from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.parsing.definitions import DefinitionRules
 from iotdb_cluster.tables.parsing.lexer import GRAMMAR, QUOTED_NAME, SPACE, STRING, TERMINALS, TableLexer
 from iotdb_cluster.tables.parsing.links import LinkRules, SiteRules
-from iotdb_cluster.tables.parsing.names import TableStatementSource
+from iotdb_cluster.tables.parsing.names import FindSpelled, TableStatementSource
 from iotdb_cluster.tables.parsing.prepared import PreparedRules
 from iotdb_cluster.tables.parsing.rules import (
     CommonRules,
@@ -112,6 +113,11 @@ def is_execute(text: str) -> bool:
     return _EXECUTE.match(text) is not None
 
 
+def has_quotes(text: str) -> bool:
+    """Return whether a statement may have a quoted name."""
+    return '"' in text or "`" in text
+
+
 def _to_backquotes(match: re.Match[str]) -> str:
     return "`" + unquote(match[0]).replace("`", "``") + "`" if match[0].startswith('"') else match[0]
 
@@ -126,14 +132,19 @@ def _refuse_embedded_link(text: str) -> None:
         raise syntax_error("CREATE LINK and ALTER LINK cannot follow other text: send each statement by itself")
 
 
-def parse_statement(text: str, context: ParseContext, database: str | None) -> TableStatement:
-    """Parse a statement of a session whose current database is `database`. Raises CallerError."""
+def parse_statement(
+    text: str, context: ParseContext, database: str | None, find: FindSpelled | None = None
+) -> TableStatement:
+    """Parse a statement of a session whose current database is `database`. Raises CallerError.
+
+    With `find`, a quoted name with capitals denotes the table or column that a sender has spelled so.
+    """
     _refuse_embedded_link(text)
     if is_query(text):
         return TableSelect(text)
     if _SHARED_WITH_TREE.match(text):
         return TreeStatement(_QUOTED.sub(_to_backquotes, text))
-    source = TableStatementSource(text, context, database)
+    source = TableStatementSource(text, context, database, find=find if has_quotes(text) else None)
     try:
         return run_parser(table_parser(), source, TableStatement)
     except CallerError as error:
@@ -142,10 +153,12 @@ def parse_statement(text: str, context: ParseContext, database: str | None) -> T
         ) from None
 
 
-def parse_condition(text: str, context: ParseContext) -> Condition:
-    """Parse the condition of a DELETE. Raises CallerError."""
+def parse_condition(text: str, context: ParseContext, table: Table | None = None) -> Condition:
+    """Parse the condition of a DELETE from a table. Raises CallerError."""
+    source = TableStatementSource(text, context, None, "_ONLY_CONDITION")
+    source.table = table
     try:
-        condition = run_parser(table_parser(), TableStatementSource(text, context, None, "_ONLY_CONDITION"), object)
+        condition = run_parser(table_parser(), source, object)
     except CallerError as error:
         if error.code is not Status.SQL_PARSE_ERROR:
             raise

@@ -22,7 +22,7 @@ from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, ambiguous_date
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.mqtt.definitions import check_filter, define_rule
-from iotdb_cluster.tables.parsing.names import current_database, fold_name, resolve_table
+from iotdb_cluster.tables.parsing.names import current_database, fold_name, resolve_column, resolve_table
 from iotdb_cluster.tables.parsing.values import date_time, value_rows
 
 _Clauses: TypeAlias = tuple[str, ObjectName, dict[str, str]]
@@ -100,7 +100,8 @@ class CommonRules:
         return resolve_table(*names)
 
     def names(self, *names: Token) -> tuple[str, ...]:
-        return tuple(map(fold_name, names))
+        """Return the names in a list. Those that follow the name of a table are its columns."""
+        return tuple(map(resolve_column, names))
 
     def where(self, text: Token | None = None) -> str | None:
         return None if text is None else str(text)
@@ -173,7 +174,7 @@ class RowRules:
         return st.TableInsertStatement(table, columns, query=query.strip())
 
     def assignments(self, *tokens: Token) -> tuple[tuple[str, str], ...]:
-        pairs = tuple(zip(map(fold_name, tokens[::3]), map(str, tokens[2::3]), strict=True))
+        pairs = tuple(zip(map(resolve_column, tokens[::3]), map(str, tokens[2::3]), strict=True))
         if len(dict(pairs)) < len(pairs):
             raise semantic_error("a column is set twice in the UPDATE")
         return pairs
@@ -244,21 +245,22 @@ class ConditionRules:
         return total
 
     def comparison(self, column: Token, operator: Token, value: int | str) -> st.Condition:
-        return st.DeleteComparison(fold_name(column), "!=" if operator == "<>" else str(operator), value)
+        return st.DeleteComparison(resolve_column(column), "!=" if operator == "<>" else str(operator), value)
 
     def reversed_comparison(self, value: int | str, operator: Token, column: Token) -> st.Condition:
         return self.comparison(column, Token(operator.type, _MIRRORED.get(operator, operator)), value)
 
     def between(self, column: Token, low: int | str, high: int | str) -> st.Condition:
         return self.all_of(
-            st.DeleteComparison(fold_name(column), ">=", low), st.DeleteComparison(fold_name(column), "<=", high)
+            st.DeleteComparison(resolve_column(column), ">=", low),
+            st.DeleteComparison(resolve_column(column), "<=", high),
         )
 
     def member(self, column: Token, *values: int | str) -> st.Condition:
-        return self.any_of(*(st.DeleteComparison(fold_name(column), "=", value) for value in values))
+        return self.any_of(*(st.DeleteComparison(resolve_column(column), "=", value) for value in values))
 
     def is_null(self, column: Token) -> st.Condition:
-        return st.DeleteComparison(fold_name(column), "=", None)
+        return st.DeleteComparison(resolve_column(column), "=", None)
 
     def all_of(self, *parts: st.Condition) -> st.Condition:
         return parts[0] if len(parts) == 1 else st.Junction(True, parts)

@@ -10,7 +10,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.parsing.names import fold_name
+from iotdb_cluster.tables.parsing.names import resolve_column
 
 
 def _unsupported(word: str) -> CallerError:
@@ -32,7 +32,7 @@ class TagConditionRules:
         return self.tag_in(tag, value)
 
     def tag_in(self, tag: Token, *values: str | None) -> TagTest:
-        return TagTest.of(fold_name(tag), values)
+        return TagTest.of(resolve_column(tag), values)
 
     def tag_alternative(self, _: TagTest) -> None:
         raise _unsupported("OR")

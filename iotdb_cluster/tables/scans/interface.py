@@ -211,7 +211,10 @@ class TableReader(Protocol):
         ...
 
     def table(self, database: str | None, name: str) -> Table:
-        """Return a table that the user may SELECT from; None is the session's database. Raises CallerError."""
+        """Return a table that the user may SELECT from; None is the session's database. Raises CallerError.
+
+        A `name` that was quoted keeps its capitals; see `spellings.stored_name`.
+        """
         ...
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:

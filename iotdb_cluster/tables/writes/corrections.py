@@ -22,6 +22,7 @@ from iotdb_cluster.tables.parsing.lexer import STRING, TOKEN
 
 SAMPLES_MAX = 65_536
 _WRITTEN_AS_STRINGS = (ClientType.DATE, ClientType.TIMESTAMP)
+_SUFFIX = re.compile("(?=__)")
 _STRING = re.compile(STRING)
 _BEFORE_OPERAND = frozenset({"and", "or", "not", "in", "between", "when", "then", "else", "cast"})  # not functions
 
@@ -79,6 +80,9 @@ class RowCorrection:
 def is_independent(expression: str, columns: Collection[str]) -> bool:
     """Return whether an expression is certain to depend only on its row, and there on none of these columns."""
     names = {spelling.lower() for name in columns for spelling in (name, quote_name(name), f'"{name}"', f"`{name}`")}
+    # In quotes, "Battery" can denote battery__2.
+    stems = [name[: suffix.start()] for name in columns for suffix in _SUFFIX.finditer(name)]
+    names.update(spelling for stem in stems for spelling in (quote_name(stem), f'"{stem}"', f"`{stem}`"))
     for token, following in pairwise([*_tokens(expression), ""]):
         is_call = following == "(" and (token[-1].isalnum() or token[-1] in '_"`') and token not in _BEFORE_OPERAND
         starts_query = token == "select" or (token == "(" and following in ("table", "from", "with"))
