@@ -43,6 +43,7 @@ from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
+from iotdb_cluster.coordinator.table_queries.rounded_values import RoundingCheck
 from iotdb_cluster.coordinator.table_statements import TableExecutors, TableStatements
 from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.coordinator.tables.definitions import DefinitionStatements
@@ -174,6 +175,7 @@ class Coordinator:
             dropped_columns,
             guard.before_table_change,
             partial(view_field_types, node, queries),
+            RoundingCheck(node, queries).warning,
             saved_queries.review_readers,
             statements.update,
         )

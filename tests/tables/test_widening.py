@@ -45,6 +45,45 @@ def summary(values: list[Any]) -> tuple[Any, ...]:
     return len(values), len(known), *results
 
 
+@pytest.mark.parametrize(
+    ("values", "rounded"),
+    [
+        ([], None),
+        ([1, None, 2**53, -(2**53)], None),
+        ([2**60, -(2**63), 2**53 + 2], None),
+        ([2**53 + 1], 2**53 + 1),
+        ([-(2**60), -(2**53) - 3, 0, 2**60], -(2**53) - 3),
+        ([2**63 - 1], 2**63 - 1),
+    ],
+)
+def test_a_widening_warns_if_it_rounds_a_stored_value(values: list[int | None], rounded: int | None) -> None:
+    assert [value for value in values if value and int(float(value)) != value] == [rounded] * (rounded is not None)
+    with Trial(1, nodes=1, replication=1) as trial:
+        sql = SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        sql("CREATE TABLE m (wh INT64)")
+        for time, value in enumerate(values):
+            sql.insert("m", [("wh", INT64, FIELD)], [(time, value)])
+        message = sql.message("ALTER TABLE m ALTER COLUMN wh TYPE DOUBLE")
+        assert f"such as {rounded} to {int(float(rounded))}" in message if rounded else message == ""
+        assert sql("SELECT wh FROM m ORDER BY time") == [(value and float(value),) for value in values]
+        assert sql.message("ALTER TABLE m ALTER COLUMN wh TYPE DOUBLE") == ""
+
+
+def test_the_warning_covers_views_and_shows_no_value_to_a_user_who_may_not_read_it() -> None:
+    with Trial(1, nodes=1, replication=1) as trial:
+        sql = SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        sql("CREATE TABLE m (wh INT64)")
+        sql(f"INSERT INTO m VALUES (1, {2**53})")
+        sql(f"CREATE MATERIALIZED VIEW v AS SELECT {WINDOW}, max(wh) + 1 AS top FROM m GROUP BY 1")
+        sql("REFRESH MATERIALIZED VIEW v")
+        sql("CREATE USER anna 'secret'")
+        sql("GRANT ALTER ON DATABASE plant TO USER anna")
+        message = SqlSession(trial, user="anna").message("ALTER TABLE m ALTER COLUMN wh TYPE DOUBLE")
+        assert "rounded stored integers of 'top' in 'plant.v'. " in message
+
+
 class Model:
     """The table `m` as a dictionary, with a view of its extremes and a view of that view."""
 

@@ -15,6 +15,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.table_queries.rounded_values import EXACT_DOUBLE_MAX
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.links.bindings import ColumnMatch
@@ -34,7 +35,6 @@ logger = logging.getLogger(__name__)
 
 CHANGES_MAX = 64  # per declaration; the edge repeats it if more are needed
 CLOCK_LEAD_MS_MAX = DAY_MS  # by which an edge's clock can move a horizon beyond the center's
-EXACT_DOUBLE_MAX = 2**53
 
 
 def mapping_of(site: Site, table: Table, columns: Mapping[str, TableColumn]) -> TableMapping:

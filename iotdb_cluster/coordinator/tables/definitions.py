@@ -45,6 +45,7 @@ class DefinitionStatements:
 
     `before_change` prepares the materialized views of a table for its change, and returns a warning or "".
     `view_field_types` returns the fields of those views that are widened together with a field of the table.
+    `rounding_warning` returns a warning or "" for the values that such a widening would round.
     `review_readers` updates the saved queries over a table after its change, and returns a warning or "".
     """
 
@@ -53,6 +54,7 @@ class DefinitionStatements:
     _dropped_columns: DroppedColumnPurger
     _before_change: Callable[[StatementCall, Table, changes.AnyChange], Awaitable[str]]
     _view_field_types: Callable[[TableAccess, Table], Awaitable[tuple[changes.ViewFieldType, ...]]]
+    _rounding_warning: Callable[[StatementCall, Table, changes.SetColumnType], Awaitable[str]]
     _review_readers: Callable[[Table], Awaitable[str]]
     _update_tree: Callable[[Session, tree.ChangePrivileges], Awaitable[object]]
 
@@ -85,6 +87,7 @@ class DefinitionStatements:
         if isinstance(change, changes.SetColumnType) and before is not None:
             widened = with_column_type(before, change.column, change.new_type)
             change = structs.replace(change, view_fields=await self._view_field_types(access, widened))
+            warning = f"{warning} {await self._rounding_warning(call, before, change)}".strip()
         deadline = node.write_deadline()
         starts = []
         if isinstance(change, changes.SetColumnType) and before is not None:
