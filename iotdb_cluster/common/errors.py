@@ -129,6 +129,14 @@ class OverBudget(CallerError):
 READ_ONLY_MESSAGE = "Current system mode is read-only, does not support non-query operation"
 
 
+class UnhandledStatement(CallerError):
+    """The error for a parsed statement that no dispatcher executes. That is a bug, but one that changes nothing."""
+
+    def __init__(self, kind: str) -> None:
+        text = f"the statement was not executed, because the server has no handler for {kind}: report this as a bug"
+        super().__init__(Status.UNSUPPORTED_OPERATION, text)
+
+
 class CreationDenied(CallerError):
     """The user may write the data, but may not create the series, database or template column that it needs.
 

@@ -12,7 +12,7 @@ import msgspec
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.blocks import Tablet
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.coordinator.access.audit import AuditLog
@@ -254,7 +254,7 @@ class TableStatements:
             case st.Update():
                 return await self._run_audited(call, statement, executors.devices.update, context)
             case st.ForgetCorrections():
-                await self._run_audited(call, statement, executors.devices.forget_corrections)
+                return await self._run_audited(call, statement, executors.devices.forget_corrections)
             case st.Define():
                 return await self._run_audited(call, statement, executors.definitions.define)
             case st.CreateView():
@@ -279,7 +279,7 @@ class TableStatements:
                 return await executors.secrets.execute(session, statement)
             case st.Grant():
                 return await self._run_audited(call, statement, executors.definitions.grant)
-        return None
+        raise UnhandledStatement(type(statement).__name__)
 
     async def _run_audited(
         self, call: StatementCall, statement: st.TableStatement, work: Callable[..., Awaitable[T]], *arguments: object

@@ -11,7 +11,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
@@ -219,7 +219,9 @@ class TreeStatements:
         if isinstance(statement, st.CreateSeries):
             creation = self._create_together(statement, session.dialect, deadline)
             return await self._audit.run_statement(session, statement, creation)
-        running = self._handlers[type(statement)](statement, deadline)
+        if (handler := self._handlers.get(type(statement))) is None:
+            raise UnhandledStatement(type(statement).__name__)
+        running = handler(statement, deadline)
         return await self._audit.run_statement(session, statement, running) or self._delete_warning(session, statement)
 
     async def _narrow_to_grants(

@@ -8,7 +8,7 @@ import msgspec
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.errors import CallerError, CreationDenied
+from iotdb_cluster.common.errors import CallerError, CreationDenied, UnhandledStatement
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.access.audit import AuditLog
@@ -58,8 +58,10 @@ class InfluxStatements:
             return {"series": [{"columns": _POLICY_COLUMNS, "values": policies}]}
         if statement.kind == "create":
             await self._create(session, statement.database, statement.policy, statement.duration_ms)
-        else:
+        elif statement.kind == "drop":
             await self._drop(session, statement.database)
+        else:
+            raise UnhandledStatement(statement.kind)
         return {}
 
     def _spellings(self, database: Database) -> list[str]:

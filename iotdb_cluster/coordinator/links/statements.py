@@ -8,7 +8,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.link_messages import AWAIT_LINK, AwaitLink, LinkOutcome
-from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.link_addresses import check_address
 from iotdb_cluster.common.link_records import Link, LinkOptions, sql_name
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
@@ -141,7 +141,7 @@ class LinkStatements:
                 return commands.DecideDeletes(name, accept, context.now)
             case st.DropSite(name, if_exists):
                 return commands.DropSite(name, if_exists)
-        raise InvariantViolation(f"{type(statement).__name__} has no command")
+        raise UnhandledStatement(type(statement).__name__)
 
     def _overwrite(self, statement: st.OverwriteTable) -> commands.OverwriteCopy:
         state = self._node.meta.state

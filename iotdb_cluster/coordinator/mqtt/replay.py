@@ -12,7 +12,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import BACKUP_IS_PINNING
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.kept_messages import KeptRow, PayloadFormat
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.quoting import quote_string
@@ -93,8 +93,10 @@ class KeptStatements:
             try:
                 if isinstance(statement, st.ReplayMqttMessages):
                     result = await self._replay(condition)
-                else:
+                elif isinstance(statement, st.DiscardMqttMessages):
                     result = rows_result("discarded:INT64", [(await self._table.discard(condition),)])
+                else:
+                    raise UnhandledStatement(type(statement).__name__)
                 await self._table.clean_up()
             finally:
                 if self._table.exists:

@@ -10,7 +10,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, messages
 from iotdb_cluster.common.columns import Column
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
@@ -103,7 +103,11 @@ class MqttStatements:
         self._privileges.require_locally(session, _OPERATION)
         if isinstance(statement, st.PreviewMqttRule):
             return await self._preview(session, statement)
-        return await (self._rules() if isinstance(statement, st.ShowMqttRules) else self._rejections(session))
+        if isinstance(statement, st.ShowMqttRules):
+            return await self._rules()
+        if isinstance(statement, st.ShowMqttRejections):
+            return await self._rejections(session)
+        raise UnhandledStatement(type(statement).__name__)
 
     async def _preview(self, session: Session, statement: st.PreviewMqttRule) -> ResultSet:
         node = self._node

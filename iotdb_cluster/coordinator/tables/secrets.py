@@ -10,7 +10,7 @@ from msgspec import structs
 from iotdb_cluster.auth.passwords import SALT_BYTES, has_password
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.secrets import fingerprint_of, generate_secret, hash_secret
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
@@ -90,6 +90,8 @@ class SecretStatements:
                 await propose(commands.DropSecrets(name, list(users), if_exists))
             case st.DropPassword(users):
                 await propose(commands.DropPasswords(list(users)))
+            case _:
+                raise UnhandledStatement(type(statement).__name__)
         return None
 
     async def _show(self, users: Sequence[str]) -> ResultSet:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.transport import ROLLUP_STATUS, RefreshFailure
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
@@ -147,6 +147,8 @@ class HistoryStatements:
         view = self._view(call, statement.table, TablePrivilege.ALTER)
         if isinstance(statement, st.FreezeWindows):
             return await self._freeze(call, view, statement.before)
+        if not isinstance(statement, st.AcceptGaps):
+            raise UnhandledStatement(type(statement).__name__)
         await wait_until_current(self._node, self._services.executor, call, view)  # it may find more gaps
         # Windows that still fail and are not frozen are recorded again by the next refresh.
         await change_catalog(

@@ -9,7 +9,7 @@ from itertools import product
 
 import pyarrow as pa
 
-from iotdb_cluster.common.errors import InvariantViolation
+from iotdb_cluster.common.errors import UnhandledStatement
 from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresColumn, PostgresSession, ViewRow
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
 from iotdb_cluster.runtime.offload import UNBOUNDED_COST, run_by_cost
@@ -236,7 +236,7 @@ class SessionExecutor:
                 return tag
             case commands.RefusedWrite(verb):
                 raise refusal_of(verb, self._queries.activity.database)
-        raise InvariantViolation(f"no handler for {type(command).__name__}")
+        raise UnhandledStatement(type(command).__name__)
 
     async def _end_block(self, command: commands.EndTransaction) -> str:
         if command.chains:
