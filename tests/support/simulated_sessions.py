@@ -70,6 +70,11 @@ class SqlSession:
         done = self._complete(text)
         return None if done is None or done.counts is None else dict(done.counts)
 
+    def warnings(self, text: str) -> tuple[str, ...]:
+        """Execute a statement without a result set, and return the warnings about its query."""
+        done = self._complete(text)
+        return () if done is None else done.warnings
+
     def _complete(self, text: str) -> Completion | None:
         options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": self.service.next_query_id()}
         return self._trial.run(self.service.handler.execute(self.session, text, "update", **options))

@@ -35,6 +35,7 @@ from iotdb_cluster.tables.writes.inserts import (
     cell_of,
     inserted_columns,
     literal_rows,
+    misplaced_names_warning,
     rows_of,
 )
 from iotdb_cluster.tables.writes.parameters import parameter_cells, with_own_parameters
@@ -61,7 +62,7 @@ class TableInserts:
         columns = inserted_columns(table, statement.columns)
         if statement.query is not None:
             query = replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS)
-            return await self._insert_select(query, table, columns)
+            return await self._insert_select(query, table, columns, has_list=statement.columns is not None)
         cost = _conversion_cost(call)
         bound: dict[str, Cell] = {}
         unbound: list[str] = []
@@ -114,7 +115,9 @@ class TableInserts:
             check_computed_size(size)
         return values
 
-    async def _insert_select(self, query: StatementCall, table: Table, columns: Sequence[TableColumn]) -> Completion:
+    async def _insert_select(
+        self, query: StatementCall, table: Table, columns: Sequence[TableColumn], *, has_list: bool
+    ) -> Completion:
         """Insert a query's result into the table batch by batch. Batches written before a failure remain."""
         if table.time not in columns:
             raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
@@ -142,7 +145,8 @@ class TableInserts:
         finally:
             await result.close()
         counts = await workers.run(counter.counts, pool=Pool.LONG)
-        return Completion(EXECUTED, counts=counts, warnings=result.header.warnings)
+        misplaced = misplaced_names_warning(table, columns, query.text, result.header.columns, has_list=has_list)
+        return Completion(EXECUTED, counts=counts, warnings=(*result.header.warnings, *filter(None, [misplaced])))
 
 
 def _conversion_cost(call: StatementCall) -> float:

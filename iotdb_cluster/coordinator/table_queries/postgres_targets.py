@@ -31,6 +31,7 @@ from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error, sqlstate_of, unknown_column
 from iotdb_cluster.tables.spellings import written_column
 from iotdb_cluster.tables.writes.batches import TableBatch
+from iotdb_cluster.tables.writes.inserts import misplaced_names_warning
 
 ComputedValue = tuple[pa.Array, str]  # an array of one value, and the name of its type
 
@@ -46,6 +47,7 @@ class WriteTarget:
         self, table: Table, name: TargetName, width: int | None, settings: InputSettings, time_range: tuple[int, int]
     ) -> None:
         self.table = table
+        self._has_list = bool(name.columns)
         self._settings = settings
         self._time_range = time_range
         self.columns = self._named(name.columns) if name.columns else list(table.columns[:width])
@@ -72,6 +74,10 @@ class WriteTarget:
     def has_names(self, names: Sequence[str]) -> bool:
         """Return whether these are the names of the columns, in order."""
         return [written_column(self.table, name) for name in names] == self.columns
+
+    def misplaced_names_warning(self, query: str, results: Sequence[str]) -> str:
+        """Return the warning for a query whose results have the names of the columns in another order, or else ""."""
+        return misplaced_names_warning(self.table, self.columns, query, results, has_list=self._has_list)
 
     def marked(self, names: Collection[str]) -> list[bool]:
         """Return whether each column is among those that an option of COPY names."""

@@ -150,6 +150,8 @@ class InsertStatements:
         target = await self._writes.target(command.target, len(columns), environment)
         sources = [column.type.name for column in columns]
         target.check_types(sources)
+        if warning := target.misplaced_names_warning(query.text, [column.name for column in columns]):
+            self._writes.warn(SqlState.WARNING, warning)
         arrays = _unnested_arrays(command, portal.parameters)
         if arrays and (values := target.unnested_rows(arrays)) is not None:  # a query would translate each element
             return await self._add_values(command, target, values, UNBOUNDED_COST)

@@ -38,7 +38,7 @@ class SessionWrites:
         self._settings = settings
         self._rows = rows
         self._interrupts = interrupts
-        self._warn = warn
+        self.warn = warn
         self.failures = FailedWrites(queries)
 
     async def target(self, name: TargetName, width: int | None, environment: QueryEnvironment) -> WriteTarget:
@@ -83,7 +83,7 @@ class SessionWrites:
         if not rows.is_streaming and rows.data_bytes > POSTGRES_TRANSACTION_BYTES_MAX:
             rows.is_streaming = True
             limit = f"{POSTGRES_TRANSACTION_BYTES_MAX // MIB} MiB"
-            self._warn(
+            self.warn(
                 SqlState.WARNING,
                 f"the transaction exceeds {limit}: its rows are written as they come, and cannot be rolled back",
             )
@@ -119,4 +119,4 @@ class SessionWrites:
         except CallerError as error:
             raise write_error(error) from None
         if merged and not (rows.has_upsert or rows.collisions):
-            self._warn(SqlState.WARNING, f"{merged} of the rows overwrote earlier ones with the same time and tags")
+            self.warn(SqlState.WARNING, f"{merged} of the rows overwrote earlier ones with the same time and tags")

@@ -28,11 +28,15 @@ from iotdb_cluster.tables.spellings import written_column
 from iotdb_cluster.tables.statements import Cell, CellKind
 
 COMPARED_ROWS_MAX = 4_000_000  # a longer statement is compared in sections of this many rows
+MISPLACED_SHOWN_MAX = 5
 _TIME_FACTOR = 0x5851_F42D_4C95_7F2D  # odd, so that different times of one device never get the same hash
 
 _FLOAT = re.compile(rf"[+-]?(?:{NUMBER}|NaN|Infinity|nan|inf)")
 _DAY = re.compile(r"([0-9]{4})[-/.]([0-9]{1,2})[-/.]([0-9]{1,2})")
 _TYPED_TIME = re.compile(r"timestamp\s*+'[^']*+'", re.IGNORECASE)
+_SELECT = re.compile(r"[\s(]*+(?:select|with)\b", re.IGNORECASE)
+# A star that is not a product or that of count(*), or another way to select all columns.
+_ALL_COLUMNS = re.compile(r"\*\s*+(?:,|from\b|--|/\*)|\bcolumns\s*+\(|\)\s*+table\b", re.IGNORECASE)
 _BOOLEANS = {"true": True, "1": True, "false": False, "0": False}
 _FLOAT_LIMITS = {ClientType.FLOAT: 2.0**128 - 2.0**103, ClientType.DOUBLE: float("inf")}  # these round to infinity
 DATE_YEARS = range(1000, 10_000)
@@ -154,6 +158,30 @@ def inserted_columns(table: Table, names: Sequence[str] | None) -> list[TableCol
             raise semantic_error(f"the column '{column.name}' is named twice in the INSERT")
         columns[column.name] = column
     return list(columns.values())
+
+
+def misplaced_names_warning(
+    table: Table, columns: Sequence[TableColumn], query: str, results: Sequence[str], *, has_list: bool
+) -> str:
+    """Return a warning if a result of INSERT ... SELECT has the name of another of the inserted `columns`, or else "".
+
+    There is none if the statement `has_list` of its columns and its query also spells out its own, as in a swap.
+    """
+    if has_list and _SELECT.match(query) and not _ALL_COLUMNS.search(query):
+        return ""
+    inserted = {column.id for column in columns}
+    misplaced = [
+        f"'{name}' in '{column.name}'"
+        for name, column in zip(results, columns, strict=True)
+        if (named := written_column(table, name)) is not None and named.id != column.id and named.id in inserted
+    ]
+    if not misplaced:
+        return ""
+    shown = ", ".join(misplaced[:MISPLACED_SHOWN_MAX]) + ", ..." * (len(misplaced) > MISPLACED_SHOWN_MAX)
+    return (
+        f"INSERT ... SELECT assigns columns by position, and stores {shown}. "
+        "Unless that is intended, name the columns on both sides, and correct these rows."
+    )
 
 
 def rows_of(table: Table, columns: Sequence[TableColumn], times: Any, values: Sequence[Column]) -> TableRows:

@@ -60,3 +60,25 @@ def test_an_ambiguous_or_unknown_name_is_an_error(connection):
         connection.execute('SELECT "TempF" FROM "°C"')
     with pytest.raises(psycopg.errors.UndefinedTable):
         connection.execute('SELECT * FROM "°F"')
+
+
+def test_writes_follow_a_renamed_tag_and_cannot_add_it_again(postgres, connection):
+    postgres.execute("CREATE TABLE moved (site TAG, kw DOUBLE)", "ALTER TABLE moved RENAME COLUMN site TO place")
+    connection.execute("INSERT INTO moved (time, site, kw) VALUES ('2025-01-01', 'north', 1)")
+    with connection.cursor().copy("COPY moved (time, site, kw) FROM STDIN (FORMAT csv, HEADER match)") as copy:
+        copy.write("time,site,kw\n2025-01-02,north,2\n")
+    with pytest.raises(psycopg.Error, match="ALTER"):  # as Telegraf does for a tag that it does not find
+        connection.execute('ALTER TABLE "public"."moved" ADD COLUMN IF NOT EXISTS "site" text')
+    rows = connection.execute("SELECT * FROM moved ORDER BY time").fetchall()
+    assert [row[1:] for row in rows] == [("north", 1), ("north", 2)]
+
+
+def test_a_copy_with_the_same_names_in_another_order_gets_a_warning(postgres):
+    postgres.execute("CREATE TABLE saved (kw DOUBLE, volts DOUBLE)", "CREATE TABLE refilled (volts DOUBLE, kw DOUBLE)")
+    warnings = []
+    with postgres.connect() as connection:
+        connection.add_notice_handler(lambda notice: warnings.append(notice.message_primary))
+        connection.execute("INSERT INTO refilled (time, kw, volts) SELECT * FROM saved")
+        assert not warnings
+        connection.execute("INSERT INTO refilled SELECT * FROM saved")
+    assert ["'kw' in 'volts', 'volts' in 'kw'" in text for text in warnings] == [True]
