@@ -10,6 +10,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.bind.queries import BoundQuery, TableName, bind_query
 from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.bind.warnings.counter_ranges import check_counter_ranges
 from iotdb_cluster.table_sql.bind.warnings.readings import check_readings
 from iotdb_cluster.table_sql.errors import too_complex
 from iotdb_cluster.table_sql.expressions.system_access import PythonFunction
@@ -86,6 +87,7 @@ def late_translation(
     try:
         query = bind_query(workspace, parse(workspace.statement), lookup)
         check_readings(workspace, query.plan)
+        check_counter_ranges(workspace, query.plan)
         plan, labels, tables = query if extension is None else extension(workspace, query)
         plan.fallbacks = fallbacks
         for rule in rules if workspace.pushdown else ():

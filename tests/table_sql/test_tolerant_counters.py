@@ -38,7 +38,8 @@ def meters(kind, *series):
 def test_dips_zeros_rollovers_and_resets(port, kind, readings, options, total):
     db = meters(kind, readings)
     assert getattr(db, port)(f"SELECT sum(counter_diff(kwh, {options})) FROM m")[1] == [(pytest.approx(total),)]
-    assert not db.warnings
+    is_impossible = -9999 in readings or 70000 in readings
+    assert ["above its rollover" in warning for warning in db.warnings] == [True] * is_impossible
 
 
 @pytest.mark.parametrize("kind", ["DOUBLE", "INT32"])
@@ -64,7 +65,9 @@ def test_steps_equal_the_model_and_windows_add_up_to_the_consumption(port, pushd
         text = f"SELECT meter, date_trunc('{unit}', time), coalesce(sum({call}), 0) FROM m GROUP BY 1, 2 ORDER BY 1, 2"
         assert run(text) == list(expected.values())
         assert not pushdown or db.requests[-1].fragment.neighbors
-        assert ["counted as a reset" in warning for warning in db.warnings] == [True]  # the noise has larger dips
+        dips, impossible = db.warnings  # of the noise
+        assert "counted as a reset" in dips
+        assert "above its rollover" in impossible
 
 
 @pytest.mark.parametrize("source", ["m", "HOLD(m)"])
@@ -77,7 +80,62 @@ def test_a_dip_beyond_the_tolerance_gets_a_warning(port, source, options, total)
     db.now = 9 * HOUR
     text = f"SELECT sum(counter_diff(kwh, {options})) FROM {source}"
     assert getattr(db, port)(text)[1] == [(pytest.approx(total),)]
-    assert len(db.warnings) == (total != 4)
+    assert ["counted as a reset" in warning for warning in db.warnings] == [True] * (total != 4) + [False]
+
+
+STEP = "counter_diff(kwh, tolerance => 1, rollover => 65536)"
+SIGNED = 32000, 32700, -32000, -31000, -100, 500
+ERROR_CODE = 500, 2**32 - 1, 504, 510
+COUNTER_QUERIES = [
+    "SELECT sum({}) FROM {}",
+    "SELECT meter, sum({}) FILTER (WHERE time > '1970-01-01 01:45') FROM {} GROUP BY ROLLUP (meter) ORDER BY 1",
+    "SELECT {} FROM {} ORDER BY time",
+    "SELECT sum({}) OVER (ORDER BY time) FROM {} ORDER BY time",
+    "SELECT sum(d) FROM (SELECT time, {} AS d FROM {}) s WHERE time >= '1970-01-01'",
+    "SELECT DISTINCT d FROM (SELECT meter, {} AS d FROM {}) s WHERE meter <> 'x' ORDER BY 1",
+    "SELECT sum(d) FROM (SELECT {} AS d FROM {} UNION ALL SELECT 1) s",
+    "WITH s AS MATERIALIZED (SELECT meter, {} AS d FROM {}) SELECT sum(s.d) FROM s JOIN s o USING (meter)",
+    "SELECT (SELECT sum({}) FROM {} s WHERE s.meter = o.meter) FROM m o",
+]
+
+
+@pytest.mark.parametrize("source", ["m", "HOLD(m)"])
+@pytest.mark.parametrize("query", COUNTER_QUERIES)
+@pytest.mark.parametrize(("port", "pushdown"), [("query", True), ("postgres_query", False)])
+def test_an_impossible_reading_is_reported_and_changes_nothing_else(port, pushdown, query, source):
+    cases = (STEP, SIGNED), (STEP, ERROR_CODE), ("counter_diff(kwh)", SIGNED), (STEP, (65000, 0, 65536, 3))
+    for call, readings in cases:
+        db = meters("INT64", readings)
+        db.now = 9 * HOUR
+        text = query.format(call, source)
+        unchecked = db.query(text, checks_resets=False)[1]
+        assert not any("above its rollover" in warning for warning in db.warnings)
+        assert getattr(db, port)(text, pushdown=pushdown)[1] == unchecked
+        assert any("above its rollover" in warning for warning in db.warnings) == (readings in (SIGNED, ERROR_CODE))
+
+
+@pytest.mark.parametrize("call", ["increase(kwh)", "rate(kwh)", "irate(kwh)", "sum(counter_diff(kwh))"])
+@pytest.mark.parametrize(("port", "pushdown"), [("query", True), ("postgres_query", False)])
+def test_a_plain_counter_may_be_negative_while_it_grows(port, pushdown, call):
+    for readings, warning_count in (SIGNED, 1), ((-9, -5, math.nan, 2), 0):
+        db = meters("DOUBLE", readings)
+        getattr(db, port)(f"SELECT {call} FROM m", pushdown=pushdown)
+        assert ["below 0" in warning for warning in db.warnings] == [True] * warning_count
+
+
+@pytest.mark.parametrize(
+    ("readings", "value", "total"),
+    [
+        (SIGNED, "CASE WHEN kwh < 0 THEN kwh + 65536 ELSE kwh END", 34036),
+        (ERROR_CODE, "CASE WHEN kwh BETWEEN 0 AND 65535 THEN kwh END", 10),
+    ],
+)
+def test_the_remedies_give_the_growth_in_the_data_groups(readings, value, total):
+    db = meters("INT64", readings)
+    text = f"SELECT sum(d) FROM (SELECT {STEP.replace('kwh', value)} AS d FROM m) s"
+    assert db.query(text)[1] == [(total,)]
+    assert not db.warnings
+    assert db.requests[-1].fragment.neighbors
 
 
 def test_a_cached_plan_takes_each_tolerance():

@@ -61,7 +61,11 @@ from iotdb_cluster.table_sql.expressions.values import (
     evaluate_once,
 )
 from iotdb_cluster.table_sql.expressions.variables import Late
-from iotdb_cluster.table_sql.functions.aggregates.readings import HAS_DOUBTFUL_RESET, IS_DOUBTFUL_RESET
+from iotdb_cluster.table_sql.functions.aggregates.readings import (
+    HAS_DOUBTFUL_RESET,
+    IS_DOUBTFUL_RESET,
+    is_impossible_reading,
+)
 from iotdb_cluster.table_sql.functions.aggregates.strings import is_result_column, limit_length
 from iotdb_cluster.table_sql.functions.arrays import concatenate_arrays
 from iotdb_cluster.table_sql.functions.registry import AGGREGATES, SCALARS, VALUE_FUNCTIONS
@@ -741,6 +745,7 @@ def _counter_diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments:
 
     step = column_of(function)
     workspace.counter_steps[step.name] = CounterStep(values[0], is_tolerant=bool(options))
+    workspace.warnings.impossible_readings[step.name] = [is_impossible_reading(call, values[0], step.sql)]
     compiler.select_state.doubtful_resets[step.name] = partial(column_of, IS_DOUBTFUL_RESET)
     return step
 

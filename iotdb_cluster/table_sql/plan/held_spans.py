@@ -48,6 +48,7 @@ class SpanPart(Enum):
     EARLIER_READING = auto()
     LATER_READING = auto()
     SHARE = auto()  # of the time between those two readings
+    AT_NEGATIVE = auto()  # whether it starts or ends at a negative value, which a counter skips
     INTEGRAL = auto()  # this and the next are totals of the spans in a window
     KNOWN_SECONDS = auto()
 

@@ -12,7 +12,11 @@ from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlAggregate
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, DOUBLE, INT16, is_numeric
 from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value, computed_value
-from iotdb_cluster.table_sql.functions.aggregates.readings import counter_growth, is_doubtful_reset
+from iotdb_cluster.table_sql.functions.aggregates.readings import (
+    counter_growth,
+    is_doubtful_reset,
+    is_impossible_reading,
+)
 from iotdb_cluster.table_sql.functions.aggregates.sums import WEIGHTED_MEAN
 from iotdb_cluster.table_sql.plan.held_spans import HeldSpans, Method, SpanColumn, SpanPart, Track
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
@@ -177,4 +181,10 @@ def growth_in_span(workspace: Workspace, call: SqlCall, reset_tests: dict[str, C
     call = replace(call, values=[later, time, *options])
     reset_tests[share.name] = lambda: computed_value(is_doubtful_reset(call, later.sql, earlier.sql), BOOLEAN)
     step = counter_growth(call, later.sql, earlier.sql)
+    tests = workspace.warnings.impossible_readings.setdefault(share.name, [])
+    tests.append(is_impossible_reading(call, later, Sql("({})", step)))
+    if options:  # the track has no negative readings, and the earlier one can lie before the range
+        skipped = span_column(workspace, scan, form, SpanColumn(SpanPart.AT_NEGATIVE, track), BOOLEAN)
+        own_options = [SqlValue(option.sql.with_columns({later.name: earlier.sql}), option.type) for option in options]
+        tests += skipped.sql, is_impossible_reading(replace(call, values=[earlier, time, *own_options]), earlier, step)
     return computed_value(Sql("{} * {}", step, share), DOUBLE)

@@ -25,6 +25,8 @@ class WarningNotes:
     neighbor_times: set[str] = field(default_factory=set)  # columns with the time of an earlier or later row
     sums: set[str] = field(default_factory=set)  # the columns of the aggregates from which a `sum` is composed
     span_calls: list[tuple[SqlAggregateFunction, SqlCall]] = field(default_factory=list)  # over HOLD, as written
+    # By the column with a counter's step or a span's share of it, the tests of that row for an impossible reading.
+    impossible_readings: dict[str, list[Sql]] = field(default_factory=dict)
 
     def add(self, text: str) -> None:
         if text not in self.texts:

@@ -76,6 +76,9 @@ class TileSpans:
         self._ends[last_spans] = tile.end
 
         self._positions = {track: self._locate(track, row_spans) for track in form.tracks}
+        self._at_negative = {
+            track: self._find_negative(track, row_spans) for track in form.tracks if track.only_positive
+        }
         last_rows = self._last_row_times()
         last = {track: each.readings.take(each.earlier[last_spans]) for track, each in self._positions.items()}
         self.last = NearestReadings(last_rows[:, -1], last)
@@ -115,6 +118,14 @@ class TileSpans:
         following = np.roll(ordered, -1)
         following[following >= row_count] = row_count + device_count + np.arange(device_count)
         return _Positions(Readings.joined(rows, before, tile.after[track]), ordered[ranks], following[ranks])
+
+    def _find_negative(self, track: Track, row_spans: Int64Array) -> BoolArray:
+        """Mark the spans on both sides of each negative value. One of them can be empty, or in another tile."""
+        values = self._tile.fields[track.field]
+        spans = row_spans[values.mask() & (np.asarray(values.values) < 0)]
+        are_marked = np.zeros(len(self), np.bool_)
+        are_marked[spans] = are_marked[spans - 1] = True
+        return are_marked
 
     def _last_row_times(self) -> Int64Array:
         """Return the time of the last row up to the end of each cell, by device and cut."""
@@ -157,6 +168,7 @@ class TileSpans:
         self._offsets = spans.searchsorted(self._offsets)
         self._starts = self._starts[spans]
         self._ends = self._ends[spans]
+        self._at_negative = {track: are_marked[spans] for track, are_marked in self._at_negative.items()}
         for each in self._positions.values():
             each.earlier = each.earlier[spans]
             each.later = None if each.later is None else each.later[spans]
@@ -184,6 +196,8 @@ class TileSpans:
             return self._time_column(part)
         if part in (SpanPart.INTEGRAL, SpanPart.KNOWN_SECONDS):
             return self._totals[track][part]
+        if part is SpanPart.AT_NEGATIVE:
+            return Column(DataType.BOOLEAN, self._at_negative[track])
         if track.method is Method.PREVIOUS:
             each = self._positions[track]
             values = each.readings.values

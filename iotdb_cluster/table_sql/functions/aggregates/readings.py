@@ -39,6 +39,13 @@ DOUBTFUL_RESET_WARNING = (
     "counter's whole value was added: use sum(counter_diff(x, tolerance => ...)) with a tolerance above the dip; "
     "see docs/counters.md."
 )
+IMPOSSIBLE_READING_WARNING = (
+    "A counter has a reading below 0 or above its rollover, so its growth is probably wrong. If it is a register that "
+    "was read as signed, add the rollover to its negative values. If it is an error code, skip it with "
+    "counter_diff(CASE WHEN x BETWEEN 0 AND ... THEN x END) or correct it with UPDATE; see "
+    "docs/counters.md#impossible-readings."
+)
+COUNTER_AGGREGATES = frozenset(("increase", "rate", "irate"))
 _GROUPED_INCREASE = (
     "increase sees only the readings of each group, so the growth between two windows is lost, and a group that "
     "recurs includes the time in between. Use sum(counter_diff(x)); see docs/recipes.md#daily-energy."
@@ -144,9 +151,33 @@ def is_doubtful_reset(call: SqlCall, value: Sql, previous: Sql) -> Sql:
     return test(value, previous) if value.name and previous.name else bind(test("v", "p"), v=value, p=previous)
 
 
-def _has_doubtful_reset(call: SqlCall, partials: Partials | None = None) -> Sql:
+def is_impossible_reading(call: SqlCall, reading: SqlValue, step: Sql) -> Sql:
+    """Return whether a reading contradicts a call of `counter_diff`, which has computed this step from it.
+
+    Without options, a counter may be negative as long as it grows. Only a fall to below 0 gives a negative step.
+    """
+    if len(call.values) == 2:
+        return Sql("({} < 0)", step)
+    template = "{x} < 0 OR {} > nullif({}, 0)"
+    return Sql("({})", evaluate_once([reading, call.values[-1]], lambda x, r: Sql(template, x, without_nan(x), r)))
+
+
+def _is_negative_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
+    return Sql("{} < 0", _growth(call, value, previous))
+
+
+def _has_step(test: Callable[[SqlCall, Sql, Sql], Sql], call: SqlCall, partials: Partials | None = None) -> Sql:
+    """Return whether any reading of a group and the one before it pass a test."""
     value, previous, _ = _step(_skipping_nan(call))
-    sql = Sql("bool_or({})", is_doubtful_reset(call, value, previous))
+    return _any(test(call, value, previous), partials)
+
+
+def _any_row(call: SqlCall, partials: Partials | None = None) -> Sql:
+    return _any(call.sql[0], partials)
+
+
+def _any(test: Sql, partials: Partials | None) -> Sql:
+    sql = Sql("bool_or({})", test)
     return sql if partials is None else Sql("bool_or({})", partials.aggregate(sql, BOOLEAN))
 
 
@@ -337,6 +368,10 @@ COUNTER_DIFF = SqlScalarFunction(
 # The binder adds these two to a query, for `DOUBTFUL_RESET_WARNING`.
 IS_DOUBTFUL_RESET = replace(COUNTER_DIFF, returns=BOOLEAN, build=partial(_of_step, is_doubtful_reset),
                             from_neighbors=partial(_of_step, is_doubtful_reset))
-HAS_DOUBTFUL_RESET = _aggregate("doubtful_reset", (_VALUE, _TIME), BOOLEAN, _has_doubtful_reset,
-                                split=_has_doubtful_reset)
+HAS_DOUBTFUL_RESET = _aggregate("doubtful_reset", (_VALUE, _TIME), BOOLEAN, partial(_has_step, is_doubtful_reset),
+                                split=partial(_has_step, is_doubtful_reset))
+# And these two for `IMPOSSIBLE_READING_WARNING`.
+ANY_ROW = SqlAggregateFunction("any_row", (Parameter("test", (BOOLEAN,)),), BOOLEAN, _any_row, split=_any_row)
+HAS_NEGATIVE_GROWTH = _aggregate("negative_growth", (_VALUE, _TIME), BOOLEAN, partial(_has_step, _is_negative_growth),
+                                 split=partial(_has_step, _is_negative_growth))
 # fmt: on

@@ -1,0 +1,87 @@
+"""Makes a query warn while it runs if a counter has a reading below 0 or above its rollover."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+
+from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlAggregateFunction, SqlCall
+from iotdb_cluster.table_sql.expressions.nodes import Or
+from iotdb_cluster.table_sql.expressions.run_warnings import warning_if
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
+from iotdb_cluster.table_sql.expressions.types import BOOLEAN
+from iotdb_cluster.table_sql.expressions.values import SqlValue
+from iotdb_cluster.table_sql.functions.aggregates.readings import (
+    ANY_ROW,
+    COUNTER_AGGREGATES,
+    HAS_NEGATIVE_GROWTH,
+    IMPOSSIBLE_READING_WARNING,
+)
+from iotdb_cluster.table_sql.plan.conditions import Condition
+from iotdb_cluster.table_sql.plan.nodes import Aggregate, Compute, Filter, PlanNode, Select, Window
+from iotdb_cluster.table_sql.plan.query import QueryPlan
+
+
+def check_counter_ranges(workspace: Workspace, plan: QueryPlan) -> None:
+    """Add the checks to a bound plan. They follow all nodes that the data groups can compute with the counter."""
+    tests = workspace.warnings.impossible_readings
+    if not workspace.checks_resets or not (
+        tests or any(each.name in COUNTER_AGGREGATES for each in workspace.functions)
+    ):
+        return
+    nodes = plan.bottom_up()
+    parents = {child: node for node in nodes for child in node.inputs()}
+    checks: dict[PlanNode, list[Sql]] = {}
+    for node in nodes:
+        if own := [test for name in node.new_columns() for test in tests.get(name, ())]:
+            checked, test = _carry_up(workspace, parents, node, Or(list(dict.fromkeys(own))))
+            checks.setdefault(checked, []).append(test)
+        if isinstance(node, Aggregate):
+            for call in [each.call for each in node.calls if each.function.name in COUNTER_AGGREGATES]:
+                test = _add_aggregate(workspace, node, HAS_NEGATIVE_GROWTH, replace(call, values=call.values[:2]))
+                checks.setdefault(node, []).append(test)
+
+    def with_check(node: PlanNode) -> PlanNode:
+        if node not in checks:
+            return node
+        return Filter(node, [Condition(warning_if(Or(checks[node]), IMPOSSIBLE_READING_WARNING))])
+
+    plan.replace_nodes(with_check)
+
+
+def _carry_up(
+    workspace: Workspace, parents: Mapping[PlanNode, PlanNode], source: PlanNode, test: Sql
+) -> tuple[PlanNode, Sql]:
+    """Return the aggregation of a node's rows or else their last filter, and a test of those rows in its columns."""
+    path: Sequence[PlanNode] = [source, *_row_by_row(parents, source)]
+    grouping = parents.get(path[-1])
+    if not isinstance(grouping, Aggregate):
+        last = max((index for index, node in enumerate(path) if isinstance(node, Filter)), default=0)
+        path = path[: last + 1]
+    for node in path:
+        if isinstance(node, Select):
+            name = workspace.names.new()
+            node.outputs[name] = SqlValue(test, BOOLEAN, is_column=bool(test.name))
+            test = ColumnRef(name)
+    if not isinstance(grouping, Aggregate):
+        return path[-1], test
+    call = SqlCall([SqlValue(test, BOOLEAN, is_column=bool(test.name))], workspace.calendar)
+    return grouping, _add_aggregate(workspace, grouping, ANY_ROW, call)
+
+
+def _row_by_row(parents: Mapping[PlanNode, PlanNode], node: PlanNode) -> Iterator[PlanNode]:
+    """Yield the nodes above one, as long as they only filter its rows or compute columns."""
+    parent = parents.get(node)
+    while isinstance(parent, Filter | Compute | Window) or (isinstance(parent, Select) and not parent.operations()):
+        yield parent
+        parent = parents.get(parent)
+
+
+def _add_aggregate(workspace: Workspace, node: Aggregate, function: SqlAggregateFunction, call: SqlCall) -> Sql:
+    """Add a boolean aggregate to a node, and return its column."""
+    sql = function.translate(replace(call, values=function.check_arguments(call.values))).sql
+    column = workspace.new_column(BOOLEAN)
+    node.calls = [*node.calls, SqlAggregate(call, sql, column, None, function)]
+    node.columns[column.name] = sql
+    return column.sql
