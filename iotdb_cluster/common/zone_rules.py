@@ -9,13 +9,14 @@ from __future__ import annotations
 import hashlib
 import os
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from functools import cache
 from importlib.resources import files
 from io import BytesIO
-from operator import ne
+from itertools import chain
 from pathlib import Path
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 import tzdata
@@ -27,6 +28,7 @@ FOREIGN_REGIONS_MAX = 256
 LOCALTIME = "localtime"  # the operating system's name for the machine's region
 LOCALTIME_FILE = Path("/etc/localtime")
 _COMPARED_TIMES_S = range(0, 56 * 365 * DAY_S, 45 * DAY_S)  # in the past, on which versions of the rules agree
+_SOLAR_TIME_S = -150 * 365 * DAY_S  # before standard time, each city had its own offset
 
 
 @cache
@@ -49,27 +51,67 @@ def region(name: str) -> ZoneInfo:
     return ZoneInfo.from_file(BytesIO(rules_of(name)), name)
 
 
+class ClockReading(NamedTuple):
+    """The offset from UTC and the abbreviation that a zone has at one time."""
+
+    time_s: int
+    offset_s: int
+    abbreviation: str
+
+
 @cache
 def local_region_name() -> str:
     """Return the region that `localtime` stands for. As in the C library, that is UTC without a readable file."""
+    return region_of_file(LOCALTIME_FILE) or "UTC"
+
+
+def region_of_file(path: Path) -> str | None:
+    """Return the region with the rules of a TZif file, or None if the file is unreadable.
+
+    Its name is not trusted, because a container may have mounted its host's file over the target of a link.
+    """
     try:
-        wanted = _sampled_offsets(ZoneInfo.from_file(BytesIO(LOCALTIME_FILE.read_bytes())))
+        zone = ZoneInfo.from_file(BytesIO(path.read_bytes()))
     except (OSError, ValueError, struct.error):
-        return "UTC"
-
-    def differences(name: str) -> int:
-        return sum(map(ne, wanted, _sampled_offsets(ZoneInfo.from_file(BytesIO(rules_of(name))))))
-
-    linked = os.path.realpath(LOCALTIME_FILE).partition("zoneinfo/")[2]
-    if linked in region_names() and not differences(linked):
+        return None
+    linked = os.path.realpath(path).partition("zoneinfo/")[2].removeprefix("posix/").removeprefix("right/")
+    readings = [_reading_of(zone, time_s) for time_s in _COMPARED_TIMES_S]
+    if linked in region_names() and all(_reading_of(region(linked), each.time_s) == each for each in readings):
         return linked
-    # The file is a copy, or a container has mounted its host's file over the target of the link.
-    return min(region_names(), key=lambda name: (differences(name), name != linked, name))
+    return closest_region([_reading_of(zone, _SOLAR_TIME_S), *readings], linked)
 
 
-def _sampled_offsets(zone: ZoneInfo) -> list[tuple[timedelta | None, str | None]]:
-    times = (datetime.fromtimestamp(time_s, zone) for time_s in _COMPARED_TIMES_S)
-    return [(time.utcoffset(), time.tzname()) for time in times]
+def closest_region(readings: Sequence[ClockReading], preferred: str = "") -> str:
+    """Return the region that contradicts the fewest readings. A wrong offset counts more than any abbreviations."""
+    best, fewest = "UTC", (len(readings) + 1, 0)
+    for name in chain({preferred} & region_names(), _regions_by_prominence()):
+        zone = ZoneInfo.from_file(BytesIO(rules_of(name)))
+        offsets = abbreviations = 0
+        for reading in readings:
+            own = _reading_of(zone, reading.time_s)
+            offsets += own.offset_s != reading.offset_s
+            abbreviations += own.abbreviation != reading.abbreviation
+            if (offsets, abbreviations) >= fewest:
+                break
+        else:
+            best, fewest = name, (offsets, abbreviations)
+        if fewest == (0, 0):
+            break
+    return best
+
+
+def _regions_by_prominence() -> Iterator[str]:
+    """Yield all regions. Of those with equal rules, the best known is first: Europe/Berlin, not Arctic/Longyearbyen."""
+    names = ["UTC"]
+    for table in ("zonenow.tab", "zone1970.tab"):
+        if (file := files(tzdata).joinpath(f"zoneinfo/{table}")).is_file():
+            names += [line.split("\t")[2] for line in file.read_text("utf-8").splitlines() if not line.startswith("#")]
+    yield from dict.fromkeys([*names, *sorted(region_names())])
+
+
+def _reading_of(zone: ZoneInfo, time_s: int) -> ClockReading:
+    time = datetime.fromtimestamp(time_s, zone)
+    return ClockReading(time_s, int((time.utcoffset() or timedelta()).total_seconds()), time.tzname() or "")
 
 
 def resolve_alias(name: str) -> str:

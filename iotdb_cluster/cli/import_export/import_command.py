@@ -18,7 +18,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, UNREACHABLE
-from iotdb_cluster.server.local_zone import machine_zone
+from iotdb_cluster.server.local_zone import checked_machine_zone
 
 RESUME_HINT = "run the same command again to resume"
 
@@ -141,7 +141,7 @@ def import_command(
         raise click.BadParameter(
             f"{time_format}: expected one of {', '.join(TIME_FORMATS)}", param_hint="--time-format"
         )
-    zone_name = zone or machine_zone()
+    zone_name, zone_doubt = (zone, "") if zone else checked_machine_zone()
     try:
         default_zone = zone_info(zone_name)
     except ValueError as error:
@@ -157,6 +157,7 @@ def import_command(
             zone=default_zone,
             zone_name=zone_name if zone else f"{zone_name}, this machine's zone",
             zone_given=zone is not None,
+            zone_doubt=zone_doubt,
             names=tuple(names.split(",")) if names else (),
             nulls=nulls,
             types=_parse_types(types),

@@ -6,8 +6,11 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from iotdb_cluster.cli.import_export import import_command
 from iotdb_cluster.cli.import_export.files import date_orders, records
 from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.server.local_zone import MachineZone
+from tests.cli.import_export.import_database import write_lines
 
 BERLIN = {"zone": ZoneInfo("Europe/Berlin"), "zone_name": "Europe/Berlin", "zone_given": True}
 MONTHLY = "2025-01-05 2025-02-05 2025-03-05"
@@ -306,3 +309,14 @@ def test_a_midnight_that_follows_its_day_has_a_warning(load, direction, offset, 
     ]
     loaded = load("time,device,kwh\n" + "".join(rows[::direction]), **BERLIN)
     assert [warning.endswith("24:00") for warning in loaded.warnings] == [True] * warnings
+
+
+def test_a_doubt_about_the_zone_of_the_machine_stops_only_files_that_depend_on_it(db, monkeypatch):
+    monkeypatch.setattr(import_command, "checked_machine_zone", lambda: MachineZone("Z", "TZ is unclear"))
+    local = write_lines("local.csv", "time,v", "2025-07-01 08:00,1")
+    assert "TZ is unclear: use --zone" in db.load_table(local, code=1)
+    assert not db.exists()
+    db.load_table(local, "--zone", "Europe/Berlin")
+    db.load_table(write_lines("offset.csv", "time,v", "2025-07-01T08:00+01:00,2"))
+    db.load_table(write_lines("stated.csv", "time (UTC),v", "2025-07-01 08:00,3"))
+    assert db.select("time, v") == [(ms(f"2025-07-01T0{5 + v}:00"), v) for v in (1, 2, 3)]

@@ -42,6 +42,7 @@ class Options:
     zone: tzinfo = UTC  # applies to times without an offset
     zone_name: str = "UTC"
     zone_given: bool = False
+    zone_doubt: str = ""  # why the machine's zone cannot be relied on, if it is the zone
     separator: str | None = None
     decimal: str | None = None
     encoding: str | None = None

@@ -156,7 +156,8 @@ class ZoneChoice(NamedTuple):
 def default_zone(layout: FileLayout, time: Sequence[int], options: Options, *, is_needed: bool) -> ZoneChoice:
     """Choose the zone of times without an offset.
 
-    If the file has such times (`is_needed`), an unclear statement above the table raises `DataFileError`.
+    If the file has such times (`is_needed`), an unclear statement above the table raises `DataFileError`, and so
+    does a doubt about the machine's zone.
     """
     fallback = ZoneChoice(options.zone, options.zone_name)
     try:
@@ -165,6 +166,10 @@ def default_zone(layout: FileLayout, time: Sequence[int], options: Options, *, i
         if not options.zone_given:
             raise
         return fallback  # the option answers the question
+    if options.zone_doubt and is_needed and not stated:
+        raise DataFileError(
+            f"the times have no offset, and {options.zone_doubt}: use --zone, such as --zone Europe/Berlin"
+        )
     decision = decide([fallback, *stated], option=[fallback] if options.zone_given else (), stated=stated)
     if Basis.STATEMENT in decision.overruled and not _may_mean(stated[0].zone, options.zone):
         warning = f"--zone {options.zone_name} overrides {stated[0].description}; if the file is right, omit --zone"
