@@ -194,7 +194,11 @@ def has_exact_boundaries(test: RangeTest, per_second: int) -> bool:
         return True
     negation = test._replace(symbol="<" if test.symbol == ">=" else "<=")
     both = _times_of_all((test, negation), UNLIMITED)
-    return assume(lambda times: sum(high + 1 - low for low, high in times) < per_second // 1_000, both)
+    return assume(_are_shorter, both, per_second // 1_000)
+
+
+def _are_shorter(times: Intervals, length: int) -> bool:
+    return sum(high + 1 - low for low, high in times) < length
 
 
 def _times_of_each(tests: RangeTests) -> Iterator[Late[Intervals]]:

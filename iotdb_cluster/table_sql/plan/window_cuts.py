@@ -77,7 +77,7 @@ def _keep_integers(steps: Sequence[Step], *, may_round_first: bool = False) -> b
             )
             if factor <= 0 or step.offset % 1 or (factor.denominator > 1 and not is_rounded):
                 return False
-            if max(factor.numerator, factor.denominator, abs(step.offset)) > INT64_MAX:
+            if max(factor.numerator, factor.denominator, abs(int(step.offset))) > INT64_MAX:
                 return False
     return True
 

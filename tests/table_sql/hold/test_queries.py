@@ -86,6 +86,8 @@ ENERGY = f"SELECT sum(kw * seconds) / 3600 FROM {DAYS} WHERE {SECOND_DAY} AND"
 PEAK = "time >= window_start + INTERVAL '6 hours' AND time < window_start + INTERVAL '9 hours'"
 CUT = {
     f"{ENERGY} {PEAK}": [12],
+    f"{ENERGY} time - window_start BETWEEN INTERVAL '6 hours' AND INTERVAL '08:59:59.999'": [12],
+    f"{ENERGY} INTERVAL '2 days' < now() - time": [30],
     f"{ENERGY} time >= window_end - INTERVAL '8 hours'": [6],
     f"{ENERGY} time < date_trunc('day', time) + INTERVAL '9 hours'": [12],
     f"{ENERGY} time NOT BETWEEN '1970-01-02 08:00' AND '1970-01-02 09:59:59.999'": [48],
@@ -186,6 +188,7 @@ WARNINGS = {
     f"SELECT avg(kw) FROM (SELECT DISTINCT time, kw FROM {DAYS} WHERE time = window_start) s": None,
     f"SELECT time_weighted_avg(kw) FROM (SELECT DISTINCT time, fan, kw FROM {DAYS} WHERE time = window_start) s": None,
     f"SELECT fan FROM {DAYS} GROUP BY fan HAVING max(time) > {NOON} AND min(span_end) < now()": None,
+    f"SELECT avg(kw), max(kw) FILTER (WHERE span_end = window_end) FROM {DAYS} GROUP BY window_start": None,
     f"SELECT kw FROM {DAYS} WHERE span_end = window_end AND span_end - time > INTERVAL '1 hour'": None,
     f"SELECT kw FROM {DAYS} h WHERE NOT EXISTS (SELECT 1 FROM jobs WHERE due = CAST(h.time AS DATE))": None,
     "SELECT 1 FROM fans f WHERE NOT EXISTS (SELECT 1 FROM HOLD(fans) WHERE time <= f.time AND span_end > f.time)": None,

@@ -5,14 +5,14 @@ Only the forms that are listed here are cut or harmless. Any other use of `time`
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import NamedTuple
 
 from sqlglot import exp
 
-from iotdb_cluster.table_sql.bind.hold.predicates import Predicate
+from iotdb_cluster.table_sql.bind.hold.predicates import Difference, Predicate
 from iotdb_cluster.table_sql.bind.hold.readers import SpanReaders
 from iotdb_cluster.table_sql.bind.hold.span_times import SpanTimes, Use
 from iotdb_cluster.table_sql.bind.scopes import Workspace
@@ -20,7 +20,11 @@ from iotdb_cluster.table_sql.expressions.nodes import Compare, Exists
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED
 from iotdb_cluster.table_sql.expressions.preimages import Arithmetic, Floor, Step
 from iotdb_cluster.table_sql.expressions.range_tests import RangeTest, has_exact_boundaries
+from iotdb_cluster.table_sql.expressions.rules import TypeRules
+from iotdb_cluster.table_sql.expressions.temporal.conversions import ZERO, micros_of
+from iotdb_cluster.table_sql.expressions.temporal.intervals import interval_of
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef
+from iotdb_cluster.table_sql.expressions.types import DURATION, INSTANTS, INTERVAL
 from iotdb_cluster.table_sql.expressions.variables import pinned
 from iotdb_cluster.table_sql.parse.parser import operands
 from iotdb_cluster.table_sql.plan.held_spans import SpanPart
@@ -31,7 +35,13 @@ from iotdb_cluster.table_sql.plan.window_cuts import WindowCut
 _NEGATED = {"=": "<>", "<>": "=", "<": ">=", "<=": ">", ">": "<=", ">=": "<"}
 _INFINITIES = "infinity", "-infinity"
 _WINDOW_PARTS = SpanPart.WINDOW_START, SpanPart.WINDOW_END
-_ALWAYS_TRUE_FOR_END = {("<=", SpanPart.WINDOW_END), (">", SpanPart.WINDOW_START), (">=", SpanPart.WINDOW_START)}
+# These comparisons of `span_end` select the last span of a window, or all spans.
+_HARMLESS_FOR_END = {
+    ("=", SpanPart.WINDOW_END),
+    ("<=", SpanPart.WINDOW_END),
+    (">", SpanPart.WINDOW_START),
+    (">=", SpanPart.WINDOW_START),
+}
 
 
 class Effect(Enum):
@@ -77,7 +87,7 @@ class SpanBounds:
 
 def span_bounds(workspace: Workspace, readers: SpanReaders) -> SpanBounds:
     """Examine all predicates of a plan for one scan."""
-    judge = _Judge(readers)
+    judge = _Judge(readers, workspace.predicate_log.differences)
     bounds = SpanBounds(effects=set(_implied_effects(readers.plan_nodes, readers.times)))
     cuts: list[_Cut] = []
     for predicate in workspace.predicate_log.predicates:
@@ -122,7 +132,8 @@ def _effect_of(uses: Use) -> Effect:
 class _Judge:
     """Finds the cuts or the effects of single predicates."""
 
-    def __init__(self, readers: SpanReaders) -> None:
+    def __init__(self, readers: SpanReaders, differences: Mapping[int, Difference]) -> None:
+        self._differences = differences
         self._times = readers.times
         self._readers = readers
         whole = (each.node for each in readers.conditions if each.node and each.is_whole)
@@ -136,9 +147,26 @@ class _Judge:
         if times.uses(*outer) and not (isinstance(predicate.sql, Exists) and predicate.selects_if):
             yield Effect.NO_OVERLAP
         if predicate.comparisons:
-            yield from (self._outcome(predicate, each) for each in predicate.comparisons)
+            yield from (self._outcome(predicate, self._solved(each, predicate.rules)) for each in predicate.comparisons)
         elif not (isinstance(node, exp.Is) and isinstance(node.expression, exp.Null) and node.this.key == "column"):
             yield _effect_of(times.own_uses(predicate.sql))
+
+    def _solved(self, comparison: Comparison, rules: TypeRules) -> Comparison:
+        """Rewrite a comparison such as `time - window_start < 6h` so that the span's time stands alone."""
+        left, symbol, right, _ = comparison
+        if left.is_constant:
+            left, symbol, right = right, MIRRORED[symbol], left
+        difference = self._differences.get(id(left.sql))
+        if difference is None or not right.is_constant or right.type not in (INTERVAL, DURATION):
+            return comparison
+        _, later, earlier = difference
+        uses = self._times.uses(later.sql), self._times.uses(earlier.sql)
+        if uses not in ((Use.START, Use.NONE), (Use.NONE, Use.START)) or not {later.type, earlier.type} <= {*INSTANTS}:
+            return comparison
+        elapsed = interval_of(ZERO, ZERO, micros_of(right, rules.calendar))
+        if uses[0]:
+            return Comparison(later, symbol, rules.arithmetic("+", earlier, elapsed))
+        return Comparison(earlier, MIRRORED[symbol], rules.arithmetic("-", later, elapsed))
 
     def _outcome(self, predicate: Predicate, comparison: Comparison) -> _Cut | Effect:
         times = self._times
@@ -181,7 +209,7 @@ class _Judge:
         if own_uses is Use.OVERLAP and not other_uses:
             return Effect.ENDS_AFTER
         if own_uses is Use.END and are_plain and other is not None and other.part in _WINDOW_PARTS:
-            return Effect.HARMLESS if (symbol, other.part) in _ALWAYS_TRUE_FOR_END else Effect.BY_LAST_SPAN
+            return Effect.HARMLESS if (symbol, other.part) in _HARMLESS_FOR_END else Effect.BY_LAST_SPAN
         if own is not None and not other_uses and not any(map(_is_mirrored, own.steps)):
             if own_uses is Use.START and symbol in ("<", "<="):
                 return Effect.STARTS_BEFORE

@@ -15,6 +15,7 @@ from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.plan.nodes import Comparison
 
 _CONNECTIVES = (exp.And, exp.Or, exp.Not, exp.Paren)
+_NULL_SAFE_SYMBOLS: dict[type, str] = {exp.NullSafeEQ: "=", exp.NullSafeNEQ: "<>"}
 
 
 class Predicate(NamedTuple):
@@ -46,8 +47,8 @@ class Difference(NamedTuple):
     """An expression whose value is `later` minus `earlier`."""
 
     sql: Sql
-    later: Sql
-    earlier: Sql
+    later: SqlValue
+    earlier: SqlValue
 
 
 @dataclass(slots=True)
@@ -64,7 +65,7 @@ class PredicateLog:
         if isinstance(node, exp.Sub) or (isinstance(node, exp.Anonymous) and node.name.lower() == "age"):
             sides = self._operands(*(node.expressions or (node.this, node.expression)))
             if len(sides) == 2:
-                self.differences[id(value.sql)] = Difference(value.sql, sides[0].sql, sides[1].sql)
+                self.differences[id(value.sql)] = Difference(value.sql, *sides)
         if isinstance(node, exp.Case) and node.this is not None:
             tests = self._compared(node.this, [("=", branch.this) for branch in node.args["ifs"]])
             self.predicates.append(Predicate(node, Sql("({})", value), tests, rules))
@@ -83,8 +84,7 @@ class PredicateLog:
         return [Comparison(values[0], symbol, other) for (symbol, _), other in zip(tests, values[1:], strict=False)]
 
     def _comparisons(self, node: exp.Expr, symbol: str | None) -> list[Comparison]:
-        symbol = {exp.NullSafeEQ: "=", exp.NullSafeNEQ: "<>"}.get(type(node), symbol)
-        if symbol:
+        if symbol := _NULL_SAFE_SYMBOLS.get(type(node), symbol):
             return self._compared(node.this, [(symbol, node.expression)])
         if isinstance(node, exp.In):
             return self._compared(node.this, [("=", candidate) for candidate in node.expressions])

@@ -116,7 +116,7 @@ class SpanTimes:
         """Return whether an expression is the time of an earlier or later span, from `lag` or `lead`."""
         name = traced_column(sql)[0]
         seen = set()
-        while name not in seen and len(definitions := self._definitions.get(name, ())) == 1:
+        while name not in seen and len(definitions := self._definitions.get(name, [])) == 1:
             seen.add(name)
             name = traced_column(definitions[0].sql)[0]
         return name in self._neighbors
@@ -141,7 +141,7 @@ class SpanTimes:
         if (periods := self._periods.get(sql)) is not None and self.is_plain(periods.source, SpanPart.START):
             return Use.NONE if _divides(self._form.bins, periods) else Use.PERIOD
         if (difference := self._differences.get(id(sql))) is not None:
-            _, later, earlier = difference
+            later, earlier = difference.later.sql, difference.earlier.sql
             if (self.uses(later), self.uses(earlier)) == (Use.END, Use.START):
                 return Use.LENGTH if self.traced(later) and self.traced(earlier) else Use.OVERLAP
             if any(self.traced(own) and self.is_neighbor(other) for own, other in ((later, earlier), (earlier, later))):
