@@ -187,10 +187,8 @@ def restore_report(result: nodetool.RestoreResult, request: nodetool.Restore) ->
         lines.append(
             f"not refreshed until you run CREATE OR REPLACE MATERIALIZED VIEW: {', '.join(result.stopped_views)}"
         )
-        if result.missing:
-            lines.append(
-                "to keep their aggregates of the missing rows, first run ALTER MATERIALIZED VIEW ... FREEZE BEFORE"
-            )
+        lost = "the missing rows" if result.missing else "rows written since the backup"
+        lines.append(f"to keep their aggregates of {lost}, first run ALTER MATERIALIZED VIEW ... FREEZE BEFORE")
     return lines + _warning_lines(result.warnings or ()) + _absent_data_lines(result)
 
 

@@ -17,7 +17,7 @@ from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before, source_cutoff
-from iotdb_cluster.coordinator.views.health import time_text
+from iotdb_cluster.coordinator.views.health import current_time, time_text
 from iotdb_cluster.coordinator.views.saved_queries import QUERY_CHARS_MAX, SavedQueryStatements, checked_zone
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.source_changes import short_ttl_warning
@@ -106,6 +106,9 @@ class RollupStatements:
             trusted_ms = node.clock.without_steps(node.meta.state.grace, context.now_ms)
             latest = max(old.rollup.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
             rollup = structs.replace(rollup, expired_before=min(cutoff, latest))
+        orphans = ""
+        if old is not None and statement.replace and not statement.if_not_exists:
+            rollup, orphans = await self._with_orphans_frozen(call, old, plan, rollup)
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
         (database, name), deadline = statement.table, self._node.write_deadline()
         change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields=True)
@@ -121,9 +124,33 @@ class RollupStatements:
             warning = f"{warning} {await self._saved_queries.review_readers(old)}".strip()
         doubt = inherited.warning and f"Warning: {inherited.warning}."
         warning = " ".join(
-            filter(None, [warning, *mistakes, doubt, await view_warning(node.meta.state, statement.table)])
+            filter(None, [orphans, warning, *mistakes, doubt, await view_warning(node.meta.state, statement.table)])
         )
         return Completion(warning or EXECUTED, warnings=plan.warnings) if warning or plan.warnings else None
+
+    async def _with_orphans_frozen(
+        self, call: StatementCall, old: Table, plan: RollupPlan, rollup: Rollup
+    ) -> tuple[Rollup, str]:
+        """Freeze the windows that a new source would empty, if the old one is gone. Also return a warning, or ""."""
+        from iotdb_cluster.coordinator.views.orphaned_windows import OrphanSearch
+
+        node = self._node
+        if old.rollup is None or old.rollup.windows != rollup.windows or node.meta.state.tables.source_of(old):
+            return rollup, ""
+        current, last = plan.windows.bounds(current_time(node))
+        first = plan.windows.first_start_from(shifted_cutoff(rollup.expired_before, rollup.lookback))
+        if (end := await OrphanSearch(self._services, call, old, plan).newest(first, last)) is None:
+            return rollup, ""
+        before = min(end + 1, current)
+        warning = (
+            "The view has rows in windows for which the new source has none. To keep them, the windows before "
+            f"{time_text(before, node.settings.timestamp_precision)} are now frozen, and ignore the source. To "
+            f"recompute those whose source rows are complete, run REFRESH MATERIALIZED VIEW {old.full_name} WHERE "
+            f"{old.time.name} >= START AND {old.time.name} < END."
+        )
+        if end >= current:
+            warning += " The current window cannot be frozen, and loses the rows that the source lacks."
+        return structs.replace(rollup, expired_before=max(rollup.expired_before, before - rollup.lookback)), warning
 
     def _erasure_warning(self, view: Table, source: Table) -> str:
         """Return a warning if a new view leaves out windows in which its source can show rows, or an empty string."""

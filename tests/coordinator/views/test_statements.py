@@ -134,8 +134,8 @@ def test_view_follows_renames_and_keeps_its_rows_when_its_source_is_dropped(sql:
     sql("ALTER MATERIALIZED VIEW hourly RENAME COLUMN mean TO kw")
     refuses(sql, replacement.replace("1h", "2h"), "same columns and windows")
     refuses(sql, replacement.replace("meters", "hourly"), "from itself")
-    sql(replacement)
-    assert refreshed(sql) == [(HOUR, "b", 7)]
+    assert "are now frozen" in sql.message(replacement)
+    assert refreshed(sql) == [(0, "a", 3), (HOUR, "b", 7)]
 
 
 def test_view_stops_when_its_owner_may_not_read_the_source(trial: Trial, sql: SqlSession) -> None:
