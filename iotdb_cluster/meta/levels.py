@@ -51,6 +51,7 @@ class Features(NamedTuple):
     earlier_labels: bool  # a table records the earlier names of its tags and attributes
     kept_messages: bool  # MQTT messages that an operator can repair are kept in a table, and can be replayed
     limited_senders: bool  # a sender with grants by tag shares the tables that it claims, and has a quota of columns
+    kept_readings: bool  # a view with counters has a table of last readings, and records the rows that have stalled
 
 
 FEATURE_LEVELS: Final = {
@@ -71,6 +72,7 @@ FEATURE_LEVELS: Final = {
     "earlier_labels": 10,
     "kept_messages": 10,
     "limited_senders": 10,
+    "kept_readings": 11,
 }
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from msgspec import UNSET, structs
 
@@ -10,7 +10,7 @@ from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN, TTL_RULES_MAX
 from iotdb_cluster.common.time_ranges import coarsen, complement, subtract, unite
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import Rollup, Table
+from iotdb_cluster.tables.catalog import Rollup, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 
 NO_SOURCE = -1  # the source id of a view that was restored without its source
@@ -33,7 +33,7 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
     if change.rollup.source_id != old.rollup.source_id:  # the paths refer to the tags of the old source
         expired = Cutoffs.uniform(expired.latest)
     rollup = with_expiry(structs.replace(change.rollup, revision=old.rollup.revision + 1), expired)
-    rollup = structs.replace(rollup, missed=old.rollup.missed, suspect=old.rollup.suspect)
+    rollup = structs.replace(rollup, missed=old.rollup.missed, suspect=old.rollup.suspect, stalled=old.rollup.stalled)
     ttl_ms = old.ttl_ms if change.ttl_ms == changes.DEFAULT_TTL else change.ttl_ms
     new = structs.replace(old, rollup=rollup, ttl_ms=ttl_ms, comment=change.comment or old.comment)
     source = source_of(new)
@@ -50,6 +50,9 @@ def record_state(rollup: Rollup, change: changes.RollupStateChange) -> Rollup:
     if isinstance(change, changes.RecordMissed):
         missed = subtract(unite([rollup.missed, change.added]), change.removed)
         return structs.replace(rollup, missed=coarsen(missed, MISSED_RANGES_MAX))
+    if isinstance(change, changes.RecordStalled):
+        stalled = subtract(unite([rollup.stalled or (), change.added]), change.removed)
+        return structs.replace(rollup, stalled=coarsen(stalled, MISSED_RANGES_MAX) or UNSET)
     if isinstance(change, changes.ClearSuspects):
         if rollup.suspect is not UNSET:
             return structs.replace(rollup, suspect=coarsen(subtract(rollup.suspect, change.cleared), MISSED_RANGES_MAX))
@@ -70,6 +73,23 @@ def with_expiry(rollup: Rollup, cutoffs: Cutoffs) -> Rollup:
         expired = Cutoffs.uniform(expired.latest)
     (_, before), *by_path = expired.by_path.items()
     return structs.replace(rollup, expired_before=before, expired_by_path=tuple(by_path))
+
+
+def with_reading_columns(table: Table, columns: Sequence[TableColumn]) -> Table | None:
+    """Return a table of last readings with exactly these columns, or None if its values do not fit them."""
+    if not {tag.name for tag in table.tags} <= {column.name for column in columns}:
+        return None
+    defined = []
+    next_id = table.next_column_id
+    for column in columns:
+        if (old := table.by_name.get(column.name)) is None:
+            defined.append(structs.replace(column, id=next_id))
+            next_id += 1
+        elif old.type is column.type or old.widens_to(column.type):
+            defined.append(old.widened(column.type))
+        else:
+            return None
+    return structs.replace(table, columns=tuple(defined), next_column_id=next_id)
 
 
 def with_owner_replaced(tables: Iterable[Table], old: str, new: str) -> list[Table]:

@@ -308,7 +308,7 @@ class MetaState:
         intact = {database.id for database in newer.databases(hidden=True)}
         paths = [old.path for old in self.databases(hidden=True) if old.staged or old.id not in intact]
         self._databases.begin_drop(paths, self._applied, hidden=True)
-        table_storage.drop_lost_tables(self.tables, paths)
+        table_storage.drop_lost_tables(self.tables, self._databases, self._applied, paths)
         earlier_tables = list(self.tables.all_tables())
         self.tables.update_columns({table.id: table for table in newer.tables.all_tables()})
         tag_grants.follow_renamed_tags(self.auth, self.tables, earlier_tables)
@@ -489,7 +489,7 @@ class MetaState:
         """Drop the databases whose schema is lost according to the result of a join or leave, and return the result."""
         if result.get("dropped"):
             self._databases.begin_drop(result["dropped"], index, hidden=True)
-            table_storage.drop_lost_tables(self.tables, result["dropped"])
+            table_storage.drop_lost_tables(self.tables, self._databases, index, result["dropped"])
             tag_grants.forget_dropped_tables(self.auth, self.tables)
         return result
 

@@ -26,6 +26,7 @@ from iotdb_cluster.tables.catalog import (
     DEFAULT_POLICY,
     INFORMATION_SCHEMA,
     KEPT_DATABASE,
+    READINGS_SUFFIX,
     TIME_COLUMN,
     Category,
     Database,
@@ -73,12 +74,12 @@ class TableCatalog:
         return self._databases.get(name)
 
     def tables(self, database: str) -> list[Table]:
-        """Return the tables and views of a database, by name."""
-        return [table for _, table in sorted(self._tables.get(database, {}).items())]
+        """Return the tables and views of a database, by name. Internal tables are left out."""
+        return [table for _, table in sorted(self._tables.get(database, {}).items()) if not table.is_internal]
 
     def all_tables(self) -> Iterator[Table]:
-        for database in sorted(self._tables):
-            yield from self.tables(database)
+        for _, tables in sorted(self._tables.items()):
+            yield from [table for _, table in sorted(tables.items())]
 
     def get(self, database: str, name: str) -> Table | None:
         tables = self._tables.get(database)
@@ -133,6 +134,10 @@ class TableCatalog:
         """Return the source of a materialized view, or None if it was dropped or the table is not such a view."""
         return None if table.rollup is None else self.by_id(table.rollup.source_database, table.rollup.source_id)
 
+    def readings_of(self, view: Table) -> Table | None:
+        """Return the internal table with the last readings of a materialized view's counters, if it has one."""
+        return self.get(view.database, view.name + READINGS_SUFFIX)
+
     def ttl_for(self, table: Table, ttl_ms: int | None) -> int | None:
         """Return the TTL that a table gets if it is set to `ttl_ms`, which may be `DEFAULT_TTL`."""
         return self._ttl(table.database, ttl_ms, not table.is_base_table)
@@ -150,6 +155,8 @@ class TableCatalog:
             return self._create_table(change, keeps_backslashes)
         if isinstance(change, changes.DefineRollup):
             return self._define_rollup(change)
+        if isinstance(change, changes.DefineReadings):
+            return self._define_readings(change)
         if isinstance(change, changes.DefineView):
             return self._define_view(change)
         if isinstance(change, changes.SetViewTypes):
@@ -284,6 +291,18 @@ class TableCatalog:
         _, new = self._create_table(changes.CreateTable(*fields, if_not_exists=change.if_not_exists), True)
         return [], None if new is None else self._store(structs.replace(new, rollup=change.rollup))
 
+    def _define_readings(self, change: changes.DefineReadings) -> tuple[list[Table], Table | None]:
+        if (view := self.by_id(change.database, change.table_id)) is None:
+            return [], None
+        old = self.readings_of(view)
+        empty = Table(view.database, view.name + READINGS_SUFFIX, (), self._last_id + 1)
+        new = rollups.with_reading_columns(old or empty, change.columns) if change.columns else None
+        if new is not None:
+            self._last_id = max(self._last_id, self._store(new).id)
+        elif old is not None:
+            del self._tables[old.database][old.name]
+        return [] if old is None else [old], new
+
     def _define_view(self, change: changes.DefineView) -> tuple[list[Table], Table | None]:
         if change.database not in self._databases:
             raise unknown_database(change.database)
@@ -346,6 +365,10 @@ class TableCatalog:
         for field in change.view_fields if isinstance(change, changes.SetColumnType) else ():
             if (view := self.by_id(field.database, field.table_id)) is not None:
                 self._store(with_wider_fields(view, {field.column_id: field.type}))
+        if (readings := self._tables[old.database].pop(old.name + READINGS_SUFFIX, None)) is not None:
+            if new is None:
+                return [old, readings], None
+            self._store(structs.replace(readings, name=new.name + READINGS_SUFFIX))
         return [old], new
 
     def _alter_table(self, table: Table, change: changes.TableChange) -> Table:

@@ -92,8 +92,10 @@ def restore_storage(
         databases.create_hidden(path, index, hashed_path=hashed_path)
 
 
-def drop_lost_tables(catalog: TableCatalog, paths: Collection[str]) -> None:
-    """Remove the tables whose hidden databases were dropped because their schema was lost."""
+def drop_lost_tables(catalog: TableCatalog, databases: DatabaseRegistry, index: int, paths: Collection[str]) -> None:
+    """Remove the tables whose hidden databases were dropped because their schema was lost, and their internal ones."""
     for table in list(catalog.all_tables()):
         if table.storage_path in paths:
-            catalog.apply(DropTable(table.database, table=table.name))
+            removed, _ = catalog.apply(DropTable(table.database, table=table.name, if_exists=True))
+            intact = [item.storage_path for item in removed if item.storage_path not in paths]
+            databases.begin_drop(list(filter(databases.by_path, intact)), index, hidden=True)

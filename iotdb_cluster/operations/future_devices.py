@@ -84,7 +84,9 @@ class FutureDevices:
     async def _search(self) -> None:
         node = self._node
         low = from_ms(node.world.clock.wall_ms() + CLOCK_ERROR_MS_MAX, node.settings.timestamp_precision)
-        views = {table.storage_path for table in node.meta.state.tables.all_tables() if table.rollup is not None}
+        views = {
+            table.storage_path for table in node.meta.state.tables.all_tables() if table.rollup or table.is_internal
+        }
         matches = []
         for database in node.meta.state.databases(hidden=True):
             if database.path not in views and (devices := await self._search_database(database.id, low)):

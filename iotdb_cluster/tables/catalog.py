@@ -15,6 +15,7 @@ from iotdb_cluster.common.value_types import ClientType
 
 INFORMATION_SCHEMA = "information_schema"
 KEPT_DATABASE = "system/mqtt"  # has the table of kept MQTT messages; no other database can have a slash in its name
+READINGS_SUFFIX = " (Last readings)"  # follows the name of a materialized view; no statement can name a capital
 TIME_COLUMN = "time"
 UNNAMED_PREFIX = "\0"  # of the columns that a materialized view's query must not see, not even with COLUMNS
 DEFAULT_POLICY = "autogen"  # the retention policy that InfluxDB gives a new database
@@ -109,6 +110,8 @@ class Rollup(msgspec.Struct, frozen=True):
     * `suspect` are the windows in which release 0.6.0 may have stored wrong values. It is unset in a view from before
       level 9 until its query has been assessed.
     * `max_age` is that of the query's HOLD, if it has one. Since level 10.
+    * `stalled` are the windows with a row that ignores changes, because a counter's previous reading is lost. It is
+      unset if there are none. Since level 11.
     """
 
     query: str
@@ -125,6 +128,7 @@ class Rollup(msgspec.Struct, frozen=True):
     missed: Intervals = ()
     suspect: Intervals | msgspec.UnsetType = msgspec.UNSET
     max_age: int | msgspec.UnsetType = msgspec.UNSET
+    stalled: Intervals | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def lookback(self) -> int:
@@ -208,6 +212,11 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @property
     def is_system(self) -> bool:
         return self.database == INFORMATION_SCHEMA
+
+    @property
+    def is_internal(self) -> bool:
+        """Whether it holds the last readings of a materialized view's counters. Users never see such a table."""
+        return self.name.endswith(READINGS_SUFFIX)
 
     @property
     def has_storage(self) -> bool:

@@ -177,6 +177,16 @@ class DefineRollup(CatalogChange, frozen=True):
     granted_tags: tuple[GrantedTags, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
+class DefineReadings(CatalogChange, frozen=True):
+    """Give the table of a materialized view's last readings these columns, or drop it if there are none.
+
+    It is dropped too if its values do not fit them. Since level 11.
+    """
+
+    table_id: int
+    columns: tuple[TableColumn, ...]
+
+
 class DefineView(CatalogChange, frozen=True):
     """Create a saved query, or `replace` an existing one. Since level 8."""
 
@@ -218,6 +228,14 @@ class RecordMissed(CatalogChange, frozen=True):
     removed: Intervals
 
 
+class RecordStalled(CatalogChange, frozen=True):
+    """Change the windows of a materialized view that have a stalled row; see `Rollup`. Since level 11."""
+
+    table_id: int
+    added: Intervals
+    removed: Intervals
+
+
 class ClearSuspects(CatalogChange, frozen=True):
     """Remove windows from the suspect ones of a materialized view; see `Rollup`. Since level 9.
 
@@ -240,7 +258,9 @@ class UnfreezeWindows(CatalogChange, frozen=True):
     targets: tuple[tuple[TagPath, int], ...]
 
 
-RollupStateChange: TypeAlias = RecordRefresh | RecordExpiry | RecordMissed | ClearSuspects | UnfreezeWindows
+RollupStateChange: TypeAlias = (
+    RecordRefresh | RecordExpiry | RecordMissed | RecordStalled | ClearSuspects | UnfreezeWindows
+)
 AnyChange: TypeAlias = (
     CreateDatabase
     | AlterDatabase
@@ -260,6 +280,7 @@ AnyChange: TypeAlias = (
     | CreateLineDatabase
     | DeclareLines
     | DefineRollup
+    | DefineReadings
     | DefineView
     | SetViewTypes
     | RollupStateChange

@@ -9,7 +9,8 @@ A widened field has one series for each type that it has had. The name of each i
 a letter for that one's type. Writes go to the newest series, and a row's value is that of the newest one with a point.
 
 A row of a materialized view with `counter_diff` has the time of the earliest reading that it was computed from in
-`EARLIEST_READING`, and whether any of its readings had no previous one in `HAS_FIRST_READING`.
+`EARLIEST_READING`, and whether any of its readings had no previous one in `HAS_FIRST_READING`. Since
+cluster level 11, `ARE_READINGS_KEPT` says whether the view's table of last readings has those that the row needs.
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ BY_STATEMENT = 1 << 20  # a flag in a remainder: the row comes from SQL, not fro
 ALL_EXACT = 1 << 21  # a further flag: no time of that statement was truncated
 EARLIEST_READING = "p"
 HAS_FIRST_READING = "q"
-INTERNAL_SERIES = frozenset((ROW_MARKER, REMAINDER, EARLIEST_READING, HAS_FIRST_READING))
+ARE_READINGS_KEPT = "k"
+INTERNAL_SERIES = frozenset((ROW_MARKER, REMAINDER, EARLIEST_READING, HAS_FIRST_READING, ARE_READINGS_KEPT))
 NULL_NODE = "n"
 STORAGE_NODES = 2  # levels in the hidden database's path
 DEVICE_CHARS_MAX = PATH_CHARS_MAX - 100  # leaves space for the measurement

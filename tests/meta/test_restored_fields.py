@@ -72,7 +72,7 @@ RESTORED = {
     "SavedQuery": "text zone owner sources revision",
     "QuerySource": "written_database written_name database table_id columns used_ids",
     "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
-    "stale_since_ms expired_by_path missed suspect max_age",
+    "stale_since_ms expired_by_path missed suspect max_age stalled",
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes size_bytes",
@@ -128,6 +128,7 @@ TABLE_CHANGES = (
     changes.DefineRollup("plant", "hourly", (FIELD,), ROLLUP, 9_000, "means", False, False),
     changes.ClearSuspects("plant", 4, ((10, 19),)),
     changes.RecordMissed("plant", 4, ((10, 19),), ()),
+    changes.RecordStalled("plant", 4, ((20, 29),), ()),
     changes.AddColumns("plant", table="pumps", columns=(TableColumn("starts", ClientType.INT32, Category.FIELD),)),
     changes.SetColumnType("plant", table="pumps", column="starts", new_type=ClientType.INT64),
     *[changes.DefineView("plant", "saved", (FIELD,), SAVED_QUERY, None, False, True)] * 2,

@@ -23,6 +23,7 @@ def check_supported(tables: Iterable[Table], features: Features) -> None:
 def _lacks_feature(table: Table, features: Features) -> bool:
     return bool(
         (table.id == KEPT_TABLE.id and not features.kept_messages)
+        or ((table.is_internal or (table.rollup is not None and table.rollup.stalled)) and not features.kept_readings)
         or (table.earlier_labels and not features.earlier_labels)
         or (table.shares_claim and not features.limited_senders)
         or (table.rollup is not None and table.rollup.lookback and not features.views_over_hold)

@@ -156,6 +156,7 @@ class SelectiveRestore:
         tables = [table for table in self._backup.tables.tables(source.name) if name in ("", table.name)]
         if name and not tables:
             raise self._selection.not_found(self._backup)
+        tables += list(filter(None, map(self._backup.tables.readings_of, tables)))
         database = source if target == source.name else Database(target, source.ttl_ms)
         if self._data.options.without_ttl:
             database = structs.replace(database, ttl_ms=None)
@@ -179,7 +180,7 @@ class SelectiveRestore:
         keeps_names = target == source.name
         sent_names = tuple(state.links.names_to_restore(self._backup.links, tables)) if keeps_names else ()
         await _propose(self._node, commands.PublishTables(self._attempt, database, bindings, sent_names))
-        return [f"{target}.{table.name}" for table in tables]
+        return [f"{target}.{table.name}" for table in tables if not table.is_internal]
 
     def _with_valid_owner(self, table: Table) -> Table:
         """Stop a materialized view or a saved query if its owner's account is not in this cluster."""

@@ -98,12 +98,12 @@ class SourceTtls:
 
 
 def stores_view(node: NodeContext, database_id: int) -> bool:
-    """Return whether a database stores the rows of a materialized view."""
+    """Return whether a database stores the rows or the last readings of a materialized view."""
     state = node.meta.state
     database = state.database(database_id)
-    return database is not None and any(
-        view.storage_path == database.path for view in state.tables.materialized_views()
-    )
+    views = state.tables.materialized_views()
+    tables = filter(None, [*views, *map(state.tables.readings_of, views)])
+    return database is not None and any(table.storage_path == database.path for table in tables)
 
 
 def _views_with_sources(state: MetaState) -> Iterator[tuple[Table, Table]]:

@@ -39,6 +39,8 @@ class RollupBinding:
 
     While a shorter TTL of the view can still be undone, it `has_pending_ttl`, and `view` has the earlier one. The
     hidden windows are thus kept up to date, because their source rows may expire before the mistake is corrected.
+
+    `readings` is the internal table with the last readings of the view's counters, if it has one.
     """
 
     view: Table = field(compare=False)
@@ -54,6 +56,7 @@ class RollupBinding:
     version: str
     has_pending_ttl: bool
     source_ttl_ms: int | None  # with a lookback, it can freeze windows even if the view's TTL is shorter
+    readings: Table | None
 
 
 def current_view(state: MetaState, database: str, table_id: int) -> tuple[Table, Rollup]:
@@ -87,6 +90,8 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
         inputs += ids, None if readable is None else sorted(readable)
         # A refresh skips the devices that a TTL hides, so their rows must be computed if they reappear.
         inputs += filter(None, [state.grace.revealed.get(item.id) for item in source_databases(state, source)])
+    if (readings := state.tables.readings_of(view)) is not None:  # a new one is filled by computing all windows
+        inputs.append(("readings", readings.id))
     if has_pending_ttl := storage.id in state.grace.holds:
         view = structs.replace(view, ttl_ms=state.grace.held_policy(storage.id, state.ttl_policy(storage)).ttl_ms)
     return RollupBinding(
@@ -103,6 +108,7 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
         hashlib.sha256(msgspec.json.encode(inputs)).hexdigest()[:16],
         has_pending_ttl,
         source.ttl_ms,
+        readings,
     )
 
 

@@ -14,7 +14,8 @@ from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, current
 from iotdb_cluster.coordinator.views.health import is_stuck
 from iotdb_cluster.data.change_tracking import ChangeTracker
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.tables.changes import RecordMissed
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.changes import RecordMissed, RecordStalled
 
 if TYPE_CHECKING:
     from iotdb_cluster.coordinator.views.reads import RollupReads
@@ -36,6 +37,14 @@ class Interruption(NamedTuple):
 
 def _between(low: int, end: int) -> Intervals:
     return ((low, end - 1),) if low < end else ()
+
+
+async def update_stalled(node: NodeContext, view: Table, added: Intervals, removed: Intervals) -> None:
+    """Add and remove windows that have a stalled row. Nothing is logged if that changes nothing."""
+    recorded = current_view(node.meta.state, view.database, view.id)[1].stalled or ()
+    change = RecordStalled(view.database, view.id, subtract(added, recorded), intersect([removed, recorded]))
+    if (change.added or change.removed) and node.meta.state.features.kept_readings:
+        await change_catalog(node, change, node.write_deadline())
 
 
 class MissedWindows:

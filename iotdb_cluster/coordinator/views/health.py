@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import PER_MS, from_ms
-from iotdb_cluster.common.time_ranges import Intervals, intersect
+from iotdb_cluster.common.time_ranges import Intervals, intersect, unite
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
 from iotdb_cluster.tables.catalog import Table
 
@@ -68,12 +68,24 @@ def is_stuck(node: NodeContext, view: Table, windows: RollupWindows | None) -> b
 
 
 def gaps_of(node: NodeContext, view: Table) -> Intervals:
+    """Return the time ranges in which a view lacks changes that no refresh will bring."""
+    return unite([_frozen_gaps(node, view), _stalled_windows(node, view)])
+
+
+def _unexpired(node: NodeContext, view: Table, ranges: Intervals) -> Intervals:
+    return intersect([ranges, ((node.valid_from(node.world.clock.wall_ms(), view.ttl_ms), INT64_MAX),)])
+
+
+def _frozen_gaps(node: NodeContext, view: Table) -> Intervals:
     """Return the missed time ranges of a view that begin in a frozen window and that its own TTL has not ended."""
     if view.rollup is None or not view.rollup.missed:
         return ()
     cutoff = frozen_before(node, view)
-    visible = ((node.valid_from(node.world.clock.wall_ms(), view.ttl_ms), INT64_MAX),)
-    return intersect([tuple((low, high) for low, high in view.rollup.missed if low < cutoff), visible])
+    return _unexpired(node, view, tuple((low, high) for low, high in view.rollup.missed if low < cutoff))
+
+
+def _stalled_windows(node: NodeContext, view: Table) -> Intervals:
+    return _unexpired(node, view, view.rollup.stalled) if view.rollup and view.rollup.stalled else ()
 
 
 def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -> Defect | None:
@@ -87,8 +99,8 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
             f"new rows do not reach it, because the windows before {cutoff} are frozen: correct the clock or the TTL "
             f"of its source, and if it stays frozen, run {recompute}",
         )
-    if view.rollup is None or not (gaps := gaps_of(node, view)):
-        return _suspect_defect(node, view, recompute)
+    if view.rollup is None or not (gaps := _frozen_gaps(node, view)):
+        return _stalled_defect(node, view, recompute) or _suspect_defect(node, view, recompute)
     advice = f"restore the source's rows and run {recompute}"
     if gaps[0][0] >= view.rollup.expired.latest + view.rollup.lookback:
         advice = "the source's rows are only hidden so far, so correct the clock or raise the source's TTL"
@@ -96,6 +108,17 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
         INCOMPLETE,
         f"it lacks changes in the frozen windows from {ranges_text(gaps, precision)}: {advice}, "
         f"or run ALTER MATERIALIZED VIEW {view.full_name} ACCEPT GAPS",
+    )
+
+
+def _stalled_defect(node: NodeContext, view: Table, recompute: str) -> Defect | None:
+    if not (stalled := _stalled_windows(node, view)):
+        return None
+    return Defect(
+        INCOMPLETE,
+        f"rows in the windows from {ranges_text(stalled, node.settings.timestamp_precision)} ignore changes, because "
+        f"a counter's previous reading is gone: insert that reading again and run {recompute}; or select a single "
+        f"window to compute it without that step; or run ALTER MATERIALIZED VIEW {view.full_name} ACCEPT GAPS",
     )
 
 

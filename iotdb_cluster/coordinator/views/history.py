@@ -17,6 +17,7 @@ from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup, current_view, frozen_before
 from iotdb_cluster.coordinator.tables.view_listing import failure_text, view_label
 from iotdb_cluster.coordinator.views import health
+from iotdb_cluster.coordinator.views.gaps import update_stalled
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.views.suspects import clear_suspects
 from iotdb_cluster.coordinator.views.waiting import REFRESH_TIMEOUT_MS, refresh_order, wait_until_current
@@ -156,6 +157,7 @@ class HistoryStatements:
         )
         await self._node.meta.barrier(self._node.write_deadline())
         await clear_suspects(self._node, view, ALL_TIME)
+        await update_stalled(self._node, view, (), ALL_TIME)
         return None
 
     async def _freeze(self, call: StatementCall, view: Table, before: int) -> Completion | None:

@@ -115,6 +115,12 @@ class SliceParts:
     def _cuts_of(self, progress: SliceProgress) -> list[str]:
         return sorted({*self._cuts, *self._writer.open_windows.added_cuts(progress.low, progress.high)})
 
+    async def scopes_of(self, groups: LabelChoice) -> list[GroupScope]:
+        """Divide some groups into parts."""
+        await self.count_devices()
+        is_large = groups.is_all or (self._cuts and await self._devices_in(groups) > self._part_devices)
+        return GroupScope(groups).divided(self._cuts if is_large else [])
+
     async def share_of(self, groups: LabelChoice) -> float:
         """Return the size of some groups relative to a part of all groups. It is above 0 and at most 1."""
         if groups.is_all:

@@ -13,12 +13,15 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import Int64Array, RowBatch
+from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, PATH_CHARS_MAX
 from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, covers, unite
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, check_result_types
+from iotdb_cluster.coordinator.views.counter_readers import CounterSourceReader, LastReadingsReader
 from iotdb_cluster.coordinator.views.health import current_time
 from iotdb_cluster.coordinator.views.nan_gaps import NanGaps
 from iotdb_cluster.coordinator.views.reader import ScopedReader
@@ -34,8 +37,16 @@ from iotdb_cluster.table_sql.execute.hold.readings import ReadingSearch
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
 from iotdb_cluster.table_sql.planner import PlanExtension
 from iotdb_cluster.table_sql.views.analysis import plan_rollup
-from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS, PreviousReadings, ViewCounters
+from iotdb_cluster.table_sql.views.counters import (
+    HIDDEN_COLUMNS,
+    KEPT_COLUMN,
+    LastReadingsByWindow,
+    PreviousReadings,
+    ViewCounters,
+)
+from iotdb_cluster.table_sql.views.differences import RowDifferences
 from iotdb_cluster.table_sql.views.held import ViewHold, without_silent_windows
+from iotdb_cluster.table_sql.views.last_readings import LastReadings, is_defined_for
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope, ViewLabels, keys_of
 from iotdb_cluster.table_sql.views.settled_scans import Settlement
 from iotdb_cluster.tables.arrays import integer_array
@@ -56,7 +67,7 @@ class RollupReads:
     """Runs the reads of one view as queries of its owner, at strong consistency. Create it on a worker.
 
     `latest_ms` is the highest wall-clock time at which a read has applied the TTLs. The rows have the columns of
-    `view`, which include any hidden ones.
+    `view`, which include any hidden ones. `last_readings` is set if the view keeps those of its counters.
     """
 
     def __init__(
@@ -78,7 +89,12 @@ class RollupReads:
         reader = ScopedReader(node, self._session, 0, binding.source, {}, ALL_GROUPS)
         self.plan = plan_rollup(binding.rollup.query, times, reader.table)
         check_result_types(binding, self.plan.columns)
-        hidden = HIDDEN_COLUMNS if self.plan.counters else ()
+        hidden: tuple[TableColumn, ...] = HIDDEN_COLUMNS if self.plan.counters else ()
+        self.last_readings: LastReadings | None = None
+        if binding.readings is not None and is_defined_for(self.plan, binding.readings):
+            per_second = PER_SECOND[node.settings.timestamp_precision]
+            self.last_readings = LastReadings(self.plan, binding.source, binding.readings, per_second)
+            hidden = *hidden, KEPT_COLUMN
         self.view = structs.replace(binding.view, columns=(*binding.view.columns, *hidden))
         self.labels = ViewLabels(binding.source, binding.view, self.plan.key_columns)
 
@@ -97,6 +113,11 @@ class RollupReads:
         self, table: Table, now_ms: int, scope: GroupScope = ALL_GROUPS, settlement: Settlement | None = None
     ) -> ScopedReader:
         self.latest_ms = max(self.latest_ms, now_ms)
+        if table.is_internal:
+            source = self._binding.source
+            return LastReadingsReader(
+                self._node, self._session, now_ms, table, source, self._key_columns(source), scope
+            )
         return ScopedReader(self._node, self._session, now_ms, table, self._key_columns(table), scope, settlement)
 
     async def computed_rows(
@@ -106,15 +127,62 @@ class RollupReads:
         account: MemoryAccount,
         scope: GroupScope = ALL_GROUPS,
         settlement: Settlement | None = None,
+        cutoffs_at: Callable[[int], Cutoffs] | None = None,
     ) -> list[RowBatch]:
-        """Run the view's query on the source's rows in [low, high], and charge its result to `account`."""
+        """Run the view's query on the source's rows in [low, high], and charge its result to `account`.
+
+        `cutoffs_at` returns the cutoffs at a wall-clock time. With it, steps can begin at the kept frozen readings.
+        """
         extension: PlanExtension | None = without_silent_windows if self.plan.hold else None
         if (counters := self.plan.counters) is not None:
             with closing(MemoryAccount(self._node.query_budget, self._node.settings)) as searched:
-                extension = PreviousReadings(await self._nan_gaps(counters, searched, scope).lookbacks(low, high))
+                lookbacks = await self._nan_gaps(counters, searched, scope).lookbacks(low, high)
+            if self.last_readings is not None and cutoffs_at is not None:
+                reader_at = partial(self._counter_reader, self.last_readings, scope, cutoffs_at)
+                extension = PreviousReadings(lookbacks, reads_frozen=True)
+                return await self._fetch(self._call(), reader_at, (low, high), account, extension)
+            extension = PreviousReadings(lookbacks, reads_frozen=False)
         return await self._select(
             self._call(), self._binding.source, (low, high), account, scope, extension, settlement
         )
+
+    def _counter_reader(
+        self, kept: LastReadings, scope: GroupScope, cutoffs_at: Callable[[int], Cutoffs], now_ms: int
+    ) -> CounterSourceReader:
+        """Return a reader of the source that also has the kept readings which a TTL hides at the query's start."""
+        frozen_rows = partial(kept.frozen_rows, self._reader(kept.table, now_ms, scope), cutoffs=cutoffs_at(now_ms))
+        source = self._binding.source
+        keys = self._key_columns(source)
+        return CounterSourceReader(self._node, self._session, now_ms, source, keys, scope, frozen_rows)
+
+    async def computed_readings(self, low: int, high: int, account: MemoryAccount, scope: GroupScope) -> list[RowBatch]:
+        """Return the rows that the table of last readings needs in the windows [low, high]."""
+        extension = LastReadingsByWindow(tuple(self.plan.counters.counters if self.plan.counters else ()))
+        return await self._select(self._call(), self._binding.source, (low, high), account, scope, extension)
+
+    async def stored_readings(
+        self, kept: LastReadings, low: int, high: int, account: MemoryAccount, scope: GroupScope
+    ) -> list[RowBatch]:
+        return await self._select(self._call("SELECT * FROM readings"), kept.table, (low, high), account, scope)
+
+    async def frozen_differences(
+        self, kept: LastReadings, scope: GroupScope, cutoffs_at: Callable[[int], Cutoffs]
+    ) -> RowDifferences:
+        def steps(now_ms: int) -> Steps[RowDifferences]:
+            reader, source_reader = (self._reader(table, now_ms, scope) for table in (kept.table, self._binding.source))
+            return kept.frozen_differences(reader, source_reader, cutoffs_at(now_ms))
+
+        return await self._run(steps)
+
+    async def merged_readings(self, kept: LastReadings, scope: GroupScope, cutoffs: Cutoffs, oldest: int) -> RowBatch:
+        return await self._run(
+            lambda now_ms: kept.merged_rows(self._reader(kept.table, now_ms, scope), cutoffs, oldest)
+        )
+
+    async def oldest_kept_time(self, low: int, high: int) -> int | None:
+        """Return the time of the first row of last readings in [low, high], or None if there is none."""
+        times = [] if self.last_readings is None else await self._edge(self.last_readings.table, low, high)
+        return min(times, default=None)
 
     async def stored_rows(
         self, low: int, high: int, account: MemoryAccount, scope: GroupScope = ALL_GROUPS
@@ -184,6 +252,16 @@ class RollupReads:
         settlement: Settlement | None = None,
     ) -> list[RowBatch]:
         reader_at = partial(self._reader, table, scope=scope, settlement=settlement)
+        return await self._fetch(call, reader_at, time_range, account, extension)
+
+    async def _fetch(
+        self,
+        call: StatementCall,
+        reader_at: Callable[[int], ScopedReader],
+        time_range: tuple[int, int],
+        account: MemoryAccount,
+        extension: PlanExtension | None,
+    ) -> list[RowBatch]:
         result = await self._queries.execute_in_range(call, reader_at, time_range, extension=extension)
         batches = []
         try:
@@ -201,6 +279,8 @@ class RollupReads:
         """
         source, lookback = self._binding.source, self._binding.rollup.lookback
         times = await self._edge(self._binding.view, low, high)
+        if self.last_readings is not None:  # HAVING can leave them without a row of the view
+            times += await self._edge(self.last_readings.table, low, high)
         if low <= (last := min(high, current_time(self._node)) if lookback else high):
             times += await self._edge(source, max(INT64_MIN, low - lookback), last)
         return max(low, min(times)) if times else None

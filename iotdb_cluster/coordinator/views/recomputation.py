@@ -12,14 +12,16 @@ from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, uni
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
 from iotdb_cluster.coordinator.views.changes import StaleRange
-from iotdb_cluster.coordinator.views.gaps import MissedWindows
+from iotdb_cluster.coordinator.views.gaps import MissedWindows, update_stalled
 from iotdb_cluster.coordinator.views.ranges import RangeRefresher, RefreshResult
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.views.slices import SliceWriter
 from iotdb_cluster.coordinator.views.suspects import clear_suspects
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.table_sql.views.differences import RowDifferences, compare_rows
+from iotdb_cluster.table_sql.views.differences import RowDifferences, StepPolicy, compare_rows
+from iotdb_cluster.table_sql.views.scopes import EVERYTHING, GroupScope
+from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import UnfreezeWindows
 
 
@@ -51,6 +53,8 @@ class RangeRecomputer(SliceWriter):
         self._stored = binding.rollup.expired.shifted(self._lookback)  # as the times before which windows are frozen
         self._is_overriding = True  # while it is set, the stored cutoffs are ignored and nothing is deleted
         self._outcome = RecomputedRange()
+        self._released = (1, 0)  # a stalled window that was selected alone, and so is computed from what is left
+        self._stalled: Intervals = ()
 
     async def confirm_binding(self) -> None:
         """Raise unless the cluster accepts writes, and the view's definition and privileges are unchanged."""
@@ -60,9 +64,17 @@ class RangeRecomputer(SliceWriter):
         if state.read_only or state.restoring or binding != self.binding:
             raise RefreshSuperseded
         self.expired = Cutoffs.uniform(INT64_MIN) if self._is_overriding else binding.rollup.expired
+        self._ignored = self._stored if self._is_overriding else Cutoffs.uniform(INT64_MIN)
 
-    def _step_cutoffs(self) -> Cutoffs:
-        return self._cutoffs() | self._stored
+    def _step_policy(self) -> StepPolicy:
+        return StepPolicy(self._cutoffs() | self._stored, self._stored.latest, self._released)
+
+    async def _report_stalled(self, windows: Intervals) -> None:
+        self._stalled = unite([self._stalled, windows])
+        await super()._report_stalled(windows)
+
+    async def _apply_to_readings(self, table: Table, differences: RowDifferences) -> None:
+        await self._store(table, differences._replace(deletes={}) if self._is_overriding else differences)
 
     async def _apply(self, differences: RowDifferences) -> int:
         if self._is_overriding:
@@ -80,17 +92,34 @@ class RangeRecomputer(SliceWriter):
         selected = await self._node.world.workers.run(self.windows.starting_in, starts, pool=Pool.LONG)
         outcome = self._outcome
         outcome.incomplete = await self._incomplete_windows(selected)
-        computed = await self._compute(subtract(selected, outcome.incomplete))
-        corrected = [await self._extent_in_source(*gap) for gap in intersect([self.binding.rollup.missed, computed])]
+        stalled = self.binding.rollup.stalled or ()
+        if self._is_one_window(selected) and intersect([selected, stalled]):
+            self._released = selected[0]
+        complete = subtract(selected, outcome.incomplete)
+        for low in (low for low, _ in complete if low < self._stored.latest):
+            for scope in await self._scopes_of_readings():
+                await self.correct_frozen_readings(scope, low)
+        computed = await self._compute(complete)
+        gaps = intersect([unite([self.binding.rollup.missed, stalled]), computed])
+        corrected = [await self._extent_in_source(*gap) for gap in gaps]
         unfrozen = await self._unfreeze(computed)
         # The leader has ignored the changes that arrived in these windows since they were read.
         self._is_overriding = False
         await self.confirm_binding()
+        for scope in await self._scopes_of_readings() if unfrozen else ():  # merged readings may be unfrozen now
+            await self.merge_readings(scope, self.expired)
         await self._compute(unite([unfrozen, await self.reads.dependent_times(computed)]))
         await self._missed.update((), unite(corrected))
+        await update_stalled(self._node, self.binding.view, (), subtract(unite(corrected), self._stalled))
         await clear_suspects(self._node, self.binding.view, self._after_kept_rows(computed))
         outcome.written_rows = self._counters["written"]
         return outcome
+
+    def _is_one_window(self, selected: Intervals) -> bool:
+        return bool(selected) and self.windows.bounds(selected[0][0])[1] == selected[-1][1]
+
+    async def _scopes_of_readings(self) -> list[GroupScope]:
+        return [] if self.reads.last_readings is None else await self._ranges.parts.scopes_of(EVERYTHING)
 
     async def _compute(self, ranges: Intervals) -> Intervals:
         """Refresh these ranges without a time limit, and return those that no TTL hides."""
@@ -106,7 +135,7 @@ class RangeRecomputer(SliceWriter):
 
     async def _incomplete_windows(self, selected: Intervals) -> Intervals:
         """Return the selected windows from which a cutoff has removed the first rows, unless only one is selected."""
-        if not selected or self.windows.bounds(selected[0][0])[1] == selected[-1][1]:
+        if not selected or self._is_one_window(selected):
             return ()
         incomplete: list[Intervals] = []
         for cutoff in sorted(set(self._stored.by_path.values())):

@@ -12,6 +12,7 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, intersect, subtract, unite
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding
 from iotdb_cluster.coordinator.views.changes import StaleRange, ViewChanges, clipped, stale_ranges
+from iotdb_cluster.coordinator.views.frozen_readings import FrozenReadings
 from iotdb_cluster.coordinator.views.gaps import Interruption, MissedWindows
 from iotdb_cluster.coordinator.views.health import current_time
 from iotdb_cluster.coordinator.views.lasting_changes import LastingChanges
@@ -42,6 +43,7 @@ class ViewRefresher:
         self.windows = self._plan.windows
         self._ranges = RangeRefresher(node, self._writer)
         self._lasting = LastingChanges(node, self._reads)
+        self._frozen = FrozenReadings(node, self._writer, self._ranges.parts)
         self._trackers = TrackerClient(node, binding.storage_id)
         source, used = binding.source, dict(binding.rollup.source_columns)
         attributes = tuple(attribute_key(column) for column in source.attributes if column.name in used)
@@ -66,6 +68,7 @@ class ViewRefresher:
         self._reads.latest_ms = 0  # the clock may have been corrected since the last refresh
         self._writer.busy_ms = 0
         self._writer.open_windows.close_idle()
+        await self._frozen.define()
         slots_version = self._node.meta.state.members_changed
         responses = await self._trackers.read()
         trackers = [response.tracker for response in responses if response.tracker is not None]
@@ -80,6 +83,7 @@ class ViewRefresher:
         if claim is not None:
             await self._refresh_claim(claim, unite([tracker.pending for tracker in trackers]), result)
         await self._narrow_suspects()
+        await self._frozen.merge()
         return result
 
     async def _narrow_suspects(self) -> None:
@@ -96,6 +100,7 @@ class ViewRefresher:
             or any(tracker.pending for tracker in trackers)  # also if frozen, to count them as missed only once
             or bool(self._missed.computable())
             or self._plan.hold is not None  # time has passed
+            or self._frozen.is_behind
             or len(trackers) < groups
             or any(item.source != self._tracked or item.pending_devices or item.claimed_devices for item in trackers)
         )
@@ -182,6 +187,7 @@ class ViewRefresher:
     async def _refresh_claim(self, claim: ViewClaim, new: Intervals, result: RefreshResult) -> None:
         derived = await self._relabeled_rows(claim)
         derived |= await self._lasting.extension(claim, derived)
+        derived |= await self._frozen.extension(claim, derived)
         await self._follow(claim, derived)
         unfrozen = self._missed.unfrozen()
         untracked = await self._untracked_windows(claim)
@@ -216,6 +222,7 @@ class ViewRefresher:
     async def _release(self, claim: ViewClaim, refreshed: Intervals, derived: ViewChanges) -> None:
         await self._trackers.release(claim, subtract(refreshed, self._lasting.unfinished), derived)
         self._lasting.record_release(claim)
+        self._frozen.record_release(claim)
 
     async def _clear_suspects(self, result: RefreshResult) -> None:
         await clear_suspects(self._node, self.binding.view, intersect([result.refreshed, self._missed.unfrozen()]))

@@ -5,28 +5,48 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
-from iotdb_cluster.common.cutoffs import Cutoffs
+import numpy as np
+
+from iotdb_cluster.common.columns import Int64Array, RowBatch
+from iotdb_cluster.common.cutoffs import Cutoffs, shifted_cutoff
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.limits import INT64_MIN, MIB
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.time_ranges import Intervals, coarsen
 from iotdb_cluster.coordinator.tables.steps import range_steps
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
+from iotdb_cluster.coordinator.views.gaps import update_stalled
 from iotdb_cluster.coordinator.views.open_windows import OpenWindows
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.write.ttl import OutOfTtl
+from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.table_sql.views.differences import RowDifferences, compare_rows, keep_expired_steps, keep_frozen_rows
+from iotdb_cluster.table_sql.views.differences import (
+    RowDifferences,
+    StepPolicy,
+    compare_rows,
+    keep_expired_steps,
+    keep_frozen_rows,
+    with_kept_readings,
+)
+from iotdb_cluster.table_sql.views.last_readings import MERGED_TIME
 from iotdb_cluster.table_sql.views.scopes import GroupScope
+from iotdb_cluster.table_sql.views.settled_scans import Settlement
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.writes.deletes import field_patterns
 
 SLICE_BYTES, SLICE_MS = 48 * MIB, 5_000  # the targets for the rows that are computed together
 SLOW_SLICE_MS = 4 * SLICE_MS  # a slice that fails after this time is probably too large
 DELETES_RUNNING_MAX = 8  # concurrent deletes share their log syncs
+COUNTER_READS_MAX = 3  # of a slice during which the stored cutoffs advance
 
 
 class ReadTimeout(CallerError):
@@ -44,6 +64,15 @@ class SliceOutcome(NamedTuple):
     load: float  # its memory or its time, relative to the targets
 
 
+class _SliceRows(NamedTuple):
+    """What a slice has read: the computed and stored rows of the view, and those of its last readings."""
+
+    computed: list[RowBatch]
+    stored: list[RowBatch]
+    computed_readings: list[RowBatch]
+    stored_readings: list[RowBatch]
+
+
 class SliceWriter:
     """Writes to a view for as long as its binding stays the same. Create it on a worker: that analyzes the query.
 
@@ -59,6 +88,7 @@ class SliceWriter:
         self._plan = self.reads.plan
         self.windows = self._plan.windows
         self.expired = binding.rollup.expired
+        self._ignored = Cutoffs.uniform(INT64_MIN)  # the stored cutoffs that a recomputation leaves out of `expired`
         self.open_windows = OpenWindows(services.node, services.states, self._plan, self.reads.labels)
         self.busy_ms = 0.0
         self._lock = services.slice_lock(binding.view.id)
@@ -75,15 +105,26 @@ class SliceWriter:
 
     def _cutoffs(self) -> Cutoffs:
         """Return the times from which no window, and no row that it needs, had expired at the last confirmation."""
-        node, now_ms = self._node, max(self._node.world.clock.wall_ms(), self.reads.latest_ms)
+        return self._cutoffs_at(max(self._node.world.clock.wall_ms(), self.reads.latest_ms))
+
+    def _cutoffs_at(self, now_ms: int) -> Cutoffs:
+        node = self._node
         hidden = self.binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
         of_source = self.expired | hidden | Cutoffs.uniform(node.valid_from(now_ms, self.binding.source_ttl_ms))
         own = Cutoffs.uniform(node.valid_from(now_ms, self.binding.ttl_ms))
         return of_source.shifted(self.binding.rollup.lookback) | own
 
-    def _step_cutoffs(self) -> Cutoffs:
-        """Return the times before which a counter's missing reading counts as expired, and not as deleted."""
-        return self._cutoffs()
+    def _reading_cutoffs(self, low: int, now_ms: int) -> Cutoffs:
+        """Return the times before which the kept readings apply to the windows from `low` on."""
+        ignored = Cutoffs({path: min(cutoff, low) for path, cutoff in self._ignored.by_path.items()})
+        return self._cutoffs_at(now_ms) | ignored
+
+    def _step_policy(self) -> StepPolicy:
+        return StepPolicy(self._cutoffs())
+
+    def frozen_before(self) -> int:
+        """Return the start of the first window in which no row of the view is frozen."""
+        return self.windows.first_start_from(self._cutoffs().latest)
 
     def first_unfrozen(self) -> int:
         """Return the start of the first window in which any row of the view can still change."""
@@ -126,9 +167,7 @@ class SliceWriter:
         timer = node.deadline(SLICE_MS)
         settlement = self.open_windows.settlement(low, high, scope) if recurs else None
         try:
-            computed = await self.reads.computed_rows(low, high, account, scope, settlement)
-            if (stored := self.open_windows.take_written(low, high, scope)) is None:
-                stored = await self.reads.stored_rows(low, high, account, scope)
+            computed, stored, *readings = await self._read(low, high, scope, account, settlement)
         except CallerError as error:
             # A lost leader has the same code, but sooner.
             patience_ms = min(SLOW_SLICE_MS, node.settings.query_timeout_ms / 2)
@@ -146,14 +185,21 @@ class SliceWriter:
         cutoffs = self._cutoffs()
         if settlement is not None and cutoffs.latest <= low:  # hidden rows can reappear without a tracked change
             self.open_windows.keep(low, high, scope, settlement)
-        if self._plan.counters:
-            computed = await node.world.workers.run(
-                keep_expired_steps, self._plan, view, self._step_cutoffs(), computed, stored, pool=Pool.LONG
+        if (kept := self.reads.last_readings) is not None:  # no row may rely on a reading that is not kept yet
+            changes = await node.world.workers.run(
+                kept.window_differences, *readings, low, high, cutoffs, pool=Pool.LONG
             )
+            await self._apply_to_readings(kept.table, changes)
         if cutoffs.latest > low:
             computed = await node.world.workers.run(
                 keep_frozen_rows, self._plan, cutoffs, computed, stored, pool=Pool.LONG
             )
+        if self._plan.counters:
+            computed, stalled = await node.world.workers.run(
+                keep_expired_steps, self._plan, view, self._step_policy(), computed, stored, pool=Pool.LONG
+            )
+            if len(stalled := stalled[stalled >= low]):
+                await self._report_stalled(await node.world.workers.run(self._windows_of, stalled, pool=Pool.LONG))
 
         # A center removes all that the deletes select, and may have rows that this view never had.
         is_linked = node.meta.state.links.sends(node.meta.state.tables, view)
@@ -164,8 +210,80 @@ class SliceWriter:
         self._counters["computed"] += sum(map(len, computed))
         return SliceOutcome(max(low, stored_from), bool(computed or stored), load)
 
+    async def _read(
+        self, low: int, high: int, scope: GroupScope, account: MemoryAccount, settlement: Settlement | None
+    ) -> _SliceRows:
+        reads = self.reads
+        if (kept := reads.last_readings) is None:
+            computed = await reads.computed_rows(low, high, account, scope, settlement)
+            if (stored := self.open_windows.take_written(low, high, scope)) is None:
+                stored = await reads.stored_rows(low, high, account, scope)
+            return _SliceRows(computed, stored, [], [])
+
+        for _ in range(COUNTER_READS_MAX):
+            expired, cutoffs_at = self.expired, partial(self._reading_cutoffs, low)
+            has_frozen = cutoffs_at(self._node.world.clock.wall_ms()).latest > INT64_MIN
+            computed = await reads.computed_rows(low, high, account, scope, None, cutoffs_at if has_frozen else None)
+            await self.confirm_binding()
+            if expired.covers(self.expired):  # otherwise a previous reading may have been erased during the query
+                break
+        stored = await reads.stored_rows(low, high, account, scope)
+        computed_readings = await reads.computed_readings(low, high, account, scope)
+        stored_readings = await reads.stored_readings(kept, low, high, account, scope)
+        return _SliceRows(with_kept_readings(computed), stored, computed_readings, stored_readings)
+
+    def _windows_of(self, times: Int64Array) -> Intervals:
+        return self.windows.covering(coarsen(self.windows.cells_of(times), RANGES_MAX))
+
+    async def _report_stalled(self, windows: Intervals) -> None:
+        await update_stalled(self._node, self.binding.view, windows, ())
+
+    # --- the last readings in frozen windows --------------------------------------------------------------------------
+
+    async def correct_frozen_readings(self, scope: GroupScope, low: int = INT64_MAX) -> None:
+        """Let the kept readings that precede the unfrozen windows from `low` on follow the source's rows."""
+        has_uncovered = True
+        while has_uncovered and (kept := self.reads.last_readings) is not None:
+            async with self._lock, self.working():
+                changes = await self.reads.frozen_differences(kept, scope, partial(self._reading_cutoffs, low))
+                await self.confirm_binding()
+                await self._store(kept.table, changes)
+            has_uncovered = bool(changes.deletes)
+
+    async def merge_readings(self, scope: GroupScope, cutoffs: Cutoffs) -> None:
+        """Store each device's last readings before the cutoffs in its merged row."""
+        node = self._node
+        if (kept := self.reads.last_readings) is None:
+            return
+        # A retired device is forgotten when the view has outlived its rows in the source by its own TTL.
+        ttl_ms, erased = self.binding.view.ttl_ms, self.expired.earliest
+        oldest = (
+            INT64_MIN if ttl_ms is None else shifted_cutoff(erased, -from_ms(ttl_ms, node.settings.timestamp_precision))
+        )
+        async with self._lock, self.working():
+            with closing(MemoryAccount(node.query_budget, node.settings)) as account:
+                merged = await self.reads.merged_readings(kept, scope, cutoffs, oldest)
+                stored = await self.reads.stored_readings(kept, MERGED_TIME, MERGED_TIME, account, scope)
+                await self.confirm_binding()
+                compare = partial(compare_rows, kept.table, [merged], stored, MERGED_TIME, MERGED_TIME)
+                await self._store(kept.table, await node.world.workers.run(compare, None, False, pool=Pool.LONG))
+
+    async def delete_readings(self, low: int, high: int) -> None:
+        """Delete the last readings of the windows in [low, high], which have been merged."""
+        if (kept := self.reads.last_readings) is not None:
+            deletes = {(low, high): field_patterns(kept.table, "*")}
+            await self._store(kept.table, RowDifferences([], deletes, np.empty(0, np.int64)))
+
+    # --- writing ------------------------------------------------------------------------------------------------------
+
     async def _apply(self, differences: RowDifferences) -> int:
-        """Store the differences. Return the time before which the view's own TTL may have rejected rows."""
+        """Store a slice's rows of the view. Return the time before which its own TTL may have rejected rows."""
+        return await self._store(self.binding.view, differences)
+
+    async def _apply_to_readings(self, table: Table, differences: RowDifferences) -> None:
+        await self._store(table, differences)
+
+    async def _store(self, table: Table, differences: RowDifferences) -> int:
         services = self._services
         stored_from = INT64_MIN
         for tablet in differences.tablets:
@@ -178,10 +296,10 @@ class SliceWriter:
             stored_from = max(
                 [stored_from, *(item.error.oldest for item in failures if isinstance(item.error, OutOfTtl))]
             )
-            self._counters["written"] += len(tablet)
+            self._counters["written"] += 0 if table.is_internal else len(tablet)
         intents = range_steps(differences.deletes, self._node.partition_interval)
         while batch := list(islice(intents, DELETES_RUNNING_MAX)):
-            storage = services.catalog.table_storage(self.binding.view.storage_path)
+            storage = services.catalog.table_storage(table.storage_path)
             await gather_all(
                 services.schema.delete_in(storage, intent, self._node.write_deadline()) for intent in batch
             )

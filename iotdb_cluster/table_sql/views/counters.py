@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -33,9 +33,9 @@ from iotdb_cluster.table_sql.plan.nodes import (
     WindowColumn,
 )
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
-from iotdb_cluster.tables.catalog import Category, Table, TableColumn
+from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.layout import EARLIEST_READING, HAS_FIRST_READING
+from iotdb_cluster.tables.layout import ARE_READINGS_KEPT, EARLIEST_READING, HAS_FIRST_READING
 
 FUNCTION = "counter_diff"
 # They follow the view's own columns. Those have names in lower case, so these cannot conflict.
@@ -43,6 +43,8 @@ HIDDEN_COLUMNS = (
     TableColumn("Earliest reading", INT64, Category.FIELD, -1, source=EARLIEST_READING),
     TableColumn("Has first reading", BOOLEAN, Category.FIELD, -2, source=HAS_FIRST_READING),
 )
+# It follows those if the view has a table of last readings. The query does not return it.
+KEPT_COLUMN = TableColumn("Are readings kept", BOOLEAN, Category.FIELD, -3, source=ARE_READINGS_KEPT)
 End: TypeAlias = Literal["first", "last"]
 TagChoices: TypeAlias = tuple[frozenset[str] | None, ...]  # the values of each tag, or None for any value
 
@@ -138,18 +140,52 @@ def view_counters(tree: exp.Expr, table: Table) -> ViewCounters:
 
 @dataclass(frozen=True, slots=True)
 class PreviousReadings:
-    """The plan extension `with_previous_readings` with its lookbacks. Equal instances share a cached plan."""
+    """The plan extension `with_previous_readings` with its arguments. Equal instances share a cached plan."""
 
     lookbacks: tuple[Lookback, ...]
+    reads_frozen: bool
 
     def __call__(self, workspace: Workspace, query: BoundQuery) -> BoundQuery:
-        return with_previous_readings(workspace, query, self.lookbacks)
+        return with_previous_readings(workspace, query, self.lookbacks, reads_frozen=self.reads_frozen)
 
 
-def with_previous_readings(workspace: Workspace, query: BoundQuery, lookbacks: Sequence[Lookback] = ()) -> BoundQuery:
+@dataclass(frozen=True, slots=True)
+class LastReadingsByWindow:
+    """A plan extension that replaces the results of a view's query by the rows of its table of last readings."""
+
+    counters: tuple[ViewCounter, ...]
+
+    def __call__(self, workspace: Workspace, query: BoundQuery) -> BoundQuery:
+        plan = query.plan
+        (scan,) = plan.scans()
+        rows, where, *_ = plan.bottom_up()
+        (select,) = workspace.grouped_selects
+        stored = {column.id: column_value(name, column.type) for name, column in scan.columns.items()}
+        time = stored[scan.table.time.id]
+        window = next(key for key in select.keys if key.sql in select.bins and select.bins[key.sql].source == time.sql)
+        keys = {workspace.names.new(): window} | {stored[tag.id].name: stored[tag.id] for tag in scan.table.tags}
+        calls = []
+        for counter in self.counters:
+            reading = counter_reading(stored[counter.field.id], is_tolerant=counter.is_tolerant)
+            calls += [
+                _aggregate(workspace, "last_by", time, reading, time),
+                _aggregate(workspace, "last", reading, time),
+            ]
+        groups = Aggregate(where if isinstance(where, Filter) else rows, keys, [keys.keys()], calls)
+        values = *(column_value(name, key.type) for name, key in keys.items()), *(call.column for call in calls)
+        outputs = {workspace.names.new_result(): value for value in values}
+        plan.root = Select(groups, outputs)
+        plan.results = [column_value(name, value.type) for name, value in outputs.items()]
+        return query._replace(labels=list(outputs))
+
+
+def with_previous_readings(
+    workspace: Workspace, query: BoundQuery, lookbacks: Sequence[Lookback] = (), *, reads_frozen: bool = False
+) -> BoundQuery:
     """Let the counters of a view's query see each device's last readings before the time range of an execution.
 
-    Its results gain `HIDDEN_COLUMNS`. Raises CallerError if WHERE could exclude those readings.
+    If it `reads_frozen`, these include the readings that the view has kept, as system tables. Its results gain
+    `HIDDEN_COLUMNS`. Raises CallerError if WHERE could exclude those readings.
     """
     plan = query.plan
     (scan,) = plan.scans()
@@ -175,7 +211,7 @@ def with_previous_readings(workspace: Workspace, query: BoundQuery, lookbacks: S
     fields = dict.fromkeys(counter.value.name for counter in counters)
     searches: list[tuple[str, Lookback | None]] = [(field, None) for field in fields]
     searches += [(field, each) for field in fields for each in lookbacks if each.field_id == columns[field].id]
-    readings = _readings(workspace, scan.table, columns, searches, is_in_range.name)
+    readings = _readings(workspace, scan.table, columns, searches, fields if reads_frozen else (), is_in_range.name)
     # The steps come first, so that the query's other expressions are evaluated only for the rows in the range.
     rows = Filter(Window(readings, steps, FUNCTION), [Condition(is_in_range.sql)])
 
@@ -214,16 +250,18 @@ def _readings(
     table: Table,
     columns: Mapping[str, TableColumn],
     searches: Sequence[tuple[str, Lookback | None]],
+    frozen_counters: Iterable[str],
     is_in_range: str,
 ) -> PlanNode:
     """Return the rows in the range and each counter's last readings before it, with the names of `columns`."""
     scan, values = _new_scan(workspace, table, columns)
     rows: PlanNode = TableRead(scan)
     values[is_in_range] = constant(True, BOOLEAN)
-    for search in searches:
-        earlier, earlier_values = _last_readings(workspace, table, columns, *search)
+    branches = [_last_readings(workspace, table, columns, *search) for search in searches]
+    branches += [_frozen_readings(workspace, table, columns, counter) for counter in frozen_counters]
+    for earlier, earlier_values in branches:
         earlier_values[is_in_range] = constant(False, BOOLEAN)
-        names = {name: name if search == searches[-1] else workspace.names.new() for name in values}
+        names = {name: name if earlier is branches[-1][0] else workspace.names.new() for name in values}
         sides = {names[name]: (value, earlier_values[name]) for name, value in values.items()}
         rows = SetOperation(rows, earlier, "UNION ALL", sides)
         values = {name: column_value(names[name], value.type) for name, value in values.items()}
@@ -254,6 +292,15 @@ def _last_readings(
     known = {**labels, time.name: last_time.column, stored[counter].name: last_value.column}
     values = {name: known.get(value.name) or widen(NULL, value.type) for name, value in stored.items()}
     return Aggregate(rows, labels, [labels.keys()], [last_time, last_value]), values
+
+
+def _frozen_readings(
+    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn], counter: str
+) -> tuple[PlanNode, dict[str, SqlValue]]:
+    """Return each device's last readings of a counter in frozen windows, and their value for each of `columns`."""
+    kept = Table(INFORMATION_SCHEMA, table.name, (table.time, *table.tags, columns[counter]))
+    scan, stored = _new_scan(workspace, kept, {name: each for name, each in columns.items() if each in kept.columns})
+    return TableRead(scan), {name: stored.get(name) or widen(NULL, each.type) for name, each in columns.items()}
 
 
 def _new_scan(

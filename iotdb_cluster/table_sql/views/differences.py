@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema import PathPattern, split_path
 from iotdb_cluster.table_sql.views.analysis import RollupPlan
-from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS
+from iotdb_cluster.table_sql.views.counters import HIDDEN_COLUMNS, KEPT_COLUMN
 from iotdb_cluster.tables.arrays import are_identical, to_arrow, to_int64
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.layout import devices_of_tags, field_series
@@ -115,27 +115,56 @@ def _group_cutoffs(plan: RollupPlan, cutoffs: Cutoffs, rows: RowBatch) -> tuple[
     return groups, list(cutoffs.of_groups(list(plan.tag_columns), zip(*values, strict=True) if tags else [()]))
 
 
+def with_kept_readings(computed: Sequence[RowBatch]) -> list[RowBatch]:
+    """Add `KEPT_COLUMN` to the results of a view's query."""
+    flags = (Column(DataType.BOOLEAN, np.ones(len(batch), np.bool_)) for batch in computed)
+    return [RowBatch(batch.times, [*batch.columns, flag]) for batch, flag in zip(computed, flags, strict=True)]
+
+
+class StepPolicy(NamedTuple):
+    """Decides which stored rows of a view may have a step that cannot be computed again.
+
+    A missing reading before the `cutoffs` counts as expired, and not as deleted. The windows before `recomputed_before`
+    are frozen, so their last readings may have been merged. Rows in the `released` windows give up such steps.
+    """
+
+    cutoffs: Cutoffs
+    recomputed_before: int = INT64_MIN
+    released: tuple[int, int] = (1, 0)
+
+
 def keep_expired_steps(
-    plan: RollupPlan, view: Table, cutoffs: Cutoffs, computed: Sequence[RowBatch], stored: Sequence[RowBatch]
-) -> list[RowBatch]:
-    """Return the computed rows, but the stored one where a counter's step began at a reading that has expired."""
-    if plan.counters is None or cutoffs.latest == INT64_MIN or not sum(map(len, stored)):
-        return list(computed)
+    plan: RollupPlan, view: Table, policy: StepPolicy, computed: Sequence[RowBatch], stored: Sequence[RowBatch]
+) -> tuple[list[RowBatch], Int64Array]:
+    """Return the computed rows, but the stored one where a step began at a lost reading, and the times of those."""
+    if plan.counters is None or policy.cutoffs.latest == INT64_MIN or not sum(map(len, stored)):
+        return list(computed), np.empty(0, np.int64)
     rows = concat_rows([*computed, *stored])
     columns = dict(zip(view.columns, rows.columns, strict=True))
     earliest, has_first = (np.asarray(columns[column].values) for column in HIDDEN_COLUMNS)
-    keys = _RowKeys(view, np.asarray(columns[view.time].values), [columns[tag] for tag in view.tags]).keys
-    groups, group_cutoffs = _group_cutoffs(plan, cutoffs, rows)
-    has_expired = columns[HIDDEN_COLUMNS[0]].mask() & (earliest < np.array(group_cutoffs, np.int64)[groups])
+    times = np.asarray(columns[view.time].values)
+    keys = _RowKeys(view, times, [columns[tag] for tag in view.tags]).keys
+    groups, group_cutoffs = _group_cutoffs(plan, policy.cutoffs, rows)
+    is_lost = columns[HIDDEN_COLUMNS[0]].mask() & (earliest < np.array(group_cutoffs, np.int64)[groups])
+    is_lost &= (times < policy.released[0]) | (times > policy.released[1])
+    is_recomputed = times < policy.recomputed_before
+    if (kept := columns.get(KEPT_COLUMN)) is not None:
+        is_lost &= is_recomputed | ~(kept.mask() & np.asarray(kept.values))
+
     count = sum(map(len, computed))
     _, new, old = np.intersect1d(keys[:count], keys[count:], return_indices=True)
     old += count
-    is_kept = has_expired & plan.counters.has_having  # without its step, a row may no longer pass HAVING
-    is_kept[:count] = True
+    # Without its step, a row may no longer pass HAVING. A recomputation deletes no frozen row anyway.
+    is_stalled = is_lost & ~is_recomputed & plan.counters.has_having
+    is_stalled[:count] = False
     # A reading before a cutoff can still exist, and a late row can have replaced it as the previous one.
-    is_kept[old] = has_expired[old] & has_first[new] & (earliest[new] > earliest[old])
-    is_kept[new] = ~is_kept[old]
-    return [rows[np.flatnonzero(is_kept)]]
+    is_stalled[old] = is_lost[old] & has_first[new] & (earliest[new] > earliest[old])
+    is_result = is_stalled | (np.arange(len(rows)) < count)
+    is_result[new] = ~is_stalled[old]
+    if kept is not None:
+        flags = Column(DataType.BOOLEAN, np.asarray(kept.values) & ~is_stalled, kept.mask() | is_stalled)
+        rows = RowBatch(rows.times, [*rows.columns[:-1], flags])
+    return [rows[np.flatnonzero(is_result)]], times[is_stalled]
 
 
 def keep_frozen_rows(

@@ -74,6 +74,17 @@ class RollupWindows:
         first, last = self.bounds(time)
         return time if first == time else last + 1
 
+    def starts_of(self, times: Int64Array) -> Int64Array:
+        """Return the start of the window that contains each time."""
+        distinct = np.unique(np.clip(times, *self.domain))
+        starts: list[int] = []
+        index = 0
+        while index < len(distinct):
+            first, last = self.bounds(distinct.item(index))
+            starts.append(first)
+            index = int(distinct.searchsorted(last, "right"))
+        return np.array(starts, np.int64)[np.maximum(0, np.searchsorted(starts, times, "right") - 1)]
+
     def covering(self, ranges: Intervals) -> Intervals:
         """Extend time ranges to whole windows."""
         valid = intersect([ranges, (self.domain,)])

@@ -15,7 +15,16 @@ from iotdb_cluster.table_sql.parse.literals import split_statement
 from iotdb_cluster.table_sql.planner import translate
 from iotdb_cluster.table_sql.views.analysis import plan_rollup
 from iotdb_cluster.table_sql.views.counters import with_previous_readings
-from tests.coordinator.views.support import HOUR, WEEK, advance_clocks, insert, refreshed, refuses, start_of_next_hour
+from tests.coordinator.views.support import (
+    HOUR,
+    WEEK,
+    advance_clocks,
+    insert,
+    refreshed,
+    refuses,
+    start_of_next_hour,
+    status,
+)
 from tests.coordinator.views.test_expiry import wait_for_expiry
 from tests.support.counter_model import tolerant_steps, untidy_meter
 from tests.support.memory_tables import MemoryTables
@@ -262,11 +271,11 @@ def test_step_from_an_expired_reading_survives_refreshes_and_a_restore(trial: Tr
     sql(f"ALTER TABLE meters SET PROPERTIES TTL={5 * HOUR}")
     advance_clocks(trial, HOUR)
     wait_for_expiry(trial, sql)
-    # The gap of "b" is partly filled. "c" returns after more than the TTL, and its window must still grow.
+    # The gap of "b" is partly filled. "c" returns after more than the TTL.
     insert(sql, [(now - HOUR, "b", 25), (now, "c", 70), (now + HOUR, "a", 55)])
     refreshed(sql)
     insert(sql, [(now + 1, "c", 72)])
-    expected = [(now - HOUR, "b", None), (now, "a", 41), (now, "b", 5), (now, "c", 2), (now + HOUR, "a", 4)]
+    expected = [(now - HOUR, "b", 15), (now, "a", 41), (now, "b", 5), (now, "c", 62), (now + HOUR, "a", 4)]
     assert refreshed(sql)[3:] == expected
     assert not run_job(trial, "backup", repository="/backup")["failure"]
     sql("DROP DATABASE plant")
@@ -279,7 +288,9 @@ def test_step_from_an_expired_reading_survives_refreshes_and_a_restore(trial: Tr
 
 
 @pytest.mark.parametrize("having", ["", " HAVING sum(counter_diff(kw)) > 5"])
-def test_row_after_a_frozen_window_changes_until_its_previous_reading_is_deleted(sql: SqlSession, having: str) -> None:
+def test_row_after_a_frozen_window_changes_although_its_previous_reading_is_deleted(
+    sql: SqlSession, having: str
+) -> None:
     insert(sql, [(0, "a", 10), (HOUR, "a", 20)])
     sql(CREATE_ENERGY + having)
     sql(f"ALTER MATERIALIZED VIEW hourly FREEZE BEFORE {HOUR}")
@@ -288,6 +299,11 @@ def test_row_after_a_frozen_window_changes_until_its_previous_reading_is_deleted
     sql(f"DELETE FROM meters WHERE time < {HOUR}")
     insert(sql, [(HOUR + 1, "a", 21)])
     assert refreshed(sql)[-1] == (HOUR, "a", 11)
+    insert(sql, [(HOUR + 2, "a", 40)])
+    assert refreshed(sql)[-1] == (HOUR, "a", 30)
+    sql(f"DELETE FROM meters WHERE time >= {HOUR}")
+    assert all(time < HOUR for time, *_ in refreshed(sql))
+    assert status(sql)["state"] == "CURRENT"
 
 
 def test_interrupted_refresh_still_corrects_the_next_reading(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
