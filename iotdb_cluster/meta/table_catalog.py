@@ -215,9 +215,7 @@ class TableCatalog:
     def _create_line_database(self, change: changes.CreateLineDatabase) -> None:
         name, policy = change.database, change.policy
         if name not in self._databases:
-            if not _LINE_DATABASE_NAME.fullmatch(name):
-                text = f"use up to {TABLE_NAME_CHARS_MAX} printable characters, without slashes"
-                raise table_error(TableStatus.ILLEGAL_NAME, f"{name[:100]!r} is not a valid database name: {text}")
+            check_line_database_name(name)
             self._check_database_count()
             self._databases[name], self._tables[name] = Database(name, policy.ttl_ms if policy else None), {}
         database = self._databases[name]
@@ -511,6 +509,13 @@ def _table_exists_error(table: Table) -> Exception:
 
 def _column_exists_error(name: str) -> Exception:
     return table_error(TableStatus.COLUMN_ALREADY_EXISTS, f"column '{name}' already exists")
+
+
+def check_line_database_name(name: str) -> None:
+    """Raise CallerError unless line protocol can create a database of this name."""
+    if not _LINE_DATABASE_NAME.fullmatch(name):
+        text = f"use up to {TABLE_NAME_CHARS_MAX} printable characters, without slashes"
+        raise table_error(TableStatus.ILLEGAL_NAME, f"{name[:100]!r} is not a valid database name: {text}")
 
 
 def _check_name(name: str, kind: str) -> None:

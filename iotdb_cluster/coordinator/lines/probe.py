@@ -10,6 +10,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.lines.catalog import check_lengths, creation_error
 from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.meta.table_catalog import check_line_database_name
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.tables.errors import TableStatus, semantic_error
@@ -52,6 +53,8 @@ def _refusal(node: NodeContext, access: TableAccess, scope: ObjectName) -> Calle
             access.stored_table(scope, TablePrivilege.INSERT, by_tag=True)
             return None
         access.require(TablePrivilege.INSERT, scope, by_tag=True)
+        if node.meta.state.tables.database(scope.database) is None:
+            check_line_database_name(scope.database)
     except CallerError as error:
         return error
     return creation_error(node, access, scope, False, "line")

@@ -239,7 +239,7 @@ def test_an_empty_write_predicts_a_real_one(server: Server, grants: list[str], h
 
 
 def test_an_empty_write_to_an_impossible_database_is_refused(server: Server) -> None:
-    for database in "information_schema", "x" * 300:
+    for database in "information_schema", "a%0Ab", "x" * 300:
         assert [server.write(database, body).status_code for body in ("", "m v=1")] == [400, 400]
     response = requests.get(f"{server.url}/api/v2/orgs?org=home", auth=ROOT)
     assert (response.status_code, response.json()["message"][-12:]) == (404, "InfluxDB 1.x")
