@@ -205,7 +205,6 @@ class ShardSalvage:
         node = self._node
         shard = ShardId(*request.shard)
         group = local_replica(node.driver, request.group)
-        self._check_upgraded(group)
 
         # A lagging replica still responds: it may need a snapshot, which a corrupt leader cannot send.
         try:
