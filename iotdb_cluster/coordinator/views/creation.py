@@ -18,6 +18,7 @@ from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before, source_cutoff
 from iotdb_cluster.coordinator.views.health import current_time, time_text
+from iotdb_cluster.coordinator.views.nesting import crossed_window_warnings
 from iotdb_cluster.coordinator.views.saved_queries import QUERY_CHARS_MAX, SavedQueryStatements, checked_zone
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.source_changes import short_ttl_warning
@@ -83,7 +84,9 @@ class RollupStatements:
             zone = session.zone if statement.zone is None else checked_zone(statement.zone)
             times = replace(context, zone=zone_info(zone))
             check_quoted_names(statement.query, times, lookup)
-            return plan_rollup(statement.query, times, lookup), zone
+            plan = plan_rollup(statement.query, times, lookup)
+            crossed = crossed_window_warnings(node.meta.state, statement.query, times, lookup)
+            return replace(plan, warnings=plan.warnings + crossed), zone
 
         await self._services.queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)

@@ -17,6 +17,7 @@ from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.views.nesting import crossed_window_warnings
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.rpc.zones import canonical_zone, zone_info
@@ -73,7 +74,9 @@ class SavedQueryStatements:
             names = [name for name, _ in statement.columns]
             times = replace(context, zone=zone_info(zone))
             check_quoted_names(statement.query, times, lookup)
-            return plan_view(statement.query, names, times, lookup), zone
+            plan = plan_view(statement.query, names, times, lookup)
+            crossed = crossed_window_warnings(node.meta.state, statement.query, times, lookup)
+            return plan._replace(warnings=plan.warnings + crossed), zone
 
         await self._queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)

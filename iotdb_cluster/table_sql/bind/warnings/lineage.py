@@ -31,6 +31,10 @@ class Lineage:
                 if sql.name != name:
                     self._definitions[name].append(sql)
 
+    def definitions(self, name: str) -> Sequence[Sql]:
+        """Return the expressions of a column. That of a set operation has one for each side."""
+        return self._definitions.get(name, ())
+
     def origins(self, sql: Sql, *, skips_comparisons: bool = False) -> set[str]:
         """Return the origins of an expression. If it `skips_comparisons`, omit those that are only compared."""
         interruption_point()
