@@ -87,8 +87,8 @@ def late_translation(
     try:
         query = bind_query(workspace, parse(workspace.statement), lookup)
         check_readings(workspace, query.plan)
-        check_counter_ranges(workspace, query.plan)
         plan, labels, tables = query if extension is None else extension(workspace, query)
+        check_counter_ranges(workspace, plan)
         plan.fallbacks = fallbacks
         for rule in rules if workspace.pushdown else ():
             rule(plan)

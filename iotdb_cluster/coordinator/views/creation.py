@@ -17,6 +17,7 @@ from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before, source_cutoff
+from iotdb_cluster.coordinator.views.counter_probe import impossible_reading_warnings
 from iotdb_cluster.coordinator.views.health import current_time, time_text
 from iotdb_cluster.coordinator.views.nesting import crossed_window_warnings
 from iotdb_cluster.coordinator.views.saved_queries import QUERY_CHARS_MAX, SavedQueryStatements, checked_zone
@@ -90,6 +91,8 @@ class RollupStatements:
 
         await self._services.queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)
+        query_call = replace(call, text=statement.query, zone=zone_info(zone))
+        warnings = plan.warnings + await impossible_reading_warnings(self._services, query_call, plan)
         windows = await node.world.workers.run(plan.windows.signature, pool=Pool.SHORT)
         mistakes = await node.world.workers.run(
             _property_warnings, statement, plan, zone, context.precision, pool=Pool.SHORT
@@ -129,7 +132,7 @@ class RollupStatements:
         warning = " ".join(
             filter(None, [orphans, warning, *mistakes, doubt, await view_warning(node.meta.state, statement.table)])
         )
-        return Completion(warning or EXECUTED, warnings=plan.warnings) if warning or plan.warnings else None
+        return Completion(warning or EXECUTED, warnings=warnings) if warning or warnings else None
 
     async def _with_orphans_frozen(
         self, call: StatementCall, old: Table, plan: RollupPlan, rollup: Rollup

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Collection
 from contextlib import closing
 from functools import partial
@@ -54,6 +55,8 @@ from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.scans.devices import device_count
 from iotdb_cluster.tables.scans.interface import DeviceFilter, ListForm
 
+logger = logging.getLogger(__name__)
+
 T = TypeVar("T")
 
 SAMPLED_KEYS_MAX = 20_000  # of each table, from which the bounds of parts are chosen
@@ -81,6 +84,7 @@ class RollupReads:
         self._node, self._executor, self._queries = node, executor, queries
         self._next_query_id, self._binding = next_query_id, binding
         self.latest_ms = 0
+        self._logged: set[str] = set()  # the warnings about the source's values, of which there are only a few texts
         client, database = f"materialized view {binding.view.full_name}", binding.view.database
         self._session = Session(
             0, binding.owner, binding.rollup.zone, client, CURRENT_DIALECT, tables=True, database=database
@@ -263,6 +267,9 @@ class RollupReads:
         extension: PlanExtension | None,
     ) -> list[RowBatch]:
         result = await self._queries.execute_in_range(call, reader_at, time_range, extension=extension)
+        for warning in set(result.header.warnings).difference(self.plan.warnings, self._logged):
+            self._logged.add(warning)
+            logger.warning("materialized view %s: %s", self.view.full_name, warning)
         batches = []
         try:
             while (batch := await result.fetch(FETCH_ROWS)) is not None:

@@ -282,6 +282,7 @@ class Workspace:
     is_describing: bool = False  # the parameters have no values yet
     uses_session: bool = False
     checks_resets: bool = False  # see `TableQueryOptions`
+    checks_readings: bool = False  # whether `counter_diff` looks for impossible readings, which a refresh does too
     warnings: WarningNotes = field(default_factory=WarningNotes)
     counter_steps: dict[str, CounterStep] = field(default_factory=dict)  # by the columns of their results
     rules: TypeRules = field(init=False)

@@ -65,7 +65,8 @@ class TableQueryOptions:
             session=self.session,
             catalog=self.catalog,
             parameters=self.parameters,
-            checks_resets=self.checks_resets and self.time_range is None,  # nobody sees the warnings of a refresh
+            checks_resets=self.checks_resets and self.time_range is None,  # a refresh is spared that cost
+            checks_readings=self.checks_resets,
             is_describing=self.is_describing,
             transaction_start_ms=transaction_start_ms,
         )

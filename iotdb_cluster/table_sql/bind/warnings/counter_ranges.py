@@ -25,10 +25,9 @@ from iotdb_cluster.table_sql.plan.query import QueryPlan
 
 def check_counter_ranges(workspace: Workspace, plan: QueryPlan) -> None:
     """Add the checks to a bound plan. They follow all nodes that the data groups can compute with the counter."""
-    tests = workspace.warnings.impossible_readings
-    if not workspace.checks_resets or not (
-        tests or any(each.name in COUNTER_AGGREGATES for each in workspace.functions)
-    ):
+    tests = workspace.warnings.impossible_readings if workspace.checks_readings else {}
+    aggregates = COUNTER_AGGREGATES if workspace.checks_resets else ()
+    if not (tests or any(function.name in aggregates for function in workspace.functions)):
         return
     nodes = plan.bottom_up()
     parents = {child: node for node in nodes for child in node.inputs()}
@@ -38,7 +37,7 @@ def check_counter_ranges(workspace: Workspace, plan: QueryPlan) -> None:
             checked, test = _carry_up(workspace, parents, node, Or(list(dict.fromkeys(own))))
             checks.setdefault(checked, []).append(test)
         if isinstance(node, Aggregate):
-            for call in [each.call for each in node.calls if each.function.name in COUNTER_AGGREGATES]:
+            for call in [each.call for each in node.calls if each.function.name in aggregates]:
                 test = _add_aggregate(workspace, node, HAS_NEGATIVE_GROWTH, replace(call, values=call.values[:2]))
                 checks.setdefault(node, []).append(test)
 
