@@ -11,7 +11,7 @@ import numpy as np
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import Devices, Shape, Tablet, client_shape, device_numbers
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, TextColumn, concat_columns, pick
-from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.schema import accepts_type
@@ -122,8 +122,8 @@ def with_label_texts(rows: TableRows, declared: Sequence[TableColumn]) -> list[C
 def _joined(label: TableColumn, first: Column, second: Column) -> Column:
     shared = np.flatnonzero(first.mask() & second.mask())
     ours, theirs = first.values[shared], second.values[shared]
-    assert isinstance(ours, TextColumn)
-    assert isinstance(theirs, TextColumn)
+    if not isinstance(ours, TextColumn) or not isinstance(theirs, TextColumn):
+        raise InvariantViolation(f"the values of the label {label.name} are not texts")
     if not np.array_equal(ours.lengths, theirs.lengths) or ours.packed() != theirs.packed():
         text = f"a row has different values for '{label.name}' under its present and earlier names"
         raise semantic_error(f"{text}: send only one of them, or add the other column with ALTER TABLE")

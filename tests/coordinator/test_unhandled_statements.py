@@ -1,14 +1,15 @@
 """A statement that the parser produces, but that a dispatcher has no case for, fails and changes nothing."""
 
+import asyncio
 from collections.abc import Iterator
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import MagicMock, patch
 
 import pytest
 
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.errors import CallerError, UnhandledStatement
-from iotdb_cluster.coordinator import table_statements, tree_statements
+from iotdb_cluster.coordinator import assembly, table_statements, tree_statements
 from iotdb_cluster.coordinator.lines import influx_statements
 from iotdb_cluster.server.postgres.executor import SessionExecutor
 from iotdb_cluster.sql.ast import show
@@ -22,8 +23,14 @@ from tests.support.simulated_sessions import SqlSession
 
 
 @pytest.fixture(scope="module")
-def trial() -> Iterator[Trial]:
-    with Trial(1, nodes=1, replication=1) as trial:
+def create_executors() -> MagicMock:
+    """Records the executors with which the node is assembled."""
+    return MagicMock(wraps=table_statements.TableExecutors)
+
+
+@pytest.fixture(scope="module")
+def trial(create_executors: MagicMock) -> Iterator[Trial]:
+    with patch.object(assembly, "TableExecutors", create_executors), Trial(1, nodes=1, replication=1) as trial:
         sql = SqlSession(trial)
         sql("CREATE DATABASE plant")
         sql("CREATE TABLE m (kw DOUBLE)")
@@ -40,7 +47,7 @@ def test_a_table_statement_without_a_handler_fails(trial: Trial, statement: st.T
         SqlSession(trial)("CHECKPOINT")
 
 
-@pytest.mark.parametrize("statement", [tree.Statement(), tree._List(), show._Show()])
+@pytest.mark.parametrize("statement", [tree.Statement(), tree.ListUsers.__base__(), show.ShowSystem.__base__()])
 def test_a_tree_statement_without_a_handler_fails(trial: Trial, statement: tree.Statement) -> None:
     with (
         patch.object(tree_statements, "parse", return_value=statement),
@@ -49,11 +56,11 @@ def test_a_tree_statement_without_a_handler_fails(trial: Trial, statement: tree.
         SqlSession(trial, tables=False)("CHECKPOINT")
 
 
-def test_an_executor_does_not_take_a_new_statement_for_its_last_one(trial: Trial) -> None:
+def test_an_executor_does_not_take_a_new_statement_for_its_last_one(trial: Trial, create_executors: MagicMock) -> None:
     session = SqlSession(trial).session
     call = SimpleNamespace(session=session)
     statement = SimpleNamespace(table=ObjectName("plant", "v"), if_exists=False, user=None, topic_filter="#")
-    executors = SqlSession(trial).service.handler._tables._executors
+    executors = SimpleNamespace(**create_executors.call_args.kwargs)
     for run in (
         lambda: executors.history.alter(call, statement),
         lambda: executors.kept_messages.execute(call, statement),
@@ -67,5 +74,7 @@ def test_an_executor_does_not_take_a_new_statement_for_its_last_one(trial: Trial
 
 
 def test_a_command_of_the_postgres_port_without_a_handler_fails() -> None:
+    executor = SessionExecutor(*(MagicMock() for _ in range(5)))
+    portal = SimpleNamespace(statement=SimpleNamespace(command=object()), result=None)
     with pytest.raises(UnhandledStatement):
-        SessionExecutor._apply(SimpleNamespace(objects=None, transaction=None), object())
+        asyncio.run(executor.start(portal, None))

@@ -164,3 +164,14 @@ def test_a_table_whose_tag_was_added_again_can_be_joined(trial: Trial, sql: SqlS
         == expected
         == sql("SELECT * FROM rooms ORDER BY time")
     )
+
+
+def test_rows_whose_tag_was_stored_as_a_field_can_be_moved(sql: SqlSession) -> None:
+    sql("ALTER TABLE rooms ADD COLUMN site STRING")
+    sql("INSERT INTO rooms (time, place, site, temp) VALUES (1, 'north', NULL, 1), (2, NULL, 'north', 2)")
+    misplaced = "FROM rooms WHERE place IS NULL AND site IS NOT NULL"
+    sql(f"INSERT INTO rooms (time, place, temp) SELECT time, coalesce(place, site), temp {misplaced}")
+    sql(f"DELETE {misplaced}")
+    sql("ALTER TABLE rooms DROP COLUMN site")
+    sql.insert("rooms", [("site", STRING, FIELD), TEMP], [(3, "north", 3.0)])
+    assert sql("SELECT place, temp FROM rooms ORDER BY time") == [("north", 1.0), ("north", 2.0), ("north", 3.0)]

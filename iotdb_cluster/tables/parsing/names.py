@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TypeAlias
 
 from iotdb_cluster.auth.table_privileges import ObjectName
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import SOURCE, ParseSource
 from iotdb_cluster.sql.times import ParseContext
@@ -47,7 +48,8 @@ def written_name(name: str) -> str:
 
 def _source() -> TableStatementSource:
     source = SOURCE.get()
-    assert isinstance(source, TableStatementSource)
+    if not isinstance(source, TableStatementSource):
+        raise InvariantViolation("a rule of the table grammar ran outside its parser")
     return source
 
 
