@@ -19,7 +19,7 @@ class PayloadFormat(IntEnum):
     RULE = 0
     LINES = 1
     TREE = 2
-    UNREAD = 3  # it had no rule or did not match it, and its rows have only times of arrival
+    UNREAD = 3  # it had no rule or did not match it; its rows without positions have only times of arrival
 
 
 class KeptRow(msgspec.Struct, frozen=True, array_like=True):
@@ -27,7 +27,8 @@ class KeptRow(msgspec.Struct, frozen=True, array_like=True):
 
     `time` has the cluster's precision, and `remainder` the nanoseconds that were cut off it. A line or a row of the
     tree has its measurement or device in `source`, and its `values` by name. A row under a rule instead refers to its
-    payload, by the number of its `record` and the `positions` of the values in that.
+    payload, by the number of its `record` and the `positions` of the values in that. If it has collided with
+    another row, its `source` is the `row_identity` of that rule.
     """
 
     time: int
@@ -43,7 +44,7 @@ class KeptContent(msgspec.Struct, frozen=True, array_like=True):
     """What a replay needs of a message. This is a stored format.
 
     Only lines have a `database`. Only a message under a rule has its `payload`, with the `list_keys` that divided it
-    into records. An unread message has those keys if only the records of its `rows` are unread.
+    into records. An unread message has those keys if only the records of its `rows` are left.
     """
 
     format: PayloadFormat
@@ -58,6 +59,7 @@ class UnstoredValues(CallerError):
 
     `fault` is the error of any other values, which can never be stored. `lacks_series` is set if the sender may not
     create a series of the tree. `unread` has further records, which do not match the rule and are kept separately.
+    `is_doubtful` is set if a repair is possible, but the sender is more likely at fault.
     """
 
     def __init__(self, cause: CallerError, content: KeptContent, fault: CallerError | None = None) -> None:
@@ -65,6 +67,7 @@ class UnstoredValues(CallerError):
         self.content = content
         self.fault = fault
         self.unread: UnstoredValues | None = None
+        self.is_doubtful = False
         self.lacks_series = content.format is PayloadFormat.TREE and isinstance(cause, CreationDenied)
 
     @classmethod
@@ -77,7 +80,7 @@ class UnstoredValues(CallerError):
 
 
 class MissingRule(UnstoredValues):
-    """The error of a JSON message on a topic without a rule. Its `records` get their times when it is kept."""
+    """The error of a message on a topic without a rule. Its `records` get their times when it is kept."""
 
     def __init__(self, cause: CallerError, payload: bytes, records: int) -> None:
         super().__init__(cause, KeptContent(PayloadFormat.UNREAD, [], payload=payload))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterable
 from functools import cached_property
 
@@ -58,6 +59,12 @@ class MqttRule(msgspec.Struct, frozen=True, dict=True):
         if self.list_path and not self.time.rpartition(".")[0].startswith(f"{self.list_path}."):
             return [*self.list_path.split("."), ""]
         return self.time.split(".")
+
+    @cached_property
+    def row_identity(self) -> str:
+        """A checksum of the options that decide the table, tags and time of a row. Kept messages store it."""
+        options = self.topic, self.database, self.table, self.tags, self.list_keys, self.time, self.time_unit
+        return f"{zlib.crc32(msgspec.json.encode(options)):08x}"
 
     def topic_levels(self, topic: str) -> list[str]:
         """Split a matching topic into a text for each level of the pattern. The last one has the rest of the topic."""

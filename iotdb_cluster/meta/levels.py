@@ -52,6 +52,7 @@ class Features(NamedTuple):
     kept_messages: bool  # MQTT messages that an operator can repair are kept in a table, and can be replayed
     limited_senders: bool  # a sender with grants by tag shares the tables that it claims, and has a quota of columns
     kept_readings: bool  # a view with counters has a table of last readings, and records the rows that have stalled
+    held_records: bool  # a kept MQTT message can have both read and unread records, and marks those that collide
 
 
 FEATURE_LEVELS: Final = {
@@ -73,6 +74,7 @@ FEATURE_LEVELS: Final = {
     "kept_messages": 10,
     "limited_senders": 10,
     "kept_readings": 11,
+    "held_records": 11,
 }
 
 

@@ -66,6 +66,10 @@ class FineTimestamp(SemanticError):
         super().__init__("the timestamp is finer than the cluster's precision: round it in the sender", "22008")
 
 
+class OtherDevice(CallerError):
+    """A row names another device in a tag that the grants of its sender compare with `current_user`."""
+
+
 class RejectedLines(CallerError):
     """An error for rejected lines of line protocol. `lines` has the numbers and messages of the first ones."""
 

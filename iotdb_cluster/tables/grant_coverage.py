@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Iterator, Sequence
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
-from iotdb_cluster.auth.tag_conditions import TagCondition, for_user, tags_of
+from iotdb_cluster.auth.tag_conditions import TagCondition, tags_of
 from iotdb_cluster.auth.tag_grants import TagGrants
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.limits import KIB, MIB
@@ -36,7 +36,7 @@ def covering_conditions(held: Sequence[TagGrants], privilege: TablePrivilege, ta
 
 def devices_of_grants(held: Sequence[TagGrants], user: str, privilege: TablePrivilege, table: Table) -> GrantedDevices:
     """Return the devices of a table on which these grants give the user a privilege."""
-    return GrantedDevices.of(table, (for_user(each, user) for each in covering_conditions(held, privilege, table)))
+    return GrantedDevices.of(table, covering_conditions(held, privilege, table), user)
 
 
 def resolve_grants(held: Sequence[TagGrants], user: str, privilege: TablePrivilege, table: Table) -> GrantedDevices:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
-from itertools import product
+from itertools import chain, filterfalse, product
 from typing import TypeAlias
 
 import numpy as np
 from msgspec import structs
 
-from iotdb_cluster.auth.tag_conditions import TagCondition
+from iotdb_cluster.auth.tag_conditions import TagCondition, for_user
 from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import BoolArray
@@ -20,8 +20,8 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.errors import DEVICE_DENIED
-from iotdb_cluster.tables.layout import STORAGE_NODES, SplitPaths, tag_node
+from iotdb_cluster.tables.errors import DEVICE_DENIED, OtherDevice
+from iotdb_cluster.tables.layout import NULL_NODE, STORAGE_NODES, SplitPaths, tag_node
 
 REMEMBERED_DEVICES_MIN = tunable(4, tests=(1,))  # fewer devices of a write are checked faster without the cache
 REMEMBERED_BYTES_MAX = 16 * MIB
@@ -36,20 +36,26 @@ TagValues: TypeAlias = frozenset[tuple[int, frozenset[str]]]
 class GrantedDevices:
     """The devices that have the tag values of any of the `alternatives`. It is false if there are none.
 
-    A tag keeps its position, so the set is valid for every version of its table.
+    A tag keeps its position, so the set is valid for every version of its table. `user_tags` are the positions of
+    those that a grant compares with `current_user`.
     """
 
     alternatives: frozenset[TagValues]
+    user_tags: frozenset[int] = field(default=frozenset(), compare=False)
 
     @classmethod
-    def of(cls, table: Table, conditions: Iterable[TagCondition]) -> GrantedDevices:
-        """Return the devices that meet any of the conditions, which test only the table's tags, and only strings."""
+    def of(cls, table: Table, conditions: Iterable[TagCondition], user: str = "") -> GrantedDevices:
+        """Return the devices that meet any of the conditions, which test only the table's tags, for this user."""
         positions = {tag.name: position for position, tag in enumerate(table.tags)}
         merged: dict[tuple[TagValues, int], set[str]] = {}  # so that a grant for each device costs as much as one list
+        user_tags = set[int]()
         for condition in conditions:
-            *leading, (last, values) = sorted((positions[test.tag], frozenset(test.values)) for test in condition)
+            user_tags.update(positions[test.tag] for test in condition if test.has_user)
+            tests = for_user(condition, user)
+            *leading, (last, values) = sorted((positions[test.tag], frozenset(test.values)) for test in tests)
             merged.setdefault((frozenset(leading), last), set()).update(values)
-        return cls(frozenset(others | {(last, frozenset(values))} for (others, last), values in merged.items()))
+        alternatives = frozenset(others | {(last, frozenset(values))} for (others, last), values in merged.items())
+        return cls(alternatives, frozenset(user_tags))
 
     def __bool__(self) -> bool:
         return bool(self.alternatives)
@@ -129,6 +135,15 @@ class GrantedDevices:
             matching &= by_node.get(nodes[position], untested) if position < len(nodes) else untested
         return bool(matching)
 
+    def names_other_device(self, device: str) -> bool:
+        """Return whether a device's values for `user_tags` alone rule out every alternative. Nulls rule out none."""
+        nodes = device.split(".")[STORAGE_NODES:]
+        matching = (1 << len(self.alternatives)) - 1
+        for position, by_node, untested in self._index:
+            if position in self.user_tags and position < len(nodes) and nodes[position] != NULL_NODE:
+                matching &= by_node.get(nodes[position], untested)
+        return bool(self.user_tags) and not matching
+
     def has_all(self, devices: Sequence[str]) -> bool:
         """Return whether all these devices are granted. For those of earlier writes, this runs no Python loop."""
         if len(devices) < REMEMBERED_DEVICES_MIN:
@@ -150,8 +165,13 @@ class GrantedDevices:
         return devices.per_row(~np.fromiter(map(self.has, devices.names), np.bool_), count)
 
     def rejection(self, table: Table, devices: Iterable[str]) -> CallerError:
-        """Return the error for written rows, at least one of whose devices is not granted."""
-        example = SplitPaths([next(device for device in devices if not self.has(device))])
+        """Return the error for written rows, at least one of whose devices is not granted.
+
+        It is `OtherDevice` only if that applies to all of these.
+        """
+        outside = filterfalse(self.has, devices)
+        first = next(outside)
+        example = SplitPaths([first])
         tested = {position for alternative in self.alternatives for position, _ in alternative}
         values = {tag.name: example.tag(index).tolist()[0] for index, tag in enumerate(table.tags) if index in tested}
         tags = " AND ".join(
@@ -159,7 +179,8 @@ class GrantedDevices:
             for name, value in values.items()
         )
         text = f"correct its tags, or add privilege INSERT ON {table.full_name} with a WHERE that covers them"
-        return CallerError(Status.NO_PERMISSION, f"{DEVICE_DENIED} with {tags or 'these tags'}; {text}")
+        kind = OtherDevice if all(map(self.names_other_device, chain([first], outside))) else CallerError
+        return kind(Status.NO_PERMISSION, f"{DEVICE_DENIED} with {tags or 'these tags'}; {text}")
 
 
 ALL_DEVICES = GrantedDevices(frozenset([frozenset()]))

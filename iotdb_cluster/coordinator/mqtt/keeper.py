@@ -25,14 +25,16 @@ from iotdb_cluster.rpc.published_messages import SAMPLE_BYTES_MAX, shown_error
 from iotdb_cluster.runtime.held_writes import HELD_NS_MAX, held_ns
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.runtime.turns import paced
-from iotdb_cluster.tables.mqtt.payloads import ROWS_MAX
+from iotdb_cluster.tables.errors import DEVICE_DENIED
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes
 
 INLINE_BYTES_MAX = 64 * KIB  # more is encoded on a worker thread
 CONTENT_BYTES_MAX = ENTRY_BYTES_MAX - 256 * KIB  # leaves room for the other columns
 ROW_BYTES = 100  # counted for each message, besides its texts
 WARNING_SHARE = 0.5  # of a quota
-WITHOUT_RULE_SHARE = 0.75  # a bridge may forward topics that nobody wants, which must leave room for readings
+# Messages that may never be stored are kept only until these shares of a quota are used, to leave room for the others.
+UNWANTED_SHARE = 0.75  # the operator may have left out their rule or their tags on purpose
+DOUBTFUL_SHARE = 0.5
 CAUSES_SHOWN_MAX = 5
 LISTING_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node must send its report to `iotdb doctor` in time
 _REMEDY = "repair the cause and run REPLAY MQTT MESSAGES, or run DISCARD MQTT MESSAGES; see docs/mqtt-replay.md"
@@ -68,11 +70,10 @@ class MessageKeeper:
         await self._assign_arrivals(messages)
         await self.quotas.prepare()
         rows = await run_by_cost(node.world.workers, cost, lambda: [_rows(sender, session, item) for item in messages])
-        shares = [WITHOUT_RULE_SHARE if isinstance(item.error, MissingRule) else 1 for item in messages]
         are_kept = [
             all(len(row["content"]) <= CONTENT_BYTES_MAX for row in own)
-            and self.quotas.admit(sender, sum(row["bytes"] for row in own), share)
-            for own, share in zip(rows, shares, strict=True)
+            and self.quotas.admit(sender, sum(row["bytes"] for row in own), _quota_share(item.error))
+            for own, item in zip(rows, messages, strict=True)
         ]
         if kept := {self._table.new_key(): row for own in compress(rows, are_kept) for row in own}:
             has_failed = True
@@ -90,7 +91,7 @@ class MessageKeeper:
             message
             for message in messages
             if isinstance(message.error, MissingRule)
-            for _ in range(min(message.error.records, ROWS_MAX))
+            for _ in range(message.error.records)
         )
         async for message in paced(records):
             arrival_ms = self._arrivals.assign(message.topic, held_ms)
@@ -167,6 +168,13 @@ class MessageKeeper:
         if len(causes) > CAUSES_SHOWN_MAX:
             findings.append(Finding.problem("more MQTT messages wait with other errors", "see SHOW MQTT REJECTIONS"))
         return findings
+
+
+def _quota_share(error: UnstoredValues) -> float:
+    """Return the used part of a quota from which on such a message is no longer kept."""
+    if error.is_doubtful:
+        return DOUBTFUL_SHARE
+    return UNWANTED_SHARE if isinstance(error, MissingRule) or error.message.startswith(DEVICE_DENIED) else 1
 
 
 def _first_of(name: str, count: int) -> str:

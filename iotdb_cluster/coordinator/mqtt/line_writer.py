@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING
 
 import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat, UnstoredValues
+from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.lines.request import LineRequest
 from iotdb_cluster.coordinator.lines.writer import LineWriter, parse_segment, report_rejections
@@ -19,9 +24,17 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.tables.line_protocol.lines import Rejections
 from iotdb_cluster.tables.mqtt.kept_lines import lines_of_rows, rows_of_lines
+from iotdb_cluster.tables.mqtt.payloads import without_rule
 from iotdb_cluster.tables.mqtt.repairs import FailedRow, ValueRetry, is_repairable
 
+if TYPE_CHECKING:
+    from iotdb_cluster.coordinator.mqtt.withheld_fields import WithheldFields
+
 UNIT_BY_MAGNITUDE = 0  # see `ClientHandler.insert_lines`
+SIFTED_BYTES_MAX = 8 * KIB  # a longer message is worth the fixed cost of the general path
+SIFTED_SOURCES_MAX = 4_096
+SIFTED_MS = 600_000  # after a source's latest kept message
+_SOURCE_BYTES_MAX = 64
 _VALUE_BYTES = 10  # of a typical line; a request's size decides which thread converts it
 
 
@@ -32,11 +45,54 @@ class LineMessageWriter:
     _node: NodeContext
     _lines: LineWriter
 
+    def __post_init__(self) -> None:
+        # When a message was last kept, by its database and first measurement. Only such sources are sifted.
+        self._kept_ms = Cache[tuple[str, bytes], float]("mqtt_line_sources", entries_max=SIFTED_SOURCES_MAX)
+
     async def write(self, session: Session, database: str, payload: bytes) -> None:
         """Write a message. Raises `UnstoredValues` or another CallerError unless all its values are stored."""
-        request = await self._lines.attempt(session, f"{database}/", payload, UNIT_BY_MAGNITUDE)
-        if not request.rejections:
-            return
+        clock = self._node.world.clock
+        source = database[:_SOURCE_BYTES_MAX], payload[:_SOURCE_BYTES_MAX].partition(b" ")[0].partition(b",")[0]
+        kept_ms = self._kept_ms.peek(source)
+        is_suspect = kept_ms is not None and clock.monotonic_ms() - kept_ms < SIFTED_MS
+        try:
+            await self._write(session, database, payload, sifts=is_suspect and len(payload) <= SIFTED_BYTES_MAX)
+        except UnstoredValues as error:
+            if error.content.format is PayloadFormat.LINES:
+                self._kept_ms.put(source, clock.monotonic_ms())
+            raise
+
+    async def _write(self, session: Session, database: str, payload: bytes, *, sifts: bool) -> None:
+        text, withheld = await self._sift(session, database, payload) if sifts else (payload, [])
+        request = await self._lines.attempt(session, f"{database}/", text, UNIT_BY_MAGNITUDE)
+        if not request.may_lack_times and not all(part.line.stamp for part in withheld):
+            await asyncio.sleep(0.001)  # the sender's next lines without timestamps must get a later time
+        if request.rejections:
+            for part in withheld:
+                if not any(part.line.number in numbers for _, numbers in request.rejections.groups()):
+                    request.rejections.add(np.array([part.line.number]), part.error)
+            await self._settle(request, database, payload)
+        elif withheld:
+            rows = [part.line.row(part.fields, self._lines.clock(request)) for part in withheld]
+            raise UnstoredValues(withheld[0].error, KeptContent(PayloadFormat.LINES, rows, database))
+
+    async def _sift(self, session: Session, database: str, payload: bytes) -> tuple[bytes, list[WithheldFields]]:
+        """Return a message without the fields that certainly have to wait, and those. Lines keep their numbers."""
+        from iotdb_cluster.coordinator.mqtt.withheld_fields import withheld_fields
+        from iotdb_cluster.tables.mqtt.plain_lines import read_plain_lines
+
+        request = await self._lines.begin(session, f"{database}/", len(payload), UNIT_BY_MAGNITUDE)
+        clock = self._lines.clock(request)
+        if (lines := read_plain_lines(payload, clock)) is None or not withheld_fields(request, lines, clock):
+            return payload, []
+        await self._node.meta.barrier(request.deadline())  # a node that lags would keep values whose columns exist
+        withheld = withheld_fields(request, lines, clock)
+        fields = {part.line.number: part.fields for part in withheld}
+        text = "\n".join(line.text_without(fields.get(line.number, [])) for line in lines)
+        return text.rstrip("\n").encode(), withheld
+
+    async def _settle(self, request: LineRequest, database: str, payload: bytes) -> None:
+        """Write the rejected lines again value by value, and raise the error for those values that still fail."""
         waiting: list[KeptRow] = []
         cause = None
         numbers, rows, errors = await request.parse(self._take_repairable, request, payload)
@@ -46,8 +102,12 @@ class LineMessageWriter:
         fault = await report_rejections(request) if request.rejections else None
         if cause is not None:
             raise UnstoredValues(cause, KeptContent(PayloadFormat.LINES, waiting, database), fault)
-        if fault is not None:
-            raise fault
+        if fault is None:
+            return
+        is_malformed = all(error.code is Status.SQL_PARSE_ERROR for error, _ in request.rejections.groups())
+        if is_malformed and not request.has_stored:  # it may be text for a rule
+            raise await request.parse(partial(without_rule, has_other_format=True), fault, payload)
+        raise fault
 
     async def replay(self, session: Session, database: str, rows: Sequence[KeptRow]) -> dict[int, FailedRow]:
         """Write kept lines, and return those that are not stored in full, by their indexes. Raises CallerError."""

@@ -13,7 +13,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import BACKUP_IS_PINNING
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
-from iotdb_cluster.common.kept_messages import KeptRow, PayloadFormat
+from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.precision import PER_MS
@@ -37,8 +37,8 @@ from iotdb_cluster.runtime.turns import next_turn, paced
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.mqtt.mismatches import read_again
 from iotdb_cluster.tables.mqtt.repairs import is_settled, replay_rounds, row_key
+from iotdb_cluster.tables.mqtt.rereading import CHANGED_OPTIONS, ReplayedArrivals, Rereading, read_again
 from iotdb_cluster.tables.mqtt.rows import ReadContext
 
 CONCURRENT_SENDERS_MAX = 32
@@ -65,6 +65,16 @@ class _Item:
     rows: list[KeptRow]
     rule: MqttRule | None = None
     error: CallerError | None = None
+
+
+class _ReadPage(NamedTuple):
+    """The messages of a page that have rows to write. Those under rules have only these rows in their content.
+
+    `readings` has the stored content of each of the latter, with the result of reading it under the current rule.
+    """
+
+    messages: list[KeptMessage]
+    readings: dict[MessageKey, tuple[KeptContent, Rereading]]
 
 
 @dataclass(eq=False, repr=False)
@@ -106,8 +116,9 @@ class KeptStatements:
     async def _replay(self, condition: str) -> ResultSet:
         self._take_superseded_rows()  # an interrupted replay may have left some
         replayed = superseded = total = 0
+        arrivals = ReplayedArrivals()
         async for page in self._table.pages(condition):
-            finished, conflicts = await self._replay_page(await self._readable(page))
+            finished, conflicts = await self._replay_page(await self._readable(page, arrivals))
             replayed += finished
             superseded += conflicts
             total += len(page)
@@ -124,26 +135,26 @@ class KeptStatements:
                 result.header = replace(result.header, warnings=(text,))
         return result
 
-    async def _readable(self, page: list[KeptMessage]) -> list[KeptMessage]:
+    async def _readable(self, page: list[KeptMessage], arrivals: ReplayedArrivals) -> _ReadPage:
         """Return the messages that have rows under the current rules, and record why the others have none."""
         node = self._node
         unit_ns = 1_000_000 // PER_MS[node.settings.timestamp_precision]
-        context = ReadContext(node.world.clock.wall_ns(), zone_info, unit_ns)
+        context = ReadContext(node.world.clock.wall_ns(), zone_info, unit_ns, node.meta.state.features.held_records)
         rules = {
             message.key: node.meta.state.mqtt_rules.topics.match(message.topic)
             async for message in paced(page)
-            if message.content.format is PayloadFormat.UNREAD
+            if message.content.format in (PayloadFormat.UNREAD, PayloadFormat.RULE)
         }
         if not rules:
-            return page
-        readable, errors = await node.world.workers.run(_read_unread, page, rules, context, pool=Pool.LONG)
+            return _ReadPage(page, {})
+        readable, errors = await node.world.workers.run(_read_by_rules, page, rules, context, arrivals, pool=Pool.LONG)
         await self._table.write({key: {"error": error} for key, error in errors.items()})
         return readable
 
-    async def _replay_page(self, page: list[KeptMessage]) -> tuple[int, int]:
+    async def _replay_page(self, page: _ReadPage) -> tuple[int, int]:
         """Write messages and record what is left. Return the numbers of finished messages and superseded rows."""
         workers = self._node.world.workers
-        keyed = [entry async for entry in paced(self._items(page))]
+        keyed = [entry async for entry in paced(self._items(page.messages))]
         originals = {id(item): ReplayedRows(item.message, item.rows, keys) async for item, keys in paced(keyed)}
         superseded = []
         outage = None
@@ -239,9 +250,7 @@ class KeptStatements:
             if item.rule is None or item.rule.ignores(topic):
                 item.error = semantic_error(_NO_RULE)
             elif item.rule.list_keys != content.list_keys:
-                item.error = semantic_error(
-                    "the rule's option 'list' or 'time' has changed: set it back for the replay"
-                )
+                item.error = semantic_error(CHANGED_OPTIONS)
             else:
                 kept = {row.record: row for row in item.rows}
                 matched.append((item, RuleMessage(item.rule, topic, content.payload, kept=kept)))
@@ -259,22 +268,30 @@ class KeptStatements:
         return Session(0, user, "Z", "a replay of MQTT messages", CURRENT_DIALECT)
 
 
-def _read_unread(
-    page: list[KeptMessage], rules: dict[MessageKey, MqttRule | None], context: ReadContext
-) -> tuple[list[KeptMessage], dict[MessageKey, str]]:
-    """Read the messages in `rules`. Return the page without those that fail, and their errors."""
-    readable = []
+def _read_by_rules(
+    page: list[KeptMessage], rules: dict[MessageKey, MqttRule | None], context: ReadContext, arrivals: ReplayedArrivals
+) -> tuple[_ReadPage, dict[MessageKey, str]]:
+    """Read the messages in `rules`. Return the page without those that fail, and their errors if these are new."""
+    readable = _ReadPage([], {})
     errors = {}
     for message in page:
         if message.key not in rules:
-            readable.append(message)
-        elif (rule := rules[message.key]) is None or rule.ignores(message.topic):
-            errors[message.key] = _NO_RULE
-        else:
-            try:
-                readable.append(message._replace(content=read_again(message.content, message.topic, rule, context)))
-            except CallerError as error:
+            readable.messages.append(message)
+            continue
+        try:
+            if (rule := rules[message.key]) is None or rule.ignores(message.topic):
+                raise semantic_error(_NO_RULE)
+            at_arrival = context._replace(now_ns=message.key.time * context.unit_ns)
+            reading = read_again(message.content, message.topic, rule, at_arrival, arrivals)
+        except CallerError as error:
+            if shown_error(error) != message.error:
                 errors[message.key] = shown_error(error)
+            continue
+        ready = KeptContent(
+            PayloadFormat.RULE, reading.ready, payload=message.content.payload, list_keys=rule.list_keys
+        )
+        readable.messages.append(message._replace(content=ready))
+        readable.readings[message.key] = message.content, reading
     return readable, errors
 
 
@@ -291,20 +308,31 @@ def _batches(items: Sequence[_Item]) -> Iterator[list[_Item]]:
             values = 0
 
 
-def _progress(page: list[KeptMessage], items: list[_Item]) -> tuple[list[MessageKey], dict[MessageKey, dict[str, Any]]]:
+def _progress(page: _ReadPage, items: list[_Item]) -> tuple[list[MessageKey], dict[MessageKey, dict[str, Any]]]:
     """Return the messages that are stored in full, and the changed fields of the others."""
     unstored: dict[MessageKey, list[_Item]] = {}
     for item in reversed(items):
         if item.rows:
             unstored.setdefault(item.message.key, []).append(item)
+    finished = []
     changed = {}
-    for key, own in unstored.items():
-        message = own[0].message
-        content = structs.replace(message.content, rows=[row for item in own for row in item.rows])
-        error = next((shown_error(item.error) for item in own if item.error and is_settled(item.error)), message.error)
-        if (error, content) != (message.error, message.content):
-            changed[key] = {"error": error, "content": encode_content(content)[0]}
-    return [message.key for message in page if message.key not in unstored], changed
+    for message in page.messages:
+        own = unstored.get(message.key, [])
+        rows = [row for item in own for row in item.rows]
+        earlier, reading = page.readings.get(message.key, (message.content, Rereading([], [], None)))
+        if not rows and not reading.held:
+            finished.append(message.key)
+            continue
+
+        content = earlier  # until a value is stored, the message can still be read under any other rule
+        if rows != message.content.rows:
+            content = structs.replace(message.content, rows=[*rows, *reading.held])
+            content = structs.replace(content, format=PayloadFormat.UNREAD) if reading.held else content
+        causes = [*(item.error for item in own), reading.error]
+        error = next((shown_error(cause) for cause in causes if cause and is_settled(cause)), message.error)
+        if (error, content) != (message.error, earlier):
+            changed[message.key] = {"error": error, "content": encode_content(content)[0]}
+    return finished, changed
 
 
 def _condition(statement: st.KeptMessagesStatement) -> str:

@@ -32,7 +32,7 @@ from iotdb_cluster.tables.errors import TableStatus
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.mqtt.mismatches import keep_mismatches
 from iotdb_cluster.tables.mqtt.overlaps import RecentRows
-from iotdb_cluster.tables.mqtt.repairs import is_repairable
+from iotdb_cluster.tables.mqtt.repairs import is_settled
 from iotdb_cluster.tables.mqtt.rows import (
     MessageRow,
     MessageRows,
@@ -42,7 +42,7 @@ from iotdb_cluster.tables.mqtt.rows import (
     pack_rows,
 )
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes
-from iotdb_cluster.tables.mqtt.unstored import remove_stored_values, with_unstored_values
+from iotdb_cluster.tables.mqtt.unstored import record_progress, with_unstored_values
 from iotdb_cluster.tables.senders import ANY_SENDER, Sender
 
 INLINE_BYTES_MAX = 16 * KIB  # longer payloads are converted on a worker thread
@@ -100,7 +100,7 @@ class RuleWriter:
         try:
             converted = await self._write_rows(access, scope, messages)
         except CallerError as error:
-            if not is_repairable(error):
+            if not is_settled(error):
                 return [error.with_traceback(None)] * len(messages)
             # Without a table, every valid value gets this error, and the sender learns nothing about the real one.
             converted = await self._read(messages, None, error.with_traceback(None), ALL_DEVICES, ANY_SENDER)
@@ -109,7 +109,7 @@ class RuleWriter:
 
         workers = self._node.world.workers
         if messages[0].kept is not None:
-            await run_by_cost(workers, len(converted.rows) / INLINE_ITEMS_MAX, remove_stored_values, converted)
+            await run_by_cost(workers, len(converted.rows) / INLINE_ITEMS_MAX, record_progress, messages, converted)
             return converted.errors
         if converted.unstored:
             cost = (len(converted.rows) + len(converted.unstored)) / INLINE_ITEMS_MAX
@@ -161,7 +161,8 @@ class RuleWriter:
         sender: Sender,
     ) -> Awaitable[MessageRows]:
         node = self._node
-        context = ReadContext(node.world.clock.wall_ns(), _zone_named, self._unit_ns)
+        holds_records = node.meta.state.features.held_records
+        context = ReadContext(node.world.clock.wall_ns(), _zone_named, self._unit_ns, holds_records)
         cost = sum([len(message.payload) for message in messages]) / INLINE_BYTES_MAX
         return run_by_cost(node.world.workers, cost, MessageRows, messages, table, context, cannot_add, granted, sender)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
-from iotdb_cluster.auth.tag_conditions import for_user
 from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES, TagGrants
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
@@ -115,7 +114,7 @@ class TableAccess:
         table = self._node.meta.state.tables.get(*scope)
         grants = (grant for held in self._tag_grants() for grant in held.on(TablePrivilege.INSERT, scope))
         conditions = (grant.condition if table is None else grant.condition_in(table.id) for grant in grants)
-        return Sender(self._user, tuple(for_user(each, self._user) for each in conditions), latest_ms)
+        return Sender(self._user, tuple(conditions), latest_ms)
 
     def require_devices(self, privilege: TablePrivilege, table: Table) -> GrantedDevices:
         """Return `granted_devices`, or raise CallerError if there are none."""

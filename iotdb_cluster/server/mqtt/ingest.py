@@ -25,6 +25,7 @@ from iotdb_cluster.runtime.held_writes import run_held
 from iotdb_cluster.server.mqtt.pacing import Clock
 from iotdb_cluster.server.mqtt.packets import BRIDGE_STATE_PREFIX, Publish
 from iotdb_cluster.server.mqtt.payloads import read_points
+from iotdb_cluster.tables.mqtt.payloads import without_rule
 
 logger = logging.getLogger(__name__)
 
@@ -311,7 +312,7 @@ class Ingest:
         if clients is None:
             return _NOT_SERVING
         if not database:
-            return _NO_DATABASE
+            return without_rule(_NO_DATABASE, message.payload, has_other_format=True)
         write = clients.handler.insert_published_lines(session, database, message.payload)
         return await _error_of(clients, session, write)
 

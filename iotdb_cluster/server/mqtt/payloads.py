@@ -15,10 +15,10 @@ from typing import Annotated, Any
 import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.kept_messages import MissingRule
 from iotdb_cluster.common.limits import INT64_MAX, MIB
 from iotdb_cluster.rpc.handler import TextRow
 from iotdb_cluster.rpc.ingest.caches import ComputedCache, decoded_bytes
+from iotdb_cluster.tables.mqtt.payloads import without_rule
 
 EXPECTED_FORMAT = (
     'a topic without an MQTT rule expects line protocol, or JSON like {"device": "root.a.d1", '
@@ -63,12 +63,12 @@ def read_points(payload: bytes) -> ParsedPayload:
         document = _DECODER.decode(payload.decode(json.detect_encoding(payload), "surrogatepass"))
     except (ValueError, RecursionError) as error:
         points.reject(f"the payload is not JSON or line protocol ({error})")
-        return points
+        document = []
     items = document if isinstance(document, list) else [document]
     for item in items:
         _read_object(item, points)
-    if points.error is not None and not any(map(_is_meant_for_tree, items)):
-        points.error = MissingRule(points.error, payload, len(items) if dict in map(type, items) else 1)
+    if points.error is not None and not points.rows:
+        points.error = without_rule(points.error, payload, has_other_format=any(map(_is_meant_for_tree, items)))
     return points
 
 

@@ -157,6 +157,29 @@ def _type_conflict(measurement: str, column: TableColumn, key: LineKey) -> Calle
     return table_error(TableStatus.TYPE_MISMATCH, f"field type conflict: {text}")
 
 
+def column_denial(name: str, kind: ClientType, category: Category, cause: CallerError) -> CallerError:
+    """Return the error for a line with a new column that its sender may not add."""
+    return CreationDenied(f"the {kind.name} {category.name} '{name}' cannot be added: {cause.message}")
+
+
+def value_conflict(
+    measurement: str, column: TableColumn, key: LineKey, value: float | str, week: int
+) -> CallerError | None:
+    """Return the error with which `fit` rejects a value in this week, if its field has only this column."""
+    if _narrows(column, key):
+        bits = np.array([value], np.float64 if key.type is ClientType.DOUBLE else np.int64).view(np.int64)
+        is_rejected = not _fitting_values(bits, key.type, column.type)[0]
+    else:
+        is_binding = column.typed_weeks == () or week in (column.typed_weeks or ())
+        is_rejected = is_binding and not _accepts(column, key) and not _has_provisional_type(column)
+    return _type_conflict(measurement, column, key) if is_rejected else None
+
+
+def weeks_of(times: Int64Array, precision: str) -> Int64Array:
+    """Return the number of each time's week. Weeks begin on Mondays."""
+    return (times // (DAY_MS * PER_MS[precision]) + 3) // 7
+
+
 class _Fitter:
     """Assigns columns to keys. A field has several columns, its variants, if its type has changed."""
 
@@ -169,7 +192,7 @@ class _Fitter:
         for column in self._columns.values():
             self._by_spelling.setdefault(column.spelling, []).append(column)
         self._tag_names = {key.name for key in lines.keys if key.category is Category.TAG}
-        self._weeks = (lines.times // (DAY_MS * PER_MS[target.precision]) + 3) // 7  # they begin on Mondays
+        self._weeks = weeks_of(lines.times, target.precision)
         self._chosen: dict[LineKey, TableColumn] = {}
         self._declared: list[TableColumn] = []
         self._account = target.sender.limited_account
@@ -336,10 +359,7 @@ class _Fitter:
                 added += column.name not in self._columns
                 if added and self._cannot_add is not None:
                     if self._target.table_id and isinstance(self._cannot_add, CreationDenied):
-                        raise CreationDenied(
-                            f"the {column.type.name} {column.category.name} '{column.name}' cannot be added: "
-                            f"{self._cannot_add.message}"
-                        )
+                        raise column_denial(column.name, column.type, column.category, self._cannot_add)
                     raise self._cannot_add
                 if len(self._columns) + added > TABLE_COLUMNS_MAX:
                     raise limit_exceeded(_TOO_WIDE)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import compress
 
 import numpy as np
 
@@ -35,5 +36,10 @@ def _reject_other_devices(lines: Lines, target: LineTarget, rejections: Rejectio
     granted = target.sender.devices_in(table)
     for indexes, rows in table_rows(tags, target.scope, columns):
         devices = rows.devices_in(table)
-        if (outside := granted.rows_outside(devices, len(indexes))) is not None:
-            lines.reject(indexes[outside], granted.rejection(table, devices.names), rejections)
+        if (outside := granted.rows_outside(devices, len(indexes))) is None:
+            continue
+        # MQTT drops the lines of other devices and keeps the rest, so the two get separate errors.
+        is_other = np.fromiter(map(granted.names_other_device, devices.names), np.bool_)
+        for is_selected in ~is_other, is_other:
+            if len(rejected := indexes[outside & devices.per_row(is_selected, len(indexes))]):
+                lines.reject(rejected, granted.rejection(table, compress(devices.names, is_selected)), rejections)

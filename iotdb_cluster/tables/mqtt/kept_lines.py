@@ -12,7 +12,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines
 
-_TYPES = {bool: ClientType.BOOLEAN, int: ClientType.INT64, float: ClientType.DOUBLE, str: ClientType.STRING}
+TYPES = {bool: ClientType.BOOLEAN, int: ClientType.INT64, float: ClientType.DOUBLE, str: ClientType.STRING}
 _BITS = struct.Struct("q")
 _DOUBLE = struct.Struct("d")
 
@@ -61,7 +61,7 @@ def _lines(numbers: list[int], rows: list[KeptRow]) -> Lines:
     for position, row in enumerate(rows):
         for category, values in (Category.TAG, row.labels), (Category.FIELD, row.values):
             for name, value in values.items():
-                column = keys.setdefault(LineKey(name, category, _TYPES[type(value)]), len(keys))
+                column = keys.setdefault(LineKey(name, category, TYPES[type(value)]), len(keys))
                 cells.append((position, column, _cell_of(value, data)))
     positions, columns, encoded = np.array(cells, np.int64).T
     return Lines(

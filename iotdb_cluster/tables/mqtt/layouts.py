@@ -57,7 +57,7 @@ class RowLayout:
     Positions refer to a list of the record's values, followed by the levels of its topic and by None. `missing` are
     the columns that the table lacks. `error` is set if a key cannot have a column, and `diversion` describes a value
     that goes to a column with the suffix of a type. `positions` are the values to store, of which the `unplaced` ones
-    lack a column.
+    lack a column. The keys of the `unnamed` positions cause `error`, and `fields` misses the `misspelled` ones.
     """
 
     def __init__(
@@ -83,6 +83,7 @@ class RowLayout:
         self._only = only
         self.positions: set[int] = set()
         self.unplaced: set[int] = set()
+        self.unnamed: set[int] = set()
         self.diversion = ""
         self.missing: list[TableColumn] = []
         self.error: CallerError | None = None
@@ -92,6 +93,7 @@ class RowLayout:
         self._used: dict[str, TableColumn] = {}
         self._packers: dict[bool, RowPacker] = {}
         kept = _kept_values(rule, field_level, keys, kinds)
+        self.misspelled = _misspelled_fields(rule, keys, kinds)
         self._numbers = _getter([position for _, position, kind in kept if kind is ValueKind.NUMBER])
         self.texts = _getter([position for _, position, kind in kept if kind is ValueKind.TEXT])
         positions = {key: position for position, key in enumerate(keys) if kinds[position] is not None}
@@ -162,6 +164,11 @@ class RowLayout:
         sources |= {name: positions[path] for path, name in rule.tags if path in positions}
         if rule.tags and not sources:
             raise rule_mismatch(_lacks("tag", rule.tags[0][0], keys))
+        # A tag is optional. But if it is evidently there, storing the row without it would split the device.
+        paths = {rule.time, *(path for path, _ in rule.tags)}
+        for path in [path for path, _ in rule.tags if path not in keys]:
+            if any(_LIST_POSITION.sub("", key).lower() == path.lower() for key in positions.keys() - paths):
+                raise rule_mismatch(f"{_lacks('tag', path, keys)} (paths are case-sensitive; a list needs 'list')")
         tags = {}
         renamed = {} if self.table is None else _renamed_tags(rule, self.table)
         for name, position in sources.items():
@@ -179,6 +186,7 @@ class RowLayout:
             if not 0 < len(name.lower()) <= TABLE_NAME_CHARS_MAX or not name.isprintable():
                 text = f"the key {abbreviate(name)!r} must have 1 to {TABLE_NAME_CHARS_MAX} printable characters"
                 self.error = invalid_payload(text)
+                self.unnamed.add(position)
                 continue
             # The items of a list are often different signals under one key, so one's 1 is not another's true.
             may_convert = position not in self.misfits and not self.rule.list_path
@@ -313,7 +321,7 @@ def _kept_values(rule: MqttRule, field_level: str, keys: tuple[str, ...], kinds:
     ]
     if not kept:
         reason = _lacks("value", ", ".join(rule.fields), keys) if rule.fields else _NO_VALUE
-        if hint := _rule_mistake(rule, [key for key, _, _ in present]):
+        if hint := _rule_mistake(rule.fields, [key for key, _, _ in present]):
             raise rule_mismatch(f"{reason} ({hint})")
         raise NoValues(reason)
     if len(kept) > TABLE_COLUMNS_BY_RULES_MAX:
@@ -323,9 +331,22 @@ def _kept_values(rule: MqttRule, field_level: str, keys: tuple[str, ...], kinds:
     return kept
 
 
-def _rule_mistake(rule: MqttRule, keys: list[str]) -> str:
-    """Explain why `fields` misses values that it was evidently meant to keep, or return "" if there are none."""
-    prefixes = tuple(f"{path.lower()}." for path in rule.fields)
+def _misspelled_fields(rule: MqttRule, keys: tuple[str, ...], kinds: ValueKinds) -> dict[int, str]:
+    """Return the positions of the values that a path of `fields` was evidently meant to keep, each with the reason."""
+    if not (absent := [path for path in rule.fields if not any(f"{key}.".startswith(f"{path}.") for key in keys)]):
+        return {}
+    reserved = {rule.time, *(path for path, _ in rule.tags)}
+    return {
+        position: f"the option 'fields' leaves out '{abbreviate(key)}' ({hint})"
+        for position, key in enumerate(keys)
+        if kinds[position] is not None and key not in reserved and _field_name(rule, "", key) is None
+        if (hint := _rule_mistake(absent, [key]))
+    }
+
+
+def _rule_mistake(paths: Sequence[str], keys: list[str]) -> str:
+    """Explain why paths of `fields` miss values that they were evidently meant to keep, or return "" if they don't."""
+    prefixes = tuple(f"{path.lower()}." for path in paths)
     for key in keys:
         if f"{key.lower()}.".startswith(prefixes):
             return "paths are case-sensitive"

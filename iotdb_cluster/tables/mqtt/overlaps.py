@@ -94,7 +94,8 @@ def _admit_row(
         is_other_topic = earlier.source.topic != row.source.topic and earlier.source.rule is row.source.rule
         if is_same_message or is_other_topic:
             describe = _item_conflict if is_same_message else _topic_conflict
-            converted.reject_row(row, converted.faults.get(row.message) or semantic_error(describe(name, earlier, row)))
+            first_error = next(iter(converted.collisions.get(row.message, {}).values()), None)
+            converted.collide(row, first_error or semantic_error(describe(name, earlier, row)))
             return False
         replacement = replacement or row.source.replacement or _replacement(name, earlier, row)
     written.setdefault(key, {}).update(own)

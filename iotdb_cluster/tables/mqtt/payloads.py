@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.kept_messages import MissingRule
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.nested_json import add_field, flatten
 
@@ -57,6 +58,27 @@ def read_records(payload: bytes, list_keys: list[str]) -> list[Record]:
         return _limited([record for item in objects for record in _expand(item, list_keys)])
     except RecursionError:
         raise invalid_payload("the payload is nested too deeply") from None
+
+
+def storable_records(payload: bytes) -> list[Record]:
+    """Return the records that a rule without options finds in a payload, or none if no rule could store a value."""
+    try:
+        records = read_records(payload, [""])
+    except CallerError:
+        return []
+    return records if any(value is not None for record in records for value in record.values()) else []
+
+
+def without_rule(cause: CallerError, payload: bytes, *, has_other_format: bool) -> CallerError:
+    """Return the error for a payload that gave no row on a topic without a rule: `MissingRule`, if a rule would help.
+
+    `has_other_format` says that it looks like a malformed line or row of the tree.
+    """
+    if not (records := storable_records(payload)):
+        return cause
+    error = MissingRule(cause, payload, len(records))
+    error.is_doubtful = has_other_format or (len(records[0]) == 1 and type(records[0].get(BARE_KEY)) is str)
+    return error
 
 
 def _limited(rows: list[Any]) -> list[Any]:

@@ -10,20 +10,11 @@ from msgspec import structs
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.kept_messages import KeptRow
 from iotdb_cluster.dialects.write_outcomes import exceeds_limit, is_account_limit, most_severe, outcome_of
-from iotdb_cluster.tables.errors import DEVICE_DENIED, FineTimestamp, TableStatus, TimeCollision
+from iotdb_cluster.tables.errors import DEVICE_DENIED, FineTimestamp, OtherDevice, TableStatus, TimeCollision
 
 T = TypeVar("T")
 
 SPLIT_VALUES_MAX = 5_000  # a wider row is kept as a whole
-
-# The faults are listed, and not the repairable errors, so that a new kind of error loses nothing.
-_FAULTS = (
-    Status.ILLEGAL_PARAMETER,
-    Status.SQL_PARSE_ERROR,
-    Status.PATH_ILLEGAL,
-    Status.EXECUTE_STATEMENT_ERROR,
-    Status.OUT_OF_TTL,
-)
 
 
 def is_settled(error: CallerError | None) -> bool:
@@ -32,14 +23,15 @@ def is_settled(error: CallerError | None) -> bool:
 
 
 def is_repairable(error: CallerError) -> bool:
-    """Return whether a write was rejected for a reason other than its sender's own fault."""
-    return is_settled(error) and not (
-        error.code in _FAULTS
-        or error.detailed_code == TableStatus.ILLEGAL_NAME
-        or isinstance(error, TimeCollision | FineTimestamp)
-        # A row without a granted tag names no other device. It may have the tag under an earlier name.
-        or (error.message.startswith(DEVICE_DENIED) and " IS NULL" not in error.message)
+    """Return whether a write was rejected, but may succeed later with the same names and time.
+
+    The hopeless cases are listed, and not the repairable ones, so that a new kind of error loses nothing.
+    """
+    is_malformed = error.code in (Status.SQL_PARSE_ERROR, Status.ILLEGAL_PARAMETER, Status.PATH_ILLEGAL) or (
+        error.code is Status.EXECUTE_STATEMENT_ERROR and error.detailed_code == TableStatus.ILLEGAL_NAME
     )
+    has_unusable_time = error.code is Status.OUT_OF_TTL or isinstance(error, TimeCollision | FineTimestamp)
+    return is_settled(error) and not (is_malformed or has_unusable_time or isinstance(error, OtherDevice))
 
 
 def row_key(row: KeptRow, attributes: Collection[str] = ()) -> Hashable:
@@ -113,6 +105,8 @@ class ValueRetry:
 
 def _is_worth_splitting(row: KeptRow, error: CallerError) -> bool:
     if exceeds_limit(error) and not is_account_limit(error):  # its values would use up the table's remaining columns
+        return False
+    if error.message.startswith(DEVICE_DENIED):
         return False
     return is_repairable(error) and 1 < len(row.values) <= SPLIT_VALUES_MAX
 

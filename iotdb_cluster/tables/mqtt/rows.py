@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import structs
 
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import RowBlock
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
@@ -22,12 +23,12 @@ from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.column_origins import ORIGIN_PREFIX, origin_of
 from iotdb_cluster.tables.column_quota import ACCOUNT_COLUMNS_MAX, ColumnQuota, account_origin
-from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.errors import OtherDevice, TimeCollision, semantic_error
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
-from iotdb_cluster.tables.layout import attribute_key, device_of_tags
+from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds
-from iotdb_cluster.tables.mqtt.payloads import Record, RuleMismatch, invalid_payload, read_records, rule_mismatch
-from iotdb_cluster.tables.mqtt.repairs import is_repairable
+from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records, rule_mismatch, storable_records
+from iotdb_cluster.tables.mqtt.repairs import is_repairable, is_settled
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, fits_some_unit, read_time_ns
 from iotdb_cluster.tables.mqtt.values import KINDS, exact_kind, to_text
 from iotdb_cluster.tables.senders import ANY_SENDER, Sender
@@ -48,11 +49,15 @@ _COLLISION = "the row would overwrite another one whose time differs only below 
 
 
 class ReadContext(NamedTuple):
-    """The current time, a function that returns the time zone of a name, and the unit of stored times."""
+    """The current time, a function that returns the time zone of a name, and the unit of stored times.
+
+    `holds_records` is the feature flag `held_records`.
+    """
 
     now_ns: int
     zone_named: Callable[[str], tzinfo]
     unit_ns: int
+    holds_records: bool = True
 
 
 class MessageRow(msgspec.Struct, gc=False):
@@ -84,8 +89,9 @@ class MessageRows:
     rejects the values that need a new column. `without_values` says why a message has nothing to store, by its
     number, and `size_bytes` estimates the memory of the rows with their messages.
 
-    `unstored` has the repairable values by message and record, `mismatches` the errors of the records that do not
-    match their rule, and `faults` each message's first error of another kind.
+    `unstored` has the repairable values by message and record. `mismatches` has the errors of the records that only
+    another rule could store, among them the `collisions` with other rows. `faults` has each message's first error for
+    a part that is dropped.
     The writer adds the rows that it has sent to `timed`, and reports those that have `failed`.
 
     A row outside the `granted` devices is rejected before it can add a column or be compared with another sender's.
@@ -108,6 +114,7 @@ class MessageRows:
         self.without_values: dict[int, str] = {}
         self.unstored: dict[tuple[int, int], UnstoredPart] = {}
         self.mismatches: dict[int, dict[int, CallerError]] = {}
+        self.collisions: dict[int, dict[int, CallerError]] = {}
         self.faults: dict[int, CallerError] = {}
         self.timed: list[tuple[MessageRow, int, int]] = []
         self.failed: set[tuple[int, int]] = set()
@@ -123,19 +130,31 @@ class MessageRows:
             try:
                 self._add_message(number, message)
             except CallerError as error:
-                self.reject(number, error)
+                if storable_records(message.payload):
+                    self._set_aside(number, 0, error)
+                else:
+                    self._drop(number, error)
 
-    def reject(self, message: int, error: CallerError) -> None:
-        """Record that a part of a message is dropped through the fault of its sender."""
+    def _drop(self, message: int, error: CallerError) -> None:
+        """Record that a part of a message is not kept."""
         self.errors[message] = self.errors[message] or error.with_traceback(None)
         self.faults.setdefault(message, error)
 
-    def reject_row(self, row: MessageRow, error: CallerError) -> None:
-        """Drop a row with its repairable values, which a replay could otherwise add to another row."""
-        part = self.unstored.pop((row.message, row.record), None)
-        if part is not None and self.errors[row.message] is part.cause:
-            self.errors[row.message] = None
-        self.reject(row.message, error)
+    def _set_aside(self, message: int, record: int, error: CallerError, *, may_keep: bool = True) -> None:
+        """Keep a whole record for another rule. A replay must not add its repairable values to another row."""
+        part = self.unstored.pop((message, record), None)
+        if part is not None and self.errors[message] is part.cause:
+            self.errors[message] = None
+        if may_keep and is_settled(error) and not isinstance(error, OtherDevice):
+            self.mismatches.setdefault(message, {})[record] = error.with_traceback(None)
+            self.errors[message] = self.errors[message] or error
+        else:
+            self._drop(message, error)
+
+    def collide(self, row: MessageRow, error: CallerError) -> None:
+        """Record that a row is not written because it would overwrite another one."""
+        self.collisions.setdefault(row.message, {})[row.record] = error
+        self._set_aside(row.message, row.record, error, may_keep=self._context.holds_records)
 
     def fail(self, row: MessageRow, error: CallerError) -> None:
         """Record that the write of a row has failed."""
@@ -144,8 +163,10 @@ class MessageRows:
         self._leave_out(row, row.layout.positions, error)
 
     def _leave_out(self, row: MessageRow, positions: Collection[int], error: CallerError) -> None:
-        if not is_repairable(error):
-            self.reject_row(row, error)
+        if isinstance(error, TimeCollision):
+            self.collide(row, error)
+        elif not is_repairable(error):
+            self._set_aside(row.message, row.record, error)
         elif positions:
             self.errors[row.message] = self.errors[row.message] or error.with_traceback(None)
             part = self.unstored.setdefault((row.message, row.record), UnstoredPart(row, set(), error))
@@ -170,11 +191,8 @@ class MessageRows:
                 self._add_row(self._read_row(number, index, message, record, levels, field_level, zone))
             except NoValues as reason:
                 no_values = str(reason)
-            except RuleMismatch as error:
-                self.mismatches.setdefault(number, {})[index] = error.with_traceback(None)
-                self.errors[number] = self.errors[number] or error
             except CallerError as error:
-                self.reject(number, error)
+                self._set_aside(number, index, error)
         if no_values and len(self.rows) == earlier_rows and self.errors[number] is None:
             self.without_values[number] = no_values
 
@@ -225,6 +243,8 @@ class MessageRows:
             row.time_ns = kept.time * self._context.unit_ns + kept.remainder
         elif layout.time_position is not None:
             row.time_ns = self._time_ns(values[layout.time_position], rule, zone)
+        for position, reason in layout.misspelled.items():
+            self._leave_out(row, [position], semantic_error(reason))
 
         while True:
             try:
@@ -256,7 +276,9 @@ class MessageRows:
         if layout.diversion:
             row.source.diversion = layout.diversion
         if layout.error is not None:
-            self.reject(row.message, layout.error)
+            if not layout.positions and not layout.misfits:
+                raise layout.error.with_traceback(None)
+            self._drop(row.message, layout.error)
         if layout.missing:
             self._request_columns(row)
         if layout.is_storable:
@@ -294,11 +316,8 @@ class MessageRows:
         """Raise CallerError for a row that the sender could not write even if the table had its columns."""
         sender = self._sender
         if self.table is None and sender.limited_account:
-            tested = Table(layout.rule.database, layout.rule.table, tuple(sender.tested_tags({}).values()))
             tags = {name: to_text(values[position]) for name, position in layout.identity}
-            device = device_of_tags(tested.storage_path, [tags.get(tag.name) for tag in tested.tags])
-            if not (granted := sender.devices_in(tested)).has(device):
-                raise granted.rejection(tested, [device])
+            sender.require_device(ObjectName(layout.rule.database, layout.rule.table), {}, tags)
         if time_ns is not None and sender.latest_ms is not None and time_ns // 1_000_000 > sender.latest_ms:
             raise future_time_error()
 
@@ -375,7 +394,7 @@ def assign_times(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -
         if remainders.setdefault((row.device, time), remainder) == remainder:
             timed.append((row, time, remainder))
         else:
-            converted.reject_row(row, semantic_error(_COLLISION))
+            converted.collide(row, semantic_error(_COLLISION))
     if 2 < len(timed) == len(remainders):  # no row overwrites another, so they can be reordered into fewer blocks
         ranks: dict[object, int] = {}
         timed.sort(key=lambda item: ranks.setdefault(item[0].layout, len(ranks)))

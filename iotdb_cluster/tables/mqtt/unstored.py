@@ -32,7 +32,7 @@ def with_unstored_values(
     causes: dict[int, CallerError] = {}
     last_arrival = 0
     for key, (row, positions, cause) in sorted(converted.unstored.items()):
-        labels = {name: (to_text(row.values[position]) or b"").decode() for name, position in row.layout.identity}
+        labels = labels_of(row)
         if row.time_ns is not None:
             times[key] = divmod(row.time_ns, unit_ns)
         elif key not in times:
@@ -53,13 +53,22 @@ def with_unstored_values(
     return RuleOutcomes(errors, last_arrival)
 
 
+def labels_of(row: MessageRow) -> dict[str, str]:
+    """Return the tags of a row by name."""
+    return {name: (to_text(row.values[position]) or b"").decode() for name, position in row.layout.identity}
+
+
 def _provisional_device(row: MessageRow, labels: dict[str, str]) -> str:
     """Return a name for the device of a row whose table or tags do not exist yet."""
     return repr((row.layout.rule.database, row.layout.rule.table, sorted(labels.values())))
 
 
-def remove_stored_values(converted: MessageRows) -> None:
-    """Remove the values that a replay has stored from the `kept` rows of their messages."""
+def record_progress(messages: Sequence[RuleMessage], converted: MessageRows) -> None:
+    """Remove the values that a replay has stored from the `kept` rows of their messages, and mark the collisions."""
+    for number, records in converted.collisions.items():
+        if (kept := messages[number].kept) is not None:
+            for record in records.keys() & converted.mismatches.get(number, {}).keys():
+                kept[record] = structs.replace(kept[record], source=messages[number].rule.row_identity)
     for row, _, _ in converted.timed:
         if (kept := row.source.kept) is not None and (row.message, row.record) not in converted.failed:
             earlier = kept.pop(row.record)

@@ -65,16 +65,22 @@ class Fleet:
         else:
             self.sql(f"GRANT INSERT ON {self.table} WHERE unit = '{self.name}' TO USER {user}")
 
+    def limit_to_own_device(self, scope: str = "") -> None:
+        """Replace the account's grant with one on its own device at the site `north`."""
+        self.sql(f"REVOKE INSERT ON {self.table} FROM USER {self.name}")
+        condition = "site = 'north' AND unit = current_user"
+        self.sql(f"GRANT INSERT ON {scope or self.table} WHERE {condition} TO USER {self.name}")
+
     def add_field(self, field: str, kind: str = "DOUBLE") -> None:
         if self.form == "tree":
             self.sql(f"CREATE TIMESERIES root.{self.name}.d.{field} {kind}")
         else:
             self.sql(f"ALTER TABLE {self.table} ADD COLUMN {field} {kind}")
 
-    def message(self, *readings: dict[str, Any], unit: str = "") -> Message:
+    def message(self, *readings: dict[str, Any], site: str = "north", unit: str = "") -> Message:
         """Encode readings, whose key `t` is the offset of the time."""
         unit = unit or self.name
-        topic = f"{self.name}/north/{unit}"
+        topic = f"{self.name}/{site}/{unit}"
         rows = [(T0 + each.get("t", 0), {key: each[key] for key in each if key != "t"}) for each in readings]
         if self.form == "rule":
             return topic, json.dumps([values | ({"ts": time} if self._is_timed else {}) for time, values in rows])
@@ -89,7 +95,7 @@ class Fleet:
         lines = []
         for time, values in rows:
             fields = ",".join(f"{key}={json.dumps(value, ensure_ascii=False)}" for key, value in values.items())
-            lines.append(f"rooms,site=north,unit={unit} {fields}" + (f" {time}" if self._is_timed else ""))
+            lines.append(f"rooms,site={site},unit={unit} {fields}" + (f" {time}" if self._is_timed else ""))
         return topic, "\n".join(lines)
 
     async def deliver(self, *messages: Message, user: str = "", node: int = 1, is_bridge: bool = False) -> list[str]:

@@ -33,8 +33,7 @@ def test_a_dropped_rule_loses_no_reading(trial: Trial, is_timed: bool) -> None:
 def test_the_devices_of_a_list_share_its_time_of_arrival(trial: Trial) -> None:
     fleet = Fleet(trial, "lines")
     payload = json.dumps({"items": [{"id": "x", "v": 1.5}, {"id": "y", "v": 2.5}]})
-    tree_row = json.dumps({"device": "root.d.d", "timestamp": 1, "measurements": ["v"], "values": [1]})
-    messages = [(f"{fleet.name}/north", each) for each in (payload, "{", tree_row.replace("[1]", "[]"))]
+    messages = [(f"{fleet.name}/north", each) for each in (payload, "{", "{}")]
     assert fleet.send(*messages, user="root") == ["kept", "dropped", "dropped"]
     create_rule(fleet, "WITH (list='items', tags='items.id')", "{site}")
     assert fleet.replay() == (1, 0, 0)

@@ -54,7 +54,7 @@ def test_firmware_may_move_its_readings_into_a_list(trial: Trial) -> None:
     fleet = Fleet(trial, "rule")
     topic, items = fleet.message({"a": 0.5}, {"t": 1, "a": 1.5})
     assert fleet.send((topic, json.dumps({"log": json.loads(items)}))) == ["kept"]
-    set_rule(fleet, "list='log', fields='log'")
+    set_rule(fleet, "time='ts', list='log', fields='log'")
     assert fleet.replay() == (0, 1, 0)
     set_rule(fleet, "time='log.ts', fields='log'")
     assert fleet.replay() == (1, 0, 0)
@@ -106,8 +106,11 @@ def test_the_records_of_a_batch_that_do_not_match_wait_by_themselves(trial: Tria
     assert fleet.replay() == (0, 1, 0)
     assert "divides" in fleet.waiting()[0][1]
     set_rule(fleet, "time='log.at', fields='log'")
-    assert fleet.replay() == (1, 0, 0)
+    assert fleet.replay() == (0, 1, 0)
     assert fleet.rows("time, a, b") == [(T0 + 1, 1.5, None)]
+    set_rule(fleet, "list='log', fields='log.a'")
+    assert fleet.replay() == (1, 0, 0)
+    assert set(fleet.rows("a")) == {(1.5,), (7.5,)}
 
 
 def test_a_mismatch_does_not_acknowledge_a_batch_whose_write_has_failed(trial: Trial) -> None:

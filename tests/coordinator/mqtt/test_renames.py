@@ -21,7 +21,7 @@ def test_writers_follow_renamed_tags(trial: Trial, form: str) -> None:
     rename(fleet, "unit", "machine")
     assert fleet.publish({"t": 1, "a": 1.5}, {"t": 2, "a": 2.5, "c": 1.5}) == ["stored", "kept"]
     assert fleet.publish({"t": 3, "a": 3.5, "b": 1.5}, user="root") == ["stored"]
-    assert fleet.send(fleet.message({"a": 9.5}, unit="other")) == ["dropped"]
+    assert fleet.send(fleet.message({"a": 9.5}, unit="other")) == ["kept"]
     assert fleet.rows("town, machine, a") == [("north", fleet.name, offset + 0.5) for offset in range(4)]
     table = trial.state().tables.get(fleet.name, "rooms")
     assert len(table.tags) == 2

@@ -183,8 +183,9 @@ def test_a_replay_has_the_current_privileges_of_the_same_account(trial: Trial, f
 @pytest.mark.parametrize("form", TABLE_FORMATS)
 def test_the_faults_of_a_sender_are_not_kept(trial: Trial, form: str) -> None:
     fleet = Fleet(trial, form)
+    fleet.limit_to_own_device()
     topic, payload = fleet.message({"a": 1.5})
-    faults = [(topic, payload.replace(str(T0), "true")), fleet.message({"a": "text", "b": 1.5}, unit="other")]
+    faults = [(topic, payload.replace(str(T0), "\x01")), fleet.message({"a": "text", "b": 1.5}, unit="other")]
     assert fleet.send(*faults) == ["dropped"] * 2
     fleet.sql(f"DROP TABLE {fleet.table}")
     assert fleet.send(*faults) == ["dropped"] * 2

@@ -32,13 +32,15 @@ def test_lines_wait_while_a_tag_has_the_earlier_name_of_another(trial: Trial) ->
 
 
 @pytest.mark.parametrize("form", FORMATS)
-def test_a_value_that_cannot_be_recorded_is_dropped_even_if_a_grant_is_missing(trial: Trial, form: str) -> None:
+def test_a_value_that_cannot_be_recorded_blocks_nothing_if_a_grant_is_missing(trial: Trial, form: str) -> None:
     fleet, other = Fleet(trial, form), Fleet(trial, form)
     topic, payload = fleet.message({"a": "text"})
     payloads = [payload.replace(str(T0), sign + "9" * 19) for sign in ("", "-")]
+    fates = ["dropped" if form == "tree" else "kept"] * 2  # a rule can do without the time
     if form != "lines":
         payloads.append(payload.replace("text", r"\ud800"))
-    assert set(fleet.send(*((topic, each) for each in payloads), user=other.name)) == {"dropped"}
+        fates.append("dropped")
+    assert fleet.send(*((topic, each) for each in payloads), user=other.name) == fates
 
 
 @pytest.mark.parametrize("form", FORMATS)
@@ -68,7 +70,7 @@ def test_a_collision_in_a_kept_message_is_still_reported_after_the_replay(trial:
     assert fleet.send((topic, payload)) == ["kept"]
     fleet.add_field("b")
     fleet.add_field("c")
-    assert fleet.replay() == (1, 0, 0)
+    assert fleet.replay() == (1, 1, 0)
     assert fleet.rows("a, b, c") == [(1.5, 1.5, None)]
     (error,) = [row[5] for row in fleet.sql("SHOW MQTT REJECTIONS") if row[0] == topic]
     assert "the same time and tags" in error

@@ -140,9 +140,9 @@ def test_doctor_and_show_report_what_was_dropped(target: Target) -> None:
         return [(row["rule"], row["messages"], row["sample"]) for row in rows if row["topic"] == "lab/a"]
 
     with closing(Link(target.mqtt_port, connect())) as link:
-        for payload in b"\xff", b"high":
+        for payload in b"\xff", b"[high":
             link.exchange(publish(1, payload, topic="lab/a"))
-        assert rejections() == [(None, 2, "high")]
+        assert rejections() == [(None, 2, "[high")]
         assert findings("2 MQTT messages rejected on the topic 'lab/a'") == [True]
         target.run("CREATE MQTT RULE lab TOPIC 'lab/{id}' INTO lab.t")  # in a session of the tree
         assert (rejections(), findings("lab/a")) == ([], [False])
