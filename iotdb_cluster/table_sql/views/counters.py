@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -184,7 +184,7 @@ def with_previous_readings(
 ) -> BoundQuery:
     """Let the counters of a view's query see each device's last readings before the time range of an execution.
 
-    If it `reads_frozen`, these include the readings that the view has kept, as system tables. Its results gain
+    If it `reads_frozen`, these include the readings that the view has kept, as a system table. Its results gain
     `HIDDEN_COLUMNS`. Raises CallerError if WHERE could exclude those readings.
     """
     plan = query.plan
@@ -250,7 +250,7 @@ def _readings(
     table: Table,
     columns: Mapping[str, TableColumn],
     searches: Sequence[tuple[str, Lookback | None]],
-    frozen_counters: Iterable[str],
+    frozen_counters: Collection[str],
     is_in_range: str,
 ) -> PlanNode:
     """Return the rows in the range and each counter's last readings before it, with the names of `columns`."""
@@ -258,7 +258,8 @@ def _readings(
     rows: PlanNode = TableRead(scan)
     values[is_in_range] = constant(True, BOOLEAN)
     branches = [_last_readings(workspace, table, columns, *search) for search in searches]
-    branches += [_frozen_readings(workspace, table, columns, counter) for counter in frozen_counters]
+    if frozen_counters:
+        branches.append(_frozen_readings(workspace, table, columns, frozen_counters))
     for earlier, earlier_values in branches:
         earlier_values[is_in_range] = constant(False, BOOLEAN)
         names = {name: name if earlier is branches[-1][0] else workspace.names.new() for name in values}
@@ -295,10 +296,10 @@ def _last_readings(
 
 
 def _frozen_readings(
-    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn], counter: str
+    workspace: Workspace, table: Table, columns: Mapping[str, TableColumn], counters: Collection[str]
 ) -> tuple[PlanNode, dict[str, SqlValue]]:
-    """Return each device's last readings of a counter in frozen windows, and their value for each of `columns`."""
-    kept = Table(INFORMATION_SCHEMA, table.name, (table.time, *table.tags, columns[counter]))
+    """Return each device's last readings of some counters in frozen windows, and their value for each of `columns`."""
+    kept = Table(INFORMATION_SCHEMA, table.name, (table.time, *table.tags, *map(columns.__getitem__, counters)))
     scan, stored = _new_scan(workspace, kept, {name: each for name, each in columns.items() if each in kept.columns})
     return TableRead(scan), {name: stored.get(name) or widen(NULL, each.type) for name, each in columns.items()}
 

@@ -26,7 +26,7 @@ from iotdb_cluster.table_sql.plan.held_spans import Method, Track
 from iotdb_cluster.table_sql.views.analysis import RollupPlan
 from iotdb_cluster.table_sql.views.counters import ViewCounter
 from iotdb_cluster.table_sql.views.differences import RowDifferences, compare_rows, keep_frozen_rows
-from iotdb_cluster.tables.arrays import are_identical, from_arrow, integer_array, to_arrow, to_int64
+from iotdb_cluster.tables.arrays import ARROW_TYPES, are_identical, from_arrow, integer_array, to_arrow, to_int64
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
 from iotdb_cluster.tables.layout import field_series
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, RowScan, TableReader, label_groups
@@ -113,17 +113,19 @@ class LastReadings:
     # --- frozen windows -----------------------------------------------------------------------------------------------
 
     def frozen_rows(self, reader: TableReader, rows: Table, cutoffs: Cutoffs) -> Steps[pa.Table]:
-        """Return each device's last frozen readings of one field. `rows` has the time, all tags and that field."""
+        """Return a row for each last frozen reading. `rows` has the source's time, its tags and the counters."""
         devices = yield from _devices(reader, self.table)
         bounds = self._bounds(devices, cutoffs)
+        nulls = {field.id: pa.nulls(len(devices), ARROW_TYPES[field.type]) for field in rows.fields}
         parts = []
-        for counter in (each for each in self._counters if each.counter.field.id == rows.fields[0].id):
+        for counter in self._counters:
             _, readings = yield from self._kept(reader, devices, counter, bounds)
             found = np.flatnonzero(readings.values.mask())
             tags = [devices.labels[tag.name].take(integer_array(found)) for tag in self.table.tags]
             times = integer_array(readings.times[found], ClientType.TIMESTAMP)
-            values = to_arrow(readings.values[found], counter.value.type)
-            parts.append(pa.Table.from_arrays([times, *tags, values], list(rows.by_name)))
+            fields = {field_id: array.slice(0, len(found)) for field_id, array in nulls.items()}
+            fields[counter.counter.field.id] = to_arrow(readings.values[found], counter.value.type)
+            parts.append(pa.Table.from_arrays([times, *tags, *fields.values()], list(rows.by_name)))
         return pa.concat_tables(parts)
 
     def frozen_differences(

@@ -88,6 +88,35 @@ def test_devices_of_the_tree_keep_their_readings_under_their_own_ttls(trial: Tri
     assert refreshed(sql)[2:] == [(now - 5 * HOUR, "a", 10), (now, "a", 30), (now, "b", 40)]
 
 
+@pytest.mark.parametrize(
+    "query",
+    [
+        "date_bin(1h, time), sum(counter_diff(kw)) AS e FROM {} WHERE meter = 'a' GROUP BY 1",
+        "date_bin(7m, time, 5), upper(meter) AS m, sum(counter_diff(kw)) AS e FROM {} WHERE meter <> 'a' GROUP BY 1, 2",
+        "max(counter_diff(kw, tolerance => 1)) AS t, note, date_trunc('month', time, 'Asia/Kolkata') AS start, "
+        "sum(counter_diff(kw)) FILTER (WHERE kw > 0) AS e FROM {} m WHERE m.model IN ('M', 'N') GROUP BY ALL",
+        "date_bin(1h, time), meter, "
+        + "".join(f"sum(counter_diff(n{i})) AS e{i}, " for i in range(3))
+        + "count(*) AS n "
+        "FROM {} GROUP BY 1, 2",
+    ],
+    ids=["one meter", "expression", "two forms", "several fields"],
+)
+def test_purged_view_equals_the_query_of_all_rows(sql: SqlSession, query: str) -> None:
+    def write(*rows: tuple[object, ...]) -> None:
+        for table in ("purged", "whole"):
+            sql(f"INSERT INTO {table} VALUES {', '.join(map(repr, rows))}")
+
+    for table in ("purged", "whole"):
+        sql(f"CREATE TABLE {table} (meter TAG, model ATTRIBUTE, note STRING, kw FLOAT, n0 INT32, n1 INT64, n2 DOUBLE)")
+    write((9, "a", "M", "x", 1.1, 1, 2**60, 1), (9, "b", "N", "y", 5, 2, 2, 2), (10, "a", "M", "x", 0, 2, 2**60 + 1, 3))
+    sql(f"CREATE MATERIALIZED VIEW hourly AS SELECT {query.format('purged')}")
+    sql(f"ALTER MATERIALIZED VIEW hourly FREEZE BEFORE {WEEK}")
+    sql("DELETE FROM purged")
+    write((9 * WEEK, "a", "M", "y", 7.3, 5, 2**60 + 4, 9), (9 * WEEK, "b", "N", "y", 6, 3, 4, 5))
+    assert sorted(refreshed(sql), key=repr) == sorted(sql(f"SELECT {query.format('whole')}"), key=repr)
+
+
 def test_readings_survive_changes_of_definitions_and_end_with_the_counter(trial: Trial, sql: SqlSession) -> None:
     sql("CREATE TABLE pulses (meter TAG, n INT32)")
     create = "CREATE OR REPLACE MATERIALIZED VIEW {} AS SELECT date_bin(1h, time), sum({}) AS e FROM pulses GROUP BY 1"
