@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Sequence
 
+from iotdb_cluster.common.processor import require_instructions
 from iotdb_cluster.server import signals
 from iotdb_cluster.server.command_names import has_help_option, name_of, own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE
@@ -38,6 +39,7 @@ def node(argv: Sequence[str]) -> int:
     if has_help_option(argv):
         print(usage())
         return DONE
+    require_instructions()  # a supervisor does not import the libraries that its nodes need
     signals.block()
     if "MALLOC_ARENA_MAX" not in os.environ:
         with contextlib.suppress(AttributeError):  # the C library is not glibc

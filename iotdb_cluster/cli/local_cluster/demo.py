@@ -24,6 +24,7 @@ from iotdb_cluster.cli.client.connection import (
 from iotdb_cluster.cli.local_cluster import demo_data
 from iotdb_cluster.cli.local_cluster.loopback import PORT_OFFSET_RANGE, LoopbackCluster, LoopbackNode
 from iotdb_cluster.cli.shell.shell import PROMPT, Shell
+from iotdb_cluster.common.processor import require_instructions
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.exit_codes import REFUSED, TERMINATED, UNREACHABLE, CommandFailed
@@ -57,6 +58,7 @@ def demo(data: Path, port_offset: int | None) -> None:
 
     The node keeps running until you stop it. Running the demo again reuses the node and adds the latest readings.
     """
+    require_instructions()
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(TERMINATED))  # lets a start in progress stop its node
     with _lock_directory(data):
         cluster = LoopbackCluster(data)
