@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import sys
-from functools import cache
 
 EXIT_CODE = 3  # the systemd unit does not restart a node after this code
 SKIP_VARIABLE = "IOTDB_SKIP_PROCESSOR_CHECK"  # for libraries that were built from source
@@ -36,7 +35,6 @@ def require_instructions(flag: str = "avx2") -> None:
     raise SystemExit(EXIT_CODE)
 
 
-@cache
 def _is_lacking(flag: str) -> bool:
     # An emulator may show the description of its host, and not every C library reports CPUID.
     return os.uname().machine == "x86_64" and (_description_lacks(flag) or _cpuid_lacks(flag))

@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.coordinator.access.login_history import LoginHistory
 from iotdb_cluster.coordinator.access.logins import Logins
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.admin.activity import ClusterActivity
@@ -34,6 +35,7 @@ from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.statements import LinkStatements
 from iotdb_cluster.coordinator.mqtt.assembly import MqttComponents
 from iotdb_cluster.coordinator.mqtt.clients import MqttClients
+from iotdb_cluster.coordinator.read.announced_addresses import serve_certificate_checks
 from iotdb_cluster.coordinator.read.fetch_metadata import MetadataFetcher
 from iotdb_cluster.coordinator.read.node_listings import NodeListings
 from iotdb_cluster.coordinator.read.queries import QueryExecutor
@@ -112,8 +114,7 @@ class Coordinator:
 
         self.audit = audit = AuditLog(node.settings)
         mqtt_clients = MqttClients(node)
-        self.logins = Logins(node, audit, mqtt_clients.forget_user)
-        self._accounts = AccountStatements(node, self.logins.hashing, self._kept_warning)
+        self._create_account_services(mqtt_clients, maintenance)
 
         executors = (ClusterMaintenance(node), privileges, self._accounts, administration)
         scheduler = JobScheduler(node)
@@ -147,7 +148,16 @@ class Coordinator:
         self.port = ClientPort(node, calls, audit)
         self.listings = NodeListings(node, self.port.service.idle_times, self.backends.activities)
         ReceiptExpiry(node)
-        self.loops = [scheduler.run, *mqtt_clients.loops]
+        serve_certificate_checks(node)
+        self.loops = [scheduler.run, self._login_history.run, *mqtt_clients.loops]
+
+    def _create_account_services(self, mqtt_clients: MqttClients, maintenance: Maintenance) -> None:
+        """Create the components that check logins and change accounts."""
+        node = self._node
+        self._login_history = history = LoginHistory(node)
+        self.logins: Logins = Logins(node, self.audit, mqtt_clients.forget_user, history)
+        self._accounts: AccountStatements = AccountStatements(node, self.logins.hashing, self._kept_warning)
+        self._secrets = SecretStatements(node, self._accounts, history, maintenance.links, self.privileges, self.audit)
 
     def _table_executors(
         self,
@@ -201,7 +211,7 @@ class Coordinator:
             kept_messages=self.mqtt.kept_statements,
             influx=InfluxStatements(node, self.privileges, self.audit),
             links=LinkStatements(node, self.queries, self.privileges, self.audit),
-            secrets=SecretStatements(node, self._accounts, self.logins, self.privileges, self.audit),
+            secrets=self._secrets,
         )
 
     async def postgres_writer(self) -> PostgresWriter:

@@ -53,6 +53,8 @@ class Features(NamedTuple):
     limited_senders: bool  # a sender with grants by tag shares the tables that it claims, and has a quota of columns
     kept_readings: bool  # a view with counters has a table of last readings, and records the rows that have stalled
     held_records: bool  # a kept MQTT message can have both read and unread records, and marks those that collide
+    login_history: bool  # a node remembers logins across restarts, and reports which ones the cluster may lack
+    certified_hosts: bool  # a node reports whether its certificate for clients lists its host
 
 
 FEATURE_LEVELS: Final = {
@@ -75,6 +77,8 @@ FEATURE_LEVELS: Final = {
     "limited_senders": 10,
     "kept_readings": 11,
     "held_records": 11,
+    "login_history": 11,
+    "certified_hosts": 11,
 }
 
 

@@ -29,8 +29,8 @@ class UserAccount:
     is_administrator: bool = False
     is_dropped: bool = False
     password_drops: int = 0  # how often this node has seen DROP PASSWORD take effect
-    # The time of the last login on this node with each secret that is still valid, by hash; "" is for the password.
-    last_logins_ms: dict[str, int] = field(default_factory=dict, repr=False)
+    # The hashes of the secrets that were used on this node and are still valid; "" is for the password.
+    used_credentials: set[str] = field(default_factory=set, repr=False)
     watchers: dict[Callable[[], object], None] = field(default_factory=dict)
 
     def notify(self) -> None:
@@ -55,7 +55,7 @@ class Credential:
         if account.is_dropped:
             return False
         if self.secret_hash:
-            return self.secret_hash in account.last_logins_ms
+            return self.secret_hash in account.used_credentials
         return self.password_drops == account.password_drops
 
     def knows_password(self, hashed: str) -> bool:

@@ -34,11 +34,17 @@ MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
 
 @dataclass(slots=True)
 class ClientRoute:
-    """The two ends of a client's connection, as the node sees them. `origin` is None until it has been looked up."""
+    """The two ends of a client's connection, as the node sees them. `origin` is None until it has been looked up.
+
+    For a TLS connection, `certified` says whether each node's certificate lists its host, as of `certified_ms`.
+    """
 
     peer: HostPort
     local: HostPort
     origin: Origin | None = None
+    is_encrypted: bool = False
+    certified: Mapping[int, bool] | None = None
+    certified_ms: float = 0.0
 
 
 @dataclass(eq=False, slots=True)

@@ -7,22 +7,38 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from ipaddress import ip_address
 
 _BEGIN = re.compile(rb"^-----BEGIN (?:TRUSTED |X509 )?CERTIFICATE-----", re.MULTILINE)
 _BODY = re.compile(rb"([A-Za-z0-9+/=\s]*)-----END [A-Z0-9 ]+-----")
 _VERSION_TAG = 0xA0
+_EXTENSIONS_TAG = 0xA3
+_DNS_NAME_TAG = 0x82
+_IP_ADDRESS_TAG = 0x87
 _UTC_TIME_TAG = 0x17
 _BMP_STRING_TAG = 0x1E
 _COMMON_NAME = b"\x55\x04\x03"  # the object identifier 2.5.4.3
+_ALTERNATIVE_NAMES = b"\x55\x1d\x11"  # 2.5.29.17
 
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """The common name of a certificate, which may be empty, and its validity period in seconds since the epoch."""
+    """The common name of a certificate, which may be empty, and its validity period in seconds since the epoch.
+
+    `hosts` are its subject's alternative names: DNS names in lower case, and IP addresses in packed form.
+    """
 
     name: str
     valid_from_s: int
     expires_s: int
+    hosts: frozenset[str | bytes] = frozenset()
+
+    def lists_host(self, host: str) -> bool:
+        """Return whether every client accepts this certificate for a host. Only exact alternative names count."""
+        try:
+            return ip_address(host).packed in self.hosts
+        except ValueError:
+            return host.lower() in self.hosts
 
 
 def parse_certificates(pem: bytes) -> list[Certificate]:
@@ -52,7 +68,18 @@ def _parse(der: bytes) -> Certificate:
         content for tag, content in _elements(signed_part) if tag != _VERSION_TAG
     )
     valid_from_s, expires_s = (_parse_time(tag, content) for tag, content in _elements(validity))
-    return Certificate(_common_name(subject), valid_from_s, expires_s)
+    return Certificate(_common_name(subject), valid_from_s, expires_s, frozenset(_hosts(signed_part)))
+
+
+def _hosts(signed_part: bytes) -> Iterator[str | bytes]:
+    lists = (_contents(content)[0] for tag, content in _elements(signed_part) if tag == _EXTENSIONS_TAG)
+    for extension in _contents(next(lists, b"")):
+        identifier, *_is_critical, value = _contents(extension)
+        for tag, name in _elements(_contents(value)[0]) if identifier == _ALTERNATIVE_NAMES else ():
+            if tag == _IP_ADDRESS_TAG:
+                yield name
+            elif tag == _DNS_NAME_TAG:
+                yield name.decode("ascii", errors="replace").lower()
 
 
 def _common_name(subject: bytes) -> str:

@@ -4,7 +4,6 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -27,12 +26,10 @@ finally:
 
 
 @pytest.fixture
-def description(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def description(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(processor, "CPU_DESCRIPTION", str(tmp_path / "cpuinfo"))
     monkeypatch.delenv(processor.SKIP_VARIABLE, raising=False)
-    processor._is_lacking.cache_clear()
-    yield tmp_path / "cpuinfo"
-    processor._is_lacking.cache_clear()
+    return tmp_path / "cpuinfo"
 
 
 def run(directory: Path, command: str) -> subprocess.CompletedProcess[str]:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import random
-import time
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import contextmanager
 from itertools import pairwise
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -26,18 +28,24 @@ def bucket() -> Iterator[MemoryS3]:
         yield server
 
 
+@contextmanager
+def scripted_store(put_object: Callable[..., None]) -> Iterator[s3.S3Store]:
+    """Yield a store that calls a function in place of each upload."""
+    client = SimpleNamespace(put_object=put_object, meta=SimpleNamespace(endpoint_url=""))
+    with patch("boto3.Session.client", return_value=client):
+        yield s3.S3Store(BUCKET, "", 480, print)
+
+
 def put_concurrently(store: s3.S3Store, objects: dict[str, bytes]) -> None:
     with ThreadPoolExecutor(len(objects)) as pool:
         list(pool.map(store.put, [""] * len(objects), objects, objects.values()))
 
 
 @pytest.mark.slow
-def test_uploads_that_time_out_together_succeed_one_at_a_time_until_the_connection_is_fast(bucket: MemoryS3) -> None:
+def test_uploads_that_time_out_together_succeed_one_at_a_time(bucket: MemoryS3) -> None:
     objects = {name: random.Random(name).randbytes(OBJECT_BYTES) for name in "abcd"}
     bucket.bytes_per_s = OBJECT_BYTES / 0.5
-    with patch.multiple(
-        s3, CONNECT_TIMEOUT_S=0.2, READ_TIMEOUT_S=0.4, SLOW_TIMEOUT_FACTOR=50, FAST_BYTES_MIN=OBJECT_BYTES
-    ):
+    with patch.multiple(s3, CONNECT_TIMEOUT_S=0.2, READ_TIMEOUT_S=0.4, SLOW_TIMEOUT_FACTOR=50):
         store = s3.S3Store(BUCKET, "", 10, print)
         put_concurrently(store, objects)
         assert bucket.objects == objects
@@ -45,27 +53,39 @@ def test_uploads_that_time_out_together_succeed_one_at_a_time_until_the_connecti
         last_attempts = sorted({key: (began_s, ended_s) for key, began_s, ended_s in sorted(bucket.uploads)}.values())
         assert all(earlier[1] <= later[0] for earlier, later in pairwise(last_attempts))
 
-        bucket.bytes_per_s = float("inf")
-        with patch.object(s3, "CONNECT_TIMEOUT_S", 60):
-            store.put("", "a", objects["a"])
-        with store._slow_turns.take():
-            store.put("", "b", objects["b"])
-
 
 @pytest.mark.usefixtures("bucket")
-def test_a_heartbeat_does_not_wait_for_a_slow_upload_and_a_waiting_upload_can_be_cancelled() -> None:
-    store = s3.S3Store(BUCKET, "", 10, print)
-    store._is_slow = True
+def test_only_large_uploads_wait_for_a_slow_one_and_only_until_they_are_cancelled_or_one_is_fast() -> None:
+    def put_object(**request: Any) -> None:
+        keys.append(request["Key"])
+        if keys == ["first"]:
+            raise ConnectionClosedError(endpoint_url="")
+        if request["Key"] == "first":
+            is_sending.set()
+            assert may_end.wait(30)
+        elif request["Key"].startswith("parallel"):
+            both_sending.wait(30)
+
+    keys: list[str] = []
+    is_sending = threading.Event()
+    may_end = threading.Event()
+    both_sending = threading.Barrier(2)
+    data = bytes(OBJECT_BYTES)
     work = Work()
-    with ThreadPoolExecutor(1) as pool, store._slow_turns.take():
-        store.put("heartbeats", "a", b"1")
-        waiting = pool.submit(work.run, store.put, "objects", "a", bytes(OBJECT_BYTES))
-        while len(store._slow_turns._queue) < 2:
-            time.sleep(0.01)
-        work.abandon()
-        assert isinstance(waiting.exception(30), Abandoned)
-    store.put("objects", "b", bytes(OBJECT_BYTES))
-    assert list(store.names("objects")) == ["b"]
+    with scripted_store(put_object) as store, ThreadPoolExecutor(2) as pool:
+        with patch.object(s3, "CONNECT_TIMEOUT_S", 0):  # any failure counts as a timeout, and no upload as fast
+            first = pool.submit(store.put, "", "first", data)
+            assert is_sending.wait(30)
+            waiting = pool.submit(work.run, store.put, "", "cancelled", data)
+            store.put("", "heartbeat", b"1")
+            assert not wait([waiting], 0.2).done
+            work.abandon()
+            assert isinstance(waiting.exception(30), Abandoned)
+            may_end.set()
+            first.result()
+        store.put("", "fast", bytes(s3.FAST_BYTES_MIN))
+        put_concurrently(store, {"parallel1": data, "parallel2": data})
+    assert keys[:4] == ["first", "first", "heartbeat", "fast"]
 
 
 @pytest.mark.usefixtures("bucket")
@@ -79,9 +99,11 @@ def test_the_time_of_a_long_transfer_is_not_counted_as_an_outage(attempt_s: int,
         raise ConnectionClosedError(endpoint_url="")
 
     times_s = [0.0]
-    store = s3.S3Store(BUCKET, "", 480, print)
-    store._client = store._slow_client = SimpleNamespace(put_object=fail)
     clock = SimpleNamespace(monotonic=lambda: times_s[-1], sleep=advance)
-    with patch.object(s3, "time", clock), pytest.raises(OSError, match="may be too slow"):
+    with (
+        scripted_store(fail) as store,
+        patch.object(s3, "time", clock),
+        pytest.raises(OSError, match="may be too slow"),
+    ):
         store.put("objects", "a", bytes(OBJECT_BYTES))
     assert times_s[-1] // attempt_s == attempts

@@ -8,7 +8,9 @@ from typing import Any, NamedTuple
 
 from iotdb_cluster.cli.accounts.secrets_file import SecretsFile
 from iotdb_cluster.cli.client.connection import ServerConnection
+from iotdb_cluster.common.login_gaps import LoginGap
 from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.secrets import SECRETS_PER_USER, fingerprint_of, hash_secret
 
 BATCH_USERS = 500
@@ -16,6 +18,14 @@ _INVALID = "the server does not accept the secret in the file. Check the host an
 _UNKNOWN = "there is no such account, or it has nothing to rotate. Use iotdb accounts create"
 _FULL = "there are already two secrets. Finish the previous rotation with iotdb accounts revoke"
 _IN_USE = "the last login used another secret or a password. Repeat this after the device has switched, or add --force"
+_SILENT = (
+    "node {} did not respond, and may know of a later login with another secret or a password. Repeat this when that "
+    "node is back, or add --force"
+)
+_UNSEEN = (
+    "no login with the secret in the file is known, and logins from before an upgrade, a restore or the loss of a node "
+    "are forgotten. Repeat this after the device has switched, or add --force"
+)
 _NEWER = "there is a newer secret than that in the file. Check --keep, or add --force to abandon the rotation"
 
 
@@ -33,6 +43,7 @@ class FleetAccounts:
 
     def __init__(self, connection: ServerConnection) -> None:
         self._connection = connection
+        self._gaps: dict[int, int] = {}  # the `until_ms` of each `LoginGap` that was reported, by its `silent_node`
         self.skipped = defaultdict[str, list[str]](list)
 
     def create(self, users: Sequence[str], role: str, file: SecretsFile) -> tuple[int, list[str]]:
@@ -64,8 +75,8 @@ class FleetAccounts:
                 self.skipped[_INVALID].append(user)
             elif not is_forced and kept is not listed[-1]:
                 self.skipped[_NEWER].append(user)
-            elif not is_forced and any((other.last_login or 0) > (kept.last_login or 0) for other in others):
-                self.skipped[_IN_USE].append(user)
+            elif not is_forced and (reason := self._reason_to_wait(kept, others)):
+                self.skipped[reason].append(user)
             else:
                 for other in others:
                     users_by_name[other.name].append(user)
@@ -75,6 +86,20 @@ class FleetAccounts:
         for name, users in users_by_name.items():
             self._run(f"DROP SECRET IF EXISTS {quote_name(name or '')} FOR USER", users)
         return sum(map(len, users_by_name.values())), len(with_password)
+
+    def _reason_to_wait(self, kept: ListedSecret, others: Sequence[ListedSecret]) -> str:
+        """Return why a device may still depend on one of its other credentials, or an empty string."""
+        if any((other.last_login or 0) > (kept.last_login or 0) for other in others):
+            return _IN_USE
+        for silent_node, until_ms in self._gaps.items():
+            until = until_ms * PER_MS[self._connection.properties.timestampPrecision]
+            if not any((other.created or 0) <= until for other in others):
+                continue
+            if silent_node and (kept.last_login or 0) <= until:
+                return _SILENT.format(silent_node)
+            if kept.last_login is None:
+                return _UNSEEN
+        return ""
 
     def _missing_from(self, file: SecretsFile, users: Sequence[str]) -> dict[str, list[ListedSecret]]:
         """Return the users that the file lacks with their credentials, after revoking those of an interrupted run."""
@@ -108,7 +133,11 @@ class FleetAccounts:
         rows: list[tuple[Any, ...]] = []
         for start in range(0, len(names), BATCH_USERS):
             result = self._connection.execute(f"{beginning} {', '.join(names[start : start + BATCH_USERS])} {ending}")
-            for page in () if isinstance(result, str) else result.pages():
+            if isinstance(result, str):
+                continue
+            for gap in filter(None, map(LoginGap.from_warning, result.warnings)):
+                self._gaps[gap.silent_node] = max(gap.until_ms, self._gaps.get(gap.silent_node, 0))
+            for page in result.pages():
                 rows += zip(*(column.cells.tolist() for column in page.columns), strict=True)
         return [[cell.decode() if isinstance(cell, bytes) else cell for cell in row] for row in rows]
 

@@ -93,6 +93,12 @@ class PeerLinks:
         now, key = self._node.driver.running_ms, (peer, channel)
         return now - min(self._outbound_ms.setdefault(key, now), self._inbound_ms.setdefault(key, now))
 
+    def unheard_ms(self, peer: int) -> float:
+        """Return the time since any contact with a peer, or 0 if that is unknown."""
+        keys = (peer, Channel.META), (peer, Channel.DATA)
+        contacts_ms = [times[key] for times in (self._outbound_ms, self._inbound_ms) for key in keys if key in times]
+        return self._node.driver.running_ms - max(contacts_ms) if contacts_ms else 0.0
+
     def is_cut(self, peer: int) -> bool:
         """Return whether a peer's meta or data port has been silent for `cut_ms`, in either direction."""
         return max(self.silent_ms(peer, Channel.DATA), self.silent_ms(peer, Channel.META)) > self.cut_ms

@@ -630,6 +630,13 @@ class TracingRequest(PeerMessage, frozen=True):
     on: bool
 
 
+class LoginCoverage(PeerMessage, frozen=True):
+    """The time before which a node knows logins to be forgotten, and how long it has not heard from each peer."""
+
+    forgotten_until_ms: int
+    unheard_ms: dict[int, int]
+
+
 class MetaIndex(PeerMessage, frozen=True):
     index: int
 
@@ -644,6 +651,9 @@ CONFIGURATION = PeerMethod("configuration", dict[str, Any], list[str])  # new va
 RELOAD = PeerMethod("reload", NoneType, str)
 # for each of these users, the time in ms of the last login by the hash of its secret, or ""; since level 10
 LAST_LOGINS = PeerMethod("last logins", list[str], list[dict[str, int]])
+LOGIN_COVERAGE = PeerMethod("login coverage", NoneType, LoginCoverage, needs=lambda features: features.login_history)
+# whether the node's certificate for clients lists the node's host
+HOST_IS_CERTIFIED = PeerMethod("host is certified", NoneType, bool, needs=lambda features: features.certified_hosts)
 CERTIFICATE_WARNINGS = PeerMethod("certificate warnings", NoneType, list[str])
 MQTT_RULE_COUNTS = PeerMethod("mqtt rule counts", NoneType, list[RuleCounts])
 MQTT_REJECTIONS = PeerMethod("mqtt rejections", NoneType, list[RejectedTopic])

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import TypeAlias
 
 from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, VerifiedPasswords, account_id, has_password
@@ -32,6 +32,7 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.common.secrets import StoredSecret, matching_secret
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue, login_groups
+from iotdb_cluster.coordinator.access.login_history import PASSWORD, LoginHistory
 from iotdb_cluster.rpc.accounts import Credential, UserAccount
 from iotdb_cluster.rpc.client_records import ClientInterface
 from iotdb_cluster.runtime.world import Pool
@@ -105,10 +106,17 @@ class _Attempts:
 class Logins:
     """Authenticates the clients of this node."""
 
-    def __init__(self, node: NodeContext, audit: AuditLog, on_drop: Callable[[str], None] = lambda _: None) -> None:
+    def __init__(
+        self,
+        node: NodeContext,
+        audit: AuditLog,
+        on_drop: Callable[[str], None] = lambda _: None,
+        history: LoginHistory | None = None,
+    ) -> None:
         """`on_drop` is called with the name of each dropped user that has logged in on this node."""
         self._node = node
         self._on_drop = on_drop
+        self._history = history
         self._audit = audit
         self._passwords = VerifiedPasswords(node.world.random.randbytes(32))
         self._attempts: dict[_UserAndHost, _Attempts] = {}  # ordered by latest failure, oldest first
@@ -123,15 +131,12 @@ class Logins:
         """The number of (user, address) pairs whose login attempts are being tracked."""
         return len(self._attempts)
 
-    def last_logins_ms(self, user: str) -> Mapping[str, int]:
-        """Return when a user last logged in on this node with each secret, by its hash; "" is for the password."""
-        account = self._accounts.get(user)
-        return {} if account is None else account.last_logins_ms
-
     def refresh_accounts(self) -> bool:
         """Update the accounts from the meta state. Return whether a credential that was used here became invalid."""
         auth = self._node.meta.state.auth
         users = auth.take_changed_users()
+        if self._history is not None:
+            self._history.follow_meta_state(users)
         if auth is not self._auth:  # a snapshot or a restore may have changed any account
             self._auth = auth
             users = list(self._accounts)
@@ -152,12 +157,11 @@ class Logins:
             return True
 
         account.password_hash = hashed
-        revoked = account.last_logins_ms.keys() - {secret.hashed for secret in self._auth.secrets_of(user)}
+        revoked = account.used_credentials - {secret.hashed for secret in self._auth.secrets_of(user)}
         if has_password(hashed):
-            revoked.discard("")
-        account.password_drops += "" in revoked
-        for secret_hash in revoked:
-            del account.last_logins_ms[secret_hash]
+            revoked.discard(PASSWORD)
+        account.password_drops += PASSWORD in revoked
+        account.used_credentials -= revoked
         return bool(revoked)
 
     async def check(
@@ -190,7 +194,10 @@ class Logins:
         hashed = auth.password_of(user) or ""
         if (account := self._accounts.get(user)) is None:
             account = self._accounts[user] = UserAccount(account_id(hashed), hashed, user == auth.administrator)
-        account.last_logins_ms[secret.hashed if secret else ""] = self._node.world.clock.wall_ms()
+        credential = secret.hashed if secret else PASSWORD
+        account.used_credentials.add(credential)
+        if self._history is not None:
+            self._history.record(user, hashed, credential)
         if secret is not None:
             return Credential(account, secret.hashed)
         return Credential(account, password_hashes=(hashed,), password_drops=account.password_drops)

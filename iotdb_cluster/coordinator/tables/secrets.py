@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from msgspec import structs
 
 from iotdb_cluster.auth.passwords import SALT_BYTES, has_password
-from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.replicas import NodeContext, PeerLinks
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
+from iotdb_cluster.common.login_gaps import LoginGap
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.secrets import fingerprint_of, generate_secret, hash_secret
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
-from iotdb_cluster.coordinator.access.logins import Logins
+from iotdb_cluster.coordinator.access.login_history import PASSWORD, LoginHistory
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.meta import commands
@@ -35,12 +36,14 @@ class SecretStatements:
 
     _node: NodeContext
     _accounts: AccountStatements
-    _logins: Logins
+    _history: LoginHistory
+    _links: PeerLinks
     _privileges: PrivilegeChecker
     _audit: AuditLog
 
     def __post_init__(self) -> None:
         self._node.calls.serve(messages.LAST_LOGINS, self._serve_last_logins)
+        self._node.calls.serve(messages.LOGIN_COVERAGE, self._serve_coverage)
 
     async def execute(self, session: Session, statement: st.SecretStatement) -> ResultSet | None:
         """Execute a statement. The caller has passed a barrier of the meta group."""
@@ -104,19 +107,54 @@ class SecretStatements:
             reachable = list(responses)
             for user, *by_node in zip(batch, *responses.values(), strict=True):
                 rows += self._rows_of(user, by_node)
-        return await node.world.workers.run(rows_result, _LISTING, rows)
+        result = await node.world.workers.run(rows_result, _LISTING, rows)
+        # Forgotten logins matter only where the listing suggests that a credential was never used.
+        unused_since = min((created or 0 for *_, created, last_login in rows if last_login is None), default=None)
+        warnings = [
+            gap.warning
+            for gap in await self._gaps(reachable)
+            if gap.silent_node or (unused_since is not None and unused_since < gap.until_ms * self._per_ms)
+        ]
+        result.header = replace(result.header, warnings=tuple(warnings))
+        return result
+
+    @property
+    def _per_ms(self) -> int:
+        return PER_MS[self._node.settings.timestamp_precision]
+
+    async def _gaps(self, responded: Collection[int]) -> list[LoginGap]:
+        """Return why the last logins that these nodes have reported may be incomplete."""
+        node = self._node
+        asked = [each for each in responded if node.calls.features_of(each).login_history]
+        coverages = await node.poll(asked, messages.LOGIN_COVERAGE, LAST_LOGINS_MS)
+        now_ms = node.world.clock.wall_ms()
+        gaps = []
+        for member in node.registered:
+            if member not in responded or (member in asked and member not in coverages):
+                # A login needs the meta group's leader, so a node that no other has heard from has accepted none.
+                unheard_ms = min((each.unheard_ms.get(member, 0) for each in coverages.values()), default=0)
+                gaps.append(LoginGap(now_ms - int(max(0, unheard_ms - self._links.cut_ms)), member))
+        if forgotten_until_ms := max((each.forgotten_until_ms for each in coverages.values()), default=0):
+            gaps.append(LoginGap(forgotten_until_ms))
+        return gaps
 
     def _rows_of(self, user: str, logins_by_node: Sequence[Mapping[str, int]]) -> Iterator[Row]:
         auth = self._node.meta.state.auth
-        per_ms = PER_MS[self._node.settings.timestamp_precision]
+        per_ms = self._per_ms
 
         def last_login(hashed: str) -> int | None:
             return max((logins[hashed] * per_ms for logins in logins_by_node if hashed in logins), default=None)
 
         if has_password(auth.password_of(user) or ""):
-            yield user, "password", None, None, None, last_login("")
+            yield user, "password", None, None, None, last_login(PASSWORD)
         for name, hashed, created_ms in auth.secrets_of(user):
             yield user, "secret", name, fingerprint_of(hashed), created_ms * per_ms, last_login(hashed)
 
     async def _serve_last_logins(self, users: list[str], _: Deadline) -> list[dict[str, int]]:
-        return [dict(self._logins.last_logins_ms(user)) for user in users]
+        await self._history.is_loaded.wait()
+        return [dict(self._history.last_logins_ms(user)) for user in users]
+
+    async def _serve_coverage(self, _: None, __: Deadline) -> messages.LoginCoverage:
+        await self._history.is_loaded.wait()
+        unheard_ms = {peer: int(self._links.unheard_ms(peer)) for peer in self._links.peers()}
+        return messages.LoginCoverage(self._history.forgotten_until_ms, unheard_ms)

@@ -191,7 +191,8 @@ class _Connection(FramedConnection):
         self.address = f"{peer[0]}:{peer[1]}" if isinstance(peer, tuple) else str(peer or "")
         local = self.transport.get_extra_info("sockname")
         if isinstance(peer, tuple) and isinstance(local, tuple):
-            self.route = ClientRoute((plain_ip(peer[0]), peer[1]), (plain_ip(local[0]), local[1]))
+            ends = (plain_ip(peer[0]), peer[1]), (plain_ip(local[0]), local[1])
+            self.route = ClientRoute(*ends, is_encrypted=self.is_encrypted)
         refusal = self._service.admit(self)
         if refusal:
             self.record_refusal("limit", refusal)
