@@ -28,6 +28,11 @@ class DialectFallback:
         self._notify = notify
         self._current: ServerConnection | None = None
 
+    @property
+    def uses_tables(self) -> bool:
+        """Whether a statement has made the second session a table session."""
+        return self._current is not None and self._current.tables
+
     def execute(self, connection: ServerConnection, text: str) -> RemoteResultSet | str:
         """Execute a statement in the first dialect that parses it. If neither does, raise the 0.12 parse error."""
         try:

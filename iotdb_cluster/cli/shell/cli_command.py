@@ -24,7 +24,7 @@ from iotdb_cluster.server.local_zone import machine_zone
 
 USAGE = """usage: {name} [-c] [-ca <file>] [-disableISO8601] [-e <execute>] [-f <file>]
        [-format <format>] [-h <host>] [-help] [-maxPRC <maxPrintRowCount>] [-p <port>] [-pw <password>]
-       [-tls] [-u <username>]
+       [--stop-on-error] [-tls] [-u <username>]
  -c                           Compact Thrift protocol instead of binary
  -ca <file>                   Use TLS and trust this certificate authority (PEM)
  -disableISO8601              Display timestamp in number(optional)
@@ -36,6 +36,7 @@ USAGE = """usage: {name} [-c] [-ca <file>] [-disableISO8601] [-e <execute>] [-f 
  -maxPRC <maxPrintRowCount>   Rows per page (optional, default 1000; 0: all)
  -p <port>                    Port (optional, default 55560)
  -pw <password>               Password (optional, default root; prompts if no value follows)
+ --stop-on-error              Run no statement after one that fails
  -tls                         Use TLS and trust the system's certificate authorities
  -u <username>                User name (optional, default root)"""
 HINT = "For more information, please check the following hint."
@@ -61,6 +62,7 @@ class ShellArguments:
     compact: bool = False
     tls: ssl.SSLContext | None = None
     style: str = "table"
+    stops_on_error: bool = False
     help: bool = False
 
 
@@ -79,10 +81,11 @@ def parse_arguments(argv: Sequence[str]) -> ShellArguments:
         if option == "-e":
             parsed.text = _unquote(" ".join(rest)) or None
             break
-        if option in ("-help", "-disableISO8601", "-c", "-tls"):
+        if option in ("-help", "-disableISO8601", "-c", "-tls", "-stop-on-error"):
             parsed.help |= option == "-help"
             parsed.numbers |= option == "-disableISO8601"
             parsed.compact |= option == "-c"
+            parsed.stops_on_error |= option == "-stop-on-error"
             if option == "-tls" and parsed.tls is None:
                 parsed.tls = create_context(ssl.Purpose.SERVER_AUTH, "")
         elif option == "-pw":
@@ -186,7 +189,8 @@ def _run(arguments: ShellArguments, lines: Sequence[str] | None) -> int:
             shell.print_lines(
                 *TITLE, f"IoTDB cluster shell, version {shell.version}", "", f"{PROMPT}login successfully"
             )
-        return run_shell(shell) if lines is None else run_shell(shell, lines)
+        scripts = [] if lines is None else [lines]
+        return run_shell(shell, *scripts, stops_on_error=arguments.stops_on_error)
     finally:
         shell.close()
 

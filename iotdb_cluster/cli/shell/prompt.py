@@ -20,7 +20,7 @@ from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
 from iotdb_cluster.cli.shell.shell import LOCAL_COMMANDS, PROMPT, Quit, Shell, completions
-from iotdb_cluster.cli.shell.splitter import is_incomplete, split_lines, split_statements
+from iotdb_cluster.cli.shell.splitter import is_incomplete, lacks_semicolon, split_lines, split_statements
 from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.sql import lexer
@@ -33,6 +33,7 @@ READ READ_DATA READ_SCHEMA WRITE WRITE_DATA WRITE_SCHEMA MAINTAIN MANAGE_DATABAS
 """
 
 CONTINUATION_PROMPT = "     > "
+SEMICOLON_HINT = "end with ; to run, Ctrl-C to discard"
 _PATH = re.compile(r"root(?:\.[^\s.,;()='\"]*)*\Z", re.IGNORECASE)
 _WORD = re.compile(r"[A-Za-z_]+\Z")
 _SECRET = re.compile(
@@ -99,12 +100,17 @@ def complete_word(before: str, dialect: Dialect) -> Iterable[Completion]:
             yield Completion(keyword.lower() if word[0].islower() else keyword, start_position=-len(word[0]))
 
 
-def _key_bindings(session: PromptSession[str], dialect: Dialect) -> KeyBindings:
+def _awaits_semicolon(shell: Shell, text: str) -> bool:
+    return shell.needs_semicolons and lacks_semicolon(text, shell.dialect, tables=shell.uses_tables)
+
+
+def _key_bindings(session: PromptSession[str], shell: Shell) -> KeyBindings:
     """Bind Enter to submit complete input, and to start a new line if the statement is incomplete."""
     keys = KeyBindings()
 
     def needs_more_input() -> bool:
-        return is_incomplete(session.default_buffer.text, dialect)
+        text = session.default_buffer.text
+        return is_incomplete(text, shell.dialect, tables=shell.uses_tables) or _awaits_semicolon(shell, text)
 
     for key in ("enter", "c-j"):  # Enter arrives as c-j if it was typed before the editor took over the terminal
 
@@ -129,22 +135,42 @@ def _session(shell: Shell) -> PromptSession[str]:
         multiline=True,
         prompt_continuation=lambda _width, _line, is_soft_wrap: "" if is_soft_wrap else CONTINUATION_PROMPT,
     )
-    session.key_bindings = _key_bindings(session, shell.dialect)
+    session.key_bindings = _key_bindings(session, shell)
+
+    def hint() -> str:
+        text = session.default_buffer.text
+        return SEMICOLON_HINT if text.endswith("\n") and _awaits_semicolon(shell, text) else ""
+
+    session.rprompt = hint
     return session
 
 
-def run_interactive(shell: Shell) -> None:
-    """Read and run statements until `quit`, `exit` or the end of the input. Ctrl-C at the prompt discards the line."""
+def _read(session: PromptSession[str], shell: Shell) -> str:
+    text = session.prompt(PROMPT)
+    while _awaits_semicolon(shell, text):  # other keys than Enter submit too, such as Esc and then Enter
+        text = session.prompt(PROMPT, default=f"{text}\n")
+    return text
+
+
+def run_interactive(shell: Shell, stops_on_error: bool) -> None:
+    """Read and run statements until `quit`, `exit` or the end of the input. Ctrl-C at the prompt discards the line.
+
+    With `stops_on_error`, a failure discards the statements that were entered together with the failed one.
+    """
     session = _session(shell)
     while True:
         try:
-            text = session.prompt(PROMPT)
+            text = _read(session, shell)
         except KeyboardInterrupt:
             continue
         except EOFError:
             return
+        statements = split_statements(
+            split_lines(text), shell.dialect, tables=shell.uses_tables, needs_semicolons=shell.needs_semicolons
+        )
         try:
-            for statement in split_statements(split_lines(text), shell.dialect):
-                shell.run(statement)
+            for statement in statements:
+                if not shell.run(statement) and stops_on_error:
+                    break
         except Quit:
             return

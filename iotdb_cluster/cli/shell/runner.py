@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from iotdb_cluster.cli.shell.shell import Quit, Shell
-from iotdb_cluster.cli.shell.splitter import split_statements
+from iotdb_cluster.cli.shell.splitter import join_scripts, split_statements
 from iotdb_cluster.server.exit_codes import DONE, INTERRUPTED
 
 FAILED = 1  # a statement or the login failed
@@ -25,21 +25,24 @@ def read_lines(path: Path) -> list[str]:
         raise OSError(f"{path}: {error.args[0].partition('; ')[0]}; save it as UTF-8") from None
 
 
-def run_shell(shell: Shell, *scripts: Iterable[str]) -> int:
+def run_shell(shell: Shell, *scripts: Sequence[str], stops_on_error: bool = False) -> int:
     """Run the scripts, each given as its lines, or else standard input, and return the exit code.
 
-    A failed statement does not stop a script.
+    A failed statement ends the run only with `stops_on_error`.
     """
     if not scripts and sys.stdin.isatty():
         from iotdb_cluster.cli.shell.prompt import run_interactive  # slow to load
 
-        run_interactive(shell)
+        run_interactive(shell, stops_on_error)
         return DONE
+    sources: Sequence[Iterable[str]] = join_scripts(scripts, shell.dialect, shell.uses_tables)
     failed = False
     try:
-        for lines in scripts or [sys.stdin]:
-            for statement in split_statements(lines, shell.dialect):
+        for lines in sources or [sys.stdin]:
+            for statement in split_statements(lines, shell.dialect, tables=shell.uses_tables):
                 failed |= not shell.run(statement)
+                if failed and stops_on_error:
+                    return FAILED
     except Quit:
         return FAILED if failed else DONE
     return FAILED if failed else DONE

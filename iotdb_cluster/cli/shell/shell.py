@@ -21,7 +21,9 @@ from iotdb_cluster.cli.client.connection import (
 from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.import_command import import_path
 from iotdb_cluster.cli.shell.formatting import format_page, repaginate
+from iotdb_cluster.cli.shell.guard import DestructionGuard
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.query_warnings import split_warnings
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.zones import zone_info
@@ -77,6 +79,7 @@ class Shell:
         """
         self.dialect = dialect
         self._fallback = DialectFallback() if fallback else None
+        self._guard = DestructionGuard(dialect)
         self._connect = connect
         self._out = out
         self._errors = errors
@@ -110,6 +113,16 @@ class Shell:
     def version(self) -> str:
         """The version that the server reports."""
         return self._version
+
+    @property
+    def uses_tables(self) -> bool:
+        """Whether statements run in a table session."""
+        return self._tables or (self._fallback is not None and self._fallback.uses_tables)
+
+    @property
+    def needs_semicolons(self) -> bool:
+        """Whether a typed DELETE or UPDATE waits for its `;`. As in 0.12's shell, one for `iotdb cli` does not."""
+        return self._fallback is None or self.uses_tables
 
     @property
     def connection(self) -> ServerConnection:
@@ -168,7 +181,9 @@ class Shell:
             rest = normalized[len(command) :]
             if normalized.lower().startswith(command) and (not rest or not (rest[0].isalnum() or rest[0] == "_")):
                 return self._run_reporting_errors(lambda action=action, rest=rest: action(rest.strip()))  # type: ignore[misc]
-        return self._run_reporting_errors(lambda: self._execute(statement))
+        if (reason := self._guard.refusal(statement)) is not None:
+            return self._fail(f"Msg: The statement was not run: {reason}.")
+        return self._run_reporting_errors(lambda: self._execute_and_record(statement))
 
     def _run_reporting_errors(self, action: Callable[[], bool]) -> bool:
         try:
@@ -182,6 +197,16 @@ class Shell:
         except KeyboardInterrupt:
             self._on_connection_lost("interrupted")
         return False
+
+    def _execute_and_record(self, statement: str) -> bool:
+        try:
+            has_succeeded = self._execute(statement)
+        except BaseException as error:  # after a lost connection or Ctrl-C, a USE has not taken effect either
+            syntax_error = self.dialect.status.code(CallerError(Status.SQL_PARSE_ERROR, ""))
+            self._guard.record_failure(statement, isinstance(error, RequestRefused) and error.code == syntax_error)
+            raise
+        self._guard.record_success(statement)
+        return has_succeeded
 
     def _execute(self, statement: str) -> bool:
         started_at = time.monotonic()

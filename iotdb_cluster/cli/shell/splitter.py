@@ -1,86 +1,97 @@
 """Splits typed, pasted or piped text into statements.
 
-A statement ends at a `;` outside quotes, or at the end of its line. It continues on the next line if a quote or a
-bracket is open, if the line ends with a comma or an operator, or if the next line begins with a word that cannot start
-a statement, such as FROM or WHERE. ` -- ` starts a comment.
+A statement ends at a `;`, at the end of the text, or before a line that begins another statement. Only a statement that
+is known to be harmless also ends before a line that is not recognized at all.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 
-from iotdb_cluster.dialects import DEFAULT_DIALECT, DIALECTS, Dialect
+from iotdb_cluster.cli.shell import statement_forms as forms
+from iotdb_cluster.cli.shell.scanner import LogicalLine, logical_lines
+from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 
-_FIRST_WORD = re.compile(r"\s*([A-Za-z_]+|\S)?")
-# A line that starts with one of these continues the statement of the previous line.
-_WORDS = """
-FROM WHERE AND OR NOT VALUES GROUP ORDER LIMIT OFFSET SLIMIT SOFFSET FILL ALIGN DISABLE WITHOUT WITH TO ON TAGS
-ATTRIBUTES USING BY AS IN LIKE REGEXP PRIVILEGES INTO LEVEL DATATYPE ENCODING COMPRESSOR COMPRESSION
-HAVING ALIGNED UPSERT CASE WHEN THEN ELSE END BETWEEN IS NULLS
-JOIN INNER LEFT RIGHT FULL CROSS ASOF UNION INTERSECT EXCEPT WINDOW FOR USER PASSWORD
-) ( , . = + - * / % [ ] < >
-"""
-_CONTINUATION_WORDS = frozenset(_WORDS.split())
-_INCOMPLETE_END = re.compile(
-    r"(?:[,(=+\-<>.]|(?<![\w.])(?:SELECT|FROM|WHERE|AND|OR|NOT|INTO|VALUES|BY|TO|ON|WITH|IN))\s*\Z", re.IGNORECASE
-)
-_OPEN_WORDS = r"HAVING|CASE|WHEN|THEN|ELSE|BETWEEN|JOIN|(?:UNION|INTERSECT|EXCEPT)(?:\s+ALL|\s+DISTINCT)?"
-_OPEN_SELECT = (
-    rf"(?:SELECT|FROM|EXPLAIN|WITH)\b.*(?:[/%]|(?<![\w.])(?:{_OPEN_WORDS}))|WITH\b(?!.*\)\s*(?:SELECT|FROM)\b).*"
-)
-_OPEN_EXPLAIN = r"EXPLAIN(?:\s+ANALYZE)?(?:\s+VERBOSE)?"
-_OPEN_CQ = r"CREATE\s+(?:CQ|CONTINUOUS\s+QUERY)\b(?!.*\sEND\s*\Z).*"
-_OPEN_VIEW = rf"CREATE\s+(?:OR\s+REPLACE\s+)?MATERIALIZED\s+VIEW\b(?:(?!.*\bSELECT\b).*|.*\s(?:{_OPEN_WORDS}))"
-_OPEN_LINK = r"CREATE\s+(?:LINK\b(?!.*\sPASSWORD\s*\S)|SITE\b(?!.*\sDATABASE\s+\S)).*"
-_INCOMPLETE = re.compile(
-    rf"\s*(?:{_OPEN_SELECT}|{_OPEN_EXPLAIN}|{_OPEN_CQ}|{_OPEN_VIEW}|{_OPEN_LINK})\s*", re.IGNORECASE | re.DOTALL
-)
-_TOKEN = re.compile(r"""'[^']*'|"[^"]*"|[\w.]+|[()]""")
-# Quotes and brackets in an unquoted file name are ordinary characters.
-_IMPORT = r"""\s*(?i:import)[ \t]+[^'"\s;](?:(?!\s--(?:\s|\Z))[^;\n])*"""
-_PLAIN_IMPORT = re.compile(_IMPORT)
 _LINE_END = re.compile(r"\r\n|\r|\n")
+_LOOKAHEAD_WORDS_MAX = 6  # enough to recognize a condition, even with one word on each line
 
 
-class _Quoting:
-    """The patterns that depend on how a dialect quotes. A backslash escapes only in 0.12."""
+class _Reader:
+    """An iterator over logical lines that can look ahead."""
 
-    def __init__(self, dialect: Dialect) -> None:
-        inside = r"(?>\\.|[^{0}\\])*+" if dialect.grammar.backslash_escapes else r"[^{0}]*+"
-        opened = [quote + inside.format(quote) for quote in "'\""]
-        name = r"`[^`\n]*+`"
-        self.plain = re.compile(rf"""[^'"`;()]++|{opened[0]}'|{opened[1]}"|{name}|`""", re.DOTALL)
-        kept = rf"""(?:\A|(?<=;)){_IMPORT}|{opened[0]}(?:'|\Z)|{opened[1]}(?:"|\Z)|{name}"""
-        self.comments = re.compile(rf"({kept})|(?:^|(?<=\s))--(?=\s|\Z)[^\n]*", re.DOTALL | re.MULTILINE)
+    def __init__(self, lines: Iterator[LogicalLine]) -> None:
+        self._lines = lines
+        self._ahead: deque[LogicalLine] = deque()
 
-    def without_comments(self, text: str) -> str:
-        return self.comments.sub(r"\1", text) if "--" in text else text
+    def __iter__(self) -> Iterator[LogicalLine]:
+        while line := self._ahead.popleft() if self._ahead else next(self._lines, None):
+            yield line
 
-    def cut(self, text: str) -> tuple[list[str], str, int, bool]:
-        """Split text at semicolons outside quotes.
+    def begins_statement(self, line: LogicalLine, is_after_empty_line: bool) -> bool:
+        """Return whether the line that was read last begins a statement. This may wait for more input."""
+        if forms.has_opening(line.code):
+            return True
+        return forms.begins_statement(line.code, "" if line.has_semicolon else self._following(), is_after_empty_line)
 
-        Return the complete statements, the rest, the rest's bracket depth, and whether it ends inside a quote.
-        """
-        pieces: list[str] = []
-        start = position = depth = 0
-        while position < len(text):
-            skipped = (position == start and _PLAIN_IMPORT.match(text, start)) or self.plain.match(text, position)
-            if skipped:
-                position = skipped.end()
-            elif text[position] in "'\"":
-                return pieces, text[start:], depth, True
-            else:
-                if text[position] == ";":
-                    pieces.append(text[start:position])
-                    start, depth = position + 1, 0
-                else:
-                    depth = max(0, depth + (1 if text[position] == "(" else -1))
-                position += 1
-        return pieces, text[start:], depth, False
+    def _following(self) -> str:
+        words = [word for line in self._ahead for word in line.code.split()]
+        while len(words) < _LOOKAHEAD_WORDS_MAX and not (self._ahead and self._ahead[-1].has_semicolon):
+            if (line := next(self._lines, None)) is None:
+                break
+            words += line.code.split()
+            if not self._ahead or line != self._ahead[-1] or line.code:  # one empty line stands for many
+                self._ahead.append(line)
+        return " ".join(words)
 
 
-_QUOTING = {dialect: _Quoting(dialect) for dialect in DIALECTS}
+@dataclass(frozen=True, slots=True)
+class _Statement:
+    """The logical lines of a statement."""
+
+    lines: list[LogicalLine]
+
+    @property
+    def code(self) -> str:
+        return " ".join(line.code for line in self.lines)
+
+    @property
+    def text(self) -> str:
+        return (self.lines[0].text + "".join(line.gap + line.text for line in self.lines[1:])).strip()
+
+
+def _statements(lines: Iterator[LogicalLine], needs_semicolons: bool) -> Iterator[_Statement]:
+    reader = _Reader(lines)
+    pending = _Statement([])
+    is_after_empty_line = False
+    for line in reader:
+        may_end = pending.lines and not (needs_semicolons and forms.is_delete_or_update(pending.code))
+        if may_end and _ends_before(pending, line, reader, is_after_empty_line):
+            yield pending
+            pending = _Statement([])
+        is_after_empty_line = not line.code
+        if line.code or (line.has_semicolon and pending.lines):
+            pending.lines.append(line)
+            if line.has_semicolon:
+                yield pending
+                pending = _Statement([])
+    if pending.lines:
+        yield pending
+
+
+def _ends_before(statement: _Statement, line: LogicalLine, reader: _Reader, is_after_empty_line: bool) -> bool:
+    if line.code.startswith(","):  # checked first, because an INSERT may have thousands of such lines
+        return False
+    code = statement.code
+    if not line.code:
+        return not line.has_semicolon and forms.is_finished(code)
+    if forms.is_incomplete(code) or forms.is_continued_by(code, line.code):
+        return False
+    if forms.is_safe_to_cut(code, line.code):
+        return True
+    return reader.begins_statement(line, is_after_empty_line)
 
 
 def split_lines(text: str) -> list[str]:
@@ -88,60 +99,43 @@ def split_lines(text: str) -> list[str]:
     return _LINE_END.split(text)
 
 
-def is_incomplete(text: str, dialect: Dialect = DEFAULT_DIALECT) -> bool:
+def split_statements(
+    lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT, *, tables: bool = False, needs_semicolons: bool = False
+) -> Iterator[str]:
+    """Yield the non-blank statements of a text, each as soon as its end is known.
+
+    `tables` tells whether the text begins in a table session. With `needs_semicolons`, a DELETE or UPDATE does not end
+    before another statement.
+    """
+    return (statement.text for statement in _statements(logical_lines(lines, dialect, tables), needs_semicolons))
+
+
+def join_scripts(scripts: Sequence[Sequence[str]], dialect: Dialect, tables: bool) -> list[list[str]]:
+    """Append each script that does not begin with a statement to the one before it, whose WHERE it may hold."""
+    joined: list[list[str]] = []
+    for script in scripts:
+        reader = _Reader(logical_lines(script, dialect, tables))
+        first = next((line for line in reader if line.code), None) if joined else None
+        if not joined or (first is not None and reader.begins_statement(first, is_after_empty_line=True)):
+            joined.append(list(script))
+        else:
+            joined[-1] += ["", *script]
+    return joined
+
+
+def _open_statement(text: str, dialect: Dialect, tables: bool, needs_semicolons: bool) -> _Statement | None:
+    """Return the last statement of a text, unless it has a `;`."""
+    statements = list(_statements(logical_lines(split_lines(text), dialect, tables), needs_semicolons))
+    return statements[-1] if statements and not statements[-1].lines[-1].has_semicolon else None
+
+
+def is_incomplete(text: str, dialect: Dialect = DEFAULT_DIALECT, *, tables: bool = False) -> bool:
     """Return whether the text ends in a statement that is certainly incomplete."""
-    quoting = _QUOTING[dialect]
-    _, rest, depth, quoted = quoting.cut(quoting.without_comments(text))
-    if _PLAIN_IMPORT.fullmatch(rest):
-        return False
-    return quoted or depth > 0 or _INCOMPLETE_END.search(rest) is not None or _INCOMPLETE.fullmatch(rest) is not None
+    last = _open_statement(text, dialect, tables, needs_semicolons=False)
+    return last is not None and (last.lines[-1].is_unfinished or forms.is_incomplete(last.code))
 
 
-def _first_word(text: str) -> str:
-    match = _FIRST_WORD.match(text)
-    return "" if match is None else (match[1] or "").upper()
-
-
-def _awaits_select_list(text: str) -> bool:
-    """Return whether a statement ends with a query that has only its FROM clause so far."""
-    if _first_word(text) not in ("FROM", "WITH", "EXPLAIN", "INSERT", "CREATE", "SELECT"):
-        return False
-    clauses: list[str] = []
-    depth = 0
-    for token in map(str.upper, _TOKEN.findall(text)):
-        depth += (token == "(") - (token == ")")
-        if depth == 0 and token in ("UNION", "INTERSECT", "EXCEPT"):
-            clauses.clear()
-        elif depth == 0 and token in ("SELECT", "FROM", "WHERE", "ORDER", "LIMIT", "LINK", "MQTT"):
-            clauses.append(token)
-    return clauses == ["FROM"]
-
-
-def _is_continuation(line: str, before: str) -> bool:
-    word = _first_word(line)
-    return word in _CONTINUATION_WORDS or (word == "SELECT" and _awaits_select_list(before))
-
-
-def split_statements(lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT) -> Iterator[str]:
-    """Yield the non-blank statements of a text, each as soon as its end is known."""
-    quoting, rest = _QUOTING[dialect], ""
-    for raw_line in lines:
-        line = raw_line.rstrip("\r\n")
-        text = quoting.without_comments(f"{rest}\n{line}" if rest.strip() else line)
-        if line.strip() and text.rstrip() == rest.rstrip():
-            continue  # a line with only a comment does not end a statement
-        if (
-            rest.strip()
-            and not is_incomplete(rest, dialect)
-            and not _is_continuation(quoting.without_comments(line), rest)
-        ):
-            yield rest.strip()
-            text = quoting.without_comments(line)
-        pieces, rest, _, quoted = quoting.cut(text)
-        if not quoted:
-            rest = rest.rstrip("\r\n")
-        for piece in pieces:
-            if piece.strip():
-                yield piece.strip()
-    if rest.strip():
-        yield rest.strip()
+def lacks_semicolon(text: str, dialect: Dialect, *, tables: bool) -> bool:
+    """Return whether the text has a DELETE or UPDATE that no `;` has ended yet."""
+    last = _open_statement(text, dialect, tables, needs_semicolons=True)
+    return last is not None and forms.is_delete_or_update(last.code)

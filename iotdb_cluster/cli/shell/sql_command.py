@@ -63,6 +63,7 @@ _PROMPT_FOR_PASSWORD = "\0"  # cannot be part of a command line
     type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
     help="Run the statements of a file (- for standard input), then those of -e, and exit.",
 )
+@click.option("--stop-on-error", "stops_on_error", is_flag=True, help="Run no statement after one that fails.")
 @click.option(
     "--format", "style", type=click.Choice(FORMATS), default="table", show_default=True, help="Output format."
 )
@@ -83,6 +84,7 @@ def sql(
     database: str | None,
     inline_sql: tuple[str, ...],
     file: Path | None,
+    stops_on_error: bool,
     style: str,
     zone: str | None,
     numbers: bool,
@@ -125,7 +127,7 @@ def sql(
             shell.print_lines(
                 f"Connected to {address} as {user}, SQL dialect: {dialect}. Type help for help, quit to leave."
             )
-        return exit_code_of(lambda: run_shell(shell, *scripts))
+        return exit_code_of(lambda: run_shell(shell, *scripts, stops_on_error=stops_on_error))
 
 
 def _scripts(file: Path | None, inline_sql: Sequence[str]) -> list[list[str]]:

@@ -11,7 +11,7 @@ import subprocess
 import sys
 import termios
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
@@ -393,7 +393,7 @@ def test_cli_import_statement_loads_csv_and_reports_bad_rows(port: str, tmp_path
 class Terminal:
     """A shell process on a pseudo-terminal."""
 
-    def __init__(self, port: str, home: Path) -> None:
+    def __init__(self, port: str, home: Path, command: Sequence[str] = ("iotdb_cluster.tools.cli",)) -> None:
         self.pid, self._master = pty.fork()
         if not self.pid:
             modes = termios.tcgetattr(0)
@@ -408,7 +408,7 @@ class Terminal:
                 "PROMPT_TOOLKIT_NO_CPR": "1",
                 "IOTDB_HISTORY": str(home / "history"),
             }
-            os.execve(sys.executable, [sys.executable, "-m", "iotdb_cluster.tools.cli", "-p", port], env)
+            os.execve(sys.executable, [sys.executable, "-m", *command, "-p", port], env)
         self._seen = ""
 
     def expect(self, text: str) -> str:
