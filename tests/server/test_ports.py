@@ -113,7 +113,7 @@ def test_restart_fails_quickly_if_an_open_connection_holds_a_port(
     (member,) = cluster.members
     member.directory.mkdir()
     began_s = time.monotonic()
-    expected = f"port {member.client_port} of node 1 is held by a connection to 127.0.0.1:"
+    expected = f"port {member.client_port} of node1 is held by a connection to 127.0.0.1:"
     with held_by_connections(member.client_port), pytest.raises(StartError, match=expected):
         cluster.start()
     assert time.monotonic() - began_s < ports.WAIT_S / 2

@@ -96,7 +96,10 @@ def _add(cluster: LoopbackCluster, options: StartOptions) -> None:
         raise StartError(f"{cluster.directory} does not contain a cluster: start one first")
     started_at = time.monotonic()
     member = cluster.add()
-    click.echo(f"node {member.number} has joined and received its data in {time.monotonic() - started_at:.1f} s")
+    elapsed_s = time.monotonic() - started_at
+    identifier = cluster.identifier(member)
+    subject = member.name if identifier is None else f"node {identifier}"
+    click.echo(f"{subject} has joined and received its data in {elapsed_s:.1f} s; its directory is {member.directory}")
     click.echo(f"clients connect to 127.0.0.1, port {member.client_port} too; nodetool port {member.nodetool_port}")
     _print_mqtt_ports([member])
 

@@ -2,8 +2,11 @@
 
 `DIR/cluster.json` records the number of nodes (including removed ones), the number of initial members, the replication
 factor, the port offset, substitute ports and the timestamp precision. `DIR/node<i>/` holds the `conf/`, `logs/`,
-`node.pid` and `data/` of node i. A node that was removed from the cluster has the file `removed` there, and is not
-started again.
+`node.pid` and `data/` of the i-th node. A node that was removed from the cluster has the file `removed` there, and is
+not started again.
+
+That number is not the node's identifier, which changes when the node is replaced. So messages say "node4" for a
+directory, and "node 4" only for an identifier, which is what `iotdb remove 4` takes.
 """
 
 from __future__ import annotations
@@ -68,6 +71,11 @@ class LoopbackNode:
     directory: Path
     offset: int
     substitutes: Mapping[str, int] = field(default_factory=dict, compare=False)
+
+    @property
+    def name(self) -> str:
+        """The name of the node's directory, by which messages refer to it."""
+        return self.directory.name
 
     def port(self, key: str) -> int:
         """Return the node's port for a configuration key."""
@@ -314,6 +322,11 @@ class LoopbackCluster:
             raise
         return member
 
+    def identifier(self, member: LoopbackNode) -> int | None:
+        """Return a node's identifier in the cluster, or None if it is not a member. Raises `StartError`."""
+        status = self._membership_status([member, *self.current_members])
+        return next((node.id for node in status.nodes if node.address == member.seed), None)
+
     def _membership_status(self, members: Sequence[LoopbackNode]) -> nodetool.Migration:
         """Return the status of the current membership change from the first of `members` that responds."""
         failure = "no node is running"
@@ -334,7 +347,7 @@ class LoopbackCluster:
             self._check_alive(member)
             if time.monotonic() > start_deadline:
                 raise StartError(
-                    f"node {member.number} is not ready after {START_TIMEOUT_S} s: {self._last_output(member)}",
+                    f"{member.name} is not ready after {START_TIMEOUT_S} s: {self._last_output(member)}",
                     UNREACHABLE,
                 )
             time.sleep(0.05)
@@ -345,10 +358,10 @@ class LoopbackCluster:
                 return
             if (progress := format_work_left(status)) != last_reported:
                 last_reported = progress
-                click.echo(f"node {member.number} has joined; {progress}", err=True)
+                click.echo(f"{member.name} has joined; {progress}", err=True)
             if time.monotonic() > data_deadline:
                 raise StartError(
-                    f"node {member.number} has not received its data after {timeout_s:.0f} s: "
+                    f"{member.name} has not received its data after {timeout_s:.0f} s: "
                     f"{'; '.join(status.waiting) or status.steps[:1]}",
                     UNREACHABLE,
                 )
@@ -356,20 +369,19 @@ class LoopbackCluster:
 
     def stop(self, members: list[LoopbackNode], quietly: bool = False) -> int:
         """Stop the nodes, killing any that outlast the timeout. Return how many were running."""
-        pids = {member.number: self.pid(member) for member in members}
-        running = {number: pid for number, pid in pids.items() if pid is not None}
-        for number, pid in running.items():
+        running = [(member, pid) for member in members if (pid := self.pid(member)) is not None]
+        for member, pid in running:
             if not quietly:
-                click.echo(f"stopping node {number} (pid {pid})")
-            self._signal(number, pid, signal.SIGTERM)
+                click.echo(f"stopping {member.name} (pid {pid})")
+            self._signal(member.number, pid, signal.SIGTERM)
         deadline = time.monotonic() + STOP_TIMEOUT_S
-        for number, pid in running.items():
-            while self._is_running(number, pid) and time.monotonic() < deadline:
+        for member, pid in running:
+            while self._is_running(member.number, pid) and time.monotonic() < deadline:
                 time.sleep(0.02)
-            if self._is_running(number, pid):
-                click.echo(f"node {number} did not stop within {STOP_TIMEOUT_S} s: killing it", err=True)
-                self._signal(number, pid, signal.SIGKILL)
-                while self._is_running(number, pid):
+            if self._is_running(member.number, pid):
+                click.echo(f"{member.name} did not stop within {STOP_TIMEOUT_S} s: killing it", err=True)
+                self._signal(member.number, pid, signal.SIGKILL)
+                while self._is_running(member.number, pid):
                     time.sleep(0.02)
         return len(running)
 
@@ -428,7 +440,7 @@ class LoopbackCluster:
             held = [port for port in ports_from(key, usual) if is_held(port)]
             if held and (substitute := free_substitute(key, usual, self._assigned_ports())) is not None:
                 self._substitutes.setdefault(member.number, {})[key] = substitute
-                click.echo(f"port {held[0]} is in use: node {member.number} gets {key}={substitute}", err=True)
+                click.echo(f"port {held[0]} is in use: {member.name} gets {key}={substitute}", err=True)
 
     def _assigned_ports(self) -> set[int]:
         """Return the ports of all present and future nodes."""
@@ -515,12 +527,12 @@ class LoopbackCluster:
                 if self._is_serving(member):
                     del waiting[number]
                 elif self.pid(member) is None and member.removed:
-                    click.echo(f"node {number} is skipped: {self._last_output(member)}", err=True)
+                    click.echo(f"{member.name} is skipped: {self._last_output(member)}", err=True)
                     del waiting[number]
                 else:
                     self._check_alive(member)
             if waiting and time.monotonic() > deadline:
-                details = ", ".join(f"node {number}: {self._last_output(member)}" for number, member in waiting.items())
+                details = ", ".join(f"{member.name}: {self._last_output(member)}" for member in waiting.values())
                 raise StartError(f"not ready after {START_TIMEOUT_S} s: {details}", UNREACHABLE)
             time.sleep(0.05)
 
@@ -529,7 +541,7 @@ class LoopbackCluster:
         if self.pid(member) is None:
             child = self._children.get(member.number)
             code = UNREACHABLE if child is None or child.returncode not in NODE_EXIT_CODES else child.returncode
-            raise StartError(f"node {member.number} exited: {self._last_output(member)}", code)
+            raise StartError(f"{member.name} exited: {self._last_output(member)}", code)
 
     def _last_output(self, member: LoopbackNode) -> str:
         """Return the last error, or else the last line, that a node has printed since its launch."""
@@ -591,24 +603,24 @@ def _wait_for_ports(ports: Sequence[int]) -> HeldPorts:
 
 def _check_ports(stopped: Sequence[LoopbackNode]) -> None:
     """Raise `StartError` if a port that a node needs is in use, and warn about the optional ones."""
-    in_use = {port: member.number for member in stopped for port in member.needed_ports if port_taken(port)}
+    in_use = {port: member.name for member in stopped for port in member.needed_ports if port_taken(port)}
     remotes = {port: connection_on(port) for port in in_use}
     if not all(remotes.values()):
-        listed = ", ".join(f"{port} (node {number})" for port, number in in_use.items())
+        listed = ", ".join(f"{port} ({name})" for port, name in in_use.items())
         raise StartError(
             f"ports in use on 127.0.0.1: {listed}. Another cluster may be running: stop it "
             f"({name_of('stop')} --data ITS_DIRECTORY), or use other ports (--port-offset 1000)"
         )
     if in_use:
-        port, number = next(iter(in_use.items()))
+        port, name = next(iter(in_use.items()))
         raise StartError(
-            f"port {port} of node {number} is held by a connection to {remotes[port]}: close that connection "
+            f"port {port} of {name} is held by a connection to {remotes[port]}: close that connection "
             f"(`ss -tnp sport = :{port}` shows its program), and start again"
         )
     for member in stopped:
         for service, port in (("nodetool", member.nodetool_port), ("web", member.web_port)):
             if port_taken(port):
-                click.echo(f"warning: port {port} is in use: node {member.number} runs without {service}", err=True)
+                click.echo(f"warning: port {port} is in use: {member.name} runs without {service}", err=True)
 
 
 def _property_files(member: LoopbackNode) -> list[PropertyFile]:
@@ -632,7 +644,7 @@ def _assign_port(member: LoopbackNode, protocol: str, key: str, default: str) ->
         _set_key(member, key, port)
     if port_taken(int(port)):
         advice = f"change {key} in {member.conf}"
-        click.echo(f"warning: port {port} is in use: node {member.number} runs without it; {advice}", err=True)
+        click.echo(f"warning: port {port} is in use: {member.name} runs without it; {advice}", err=True)
 
 
 def _set_key(member: LoopbackNode, name: str, value: str) -> None:

@@ -158,7 +158,7 @@ def test_start_reports_port_in_use_and_launches_no_node(tmp_path: Path, taken: s
     port = taken.getsockname()[1]
     cluster = LoopbackCluster(tmp_path / "data")
     cluster.configure(3, None, port - 55_561)
-    with pytest.raises(StartError, match=rf"ports in use on 127\.0\.0\.1: {port} \(node 2\)") as refused:
+    with pytest.raises(StartError, match=rf"ports in use on 127\.0\.0\.1: {port} \(node2\)") as refused:
         cluster.start()
     assert refused.value.code == 1
     assert not any(member.directory.exists() for member in cluster.members)
@@ -172,7 +172,7 @@ def test_start_only_warns_if_nodetool_port_is_in_use(tmp_path: Path, capsys: pyt
     with socket.create_server(("127.0.0.1", member.nodetool_port)):
         try:
             cluster.start()
-            assert f"port {member.nodetool_port} is in use: node 1 runs without nodetool" in capsys.readouterr().err
+            assert f"port {member.nodetool_port} is in use: node1 runs without nodetool" in capsys.readouterr().err
             assert member.pid is not None
         finally:
             cluster.stop(cluster.members, quietly=True)
@@ -232,7 +232,7 @@ def test_failed_start_leaves_no_node_running(tmp_path: Path) -> None:
     bad = cluster.members[1].conf / loopback.CLUSTER_FILE
     bad.parent.mkdir(parents=True)
     bad.write_text("internal_meta_port=none\n")
-    with pytest.raises(StartError, match=r"node 2 exited: .*internal_meta_port=none") as refused:
+    with pytest.raises(StartError, match=r"node2 exited: .*internal_meta_port=none") as refused:
         cluster.start()
     assert refused.value.code == 1
     assert [cluster.pid(member) for member in cluster.members] == [None, None, None]

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, LoopbackNode
 from iotdb_cluster.cli.nodetool.remove import main as remove_main
 from tests.support import processes
 from tests.support.commands import run_iotdb
@@ -236,7 +236,9 @@ def _bootstrap_other_cluster(operator: Operator, member: LoopbackNode) -> None:
 
 
 @pytest.mark.slow
-def test_dead_node_is_replaced_by_new_node_at_same_address(operator: Operator) -> None:
+def test_dead_node_is_replaced_by_new_node_at_same_address(
+    operator: Operator, capsys: pytest.CaptureFixture[str]
+) -> None:
     cluster = operator.cluster
     peer = TranscriptSession("127.0.0.1", cluster.ports[0], {})
     assert peer.run_sql("INSERT INTO root.member.d(timestamp, s) VALUES (1, 2.5)") == ["ok"]
@@ -263,6 +265,19 @@ def test_dead_node_is_replaced_by_new_node_at_same_address(operator: Operator) -
     assert peer.run_sql("SELECT s FROM root.member.d")[1:] == ["1 | 2.5"]
     peer.close()
     assert all(row["equal"] and len(row["digests"]) == 3 for row in operator.nodetool_json("digest")["groups"])
+
+    # The next directory is node4, but "node 4" is the replacement.
+    try:
+        added = script("start-cluster.sh", "--add", "--data", cluster.directory)
+        ring = operator.nodetool_json("ring")["nodes"]
+    finally:
+        loopback = LoopbackCluster(cluster.directory)
+        loopback.stop(loopback.members[3:])
+    assert [node for node, address, _ in ring if address == loopback.members[3].seed] == [5]
+    assert added.stdout.startswith("node 5 has joined and received its data in ")
+    assert f"its directory is {loopback.directory / 'node4'}\n" in added.stdout
+    assert "node 4" not in added.stdout + added.stderr
+    assert capsys.readouterr().out.startswith("stopping node4 (pid ")
     assert operator.end(3) == 0
 
 
