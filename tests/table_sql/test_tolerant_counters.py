@@ -119,8 +119,10 @@ def test_an_impossible_reading_is_reported_and_changes_nothing_else(port, pushdo
 def test_a_plain_counter_may_be_negative_while_it_grows(port, pushdown, call):
     for readings, warning_count in (SIGNED, 1), ((-9, -5, math.nan, 2), 0):
         db = meters("DOUBLE", readings)
-        getattr(db, port)(f"SELECT {call} FROM m", pushdown=pushdown)
-        assert ["below 0" in warning for warning in db.warnings] == [True] * warning_count
+        db.create_view("saved", f"SELECT {call} AS growth FROM m")
+        for text in (f"SELECT {call} FROM m", "SELECT growth FROM saved"):
+            getattr(db, port)(text, pushdown=pushdown)
+            assert ["below 0" in warning for warning in db.warnings] == [True] * warning_count
 
 
 @pytest.mark.parametrize(

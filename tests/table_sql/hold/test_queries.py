@@ -178,6 +178,7 @@ WARNINGS = {
     f"SELECT h.kw FROM {DAYS} h JOIN fans USING (time)": "only at constant times",
     f"SELECT time FROM {DAYS} INTERSECT SELECT time FROM fans": "only at constant times",
     f"SELECT max(kw) FROM {DAYS} WHERE span_end <= {NOON}": "only at constant times",
+    f"SELECT max(h.kw) FROM {DAYS} h, fans f WHERE least(span_end, f.time) - h.time <= INTERVAL '0'": "as a whole",
     f"SELECT kw FROM {DAYS} WHERE time > window_start": "only at constant times",
     f"SELECT * FROM (SELECT * FROM {DAYS} ORDER BY time LIMIT 3) s WHERE time > {NOON}": "only at constant times",
     f"SELECT h.kw FROM fans f JOIN {LINES} h ON h.time <= f.time AND h.span_end > f.time": "only at constant times",

@@ -206,7 +206,7 @@ class _Judge:
             if is_same_span:  # it compares the length
                 return Effect.HARMLESS
             return Effect.ENDS_AFTER if symbol[:1] == "<" and symbol != "<>" and not (own and other) else Effect.UNKNOWN
-        if own_uses is Use.OVERLAP and not other_uses:
+        if own_uses is Use.OVERLAP and not other_uses and symbol not in ("<", "<=", "="):
             return Effect.ENDS_AFTER
         if own_uses is Use.END and are_plain and other is not None and other.part in _WINDOW_PARTS:
             return Effect.HARMLESS if (symbol, other.part) in _HARMLESS_FOR_END else Effect.BY_LAST_SPAN
@@ -222,9 +222,8 @@ class _Judge:
             return Effect.HARMLESS
         tests = []
         for symbol in _boundary_symbols(comparison.symbol):
-            test = next(
-                iter(predicate.rules.compare(symbol, comparison.left, comparison.right).facts.range_tests), None
-            )
+            compared = predicate.rules.compare(symbol, comparison.left, comparison.right)
+            test = next(iter(compared.facts.range_tests), None)
             if not isinstance(test, RangeTest) or (time := self._times.traced(test.operand)) is None:
                 return effect
             tests.append(test._replace(steps=time.steps))
@@ -245,12 +244,8 @@ class _Judge:
             return None
         # A cut after the first instant would add a row that looks like a reading.
         is_shown = predicate.selects_if is None and not self._readers.is_aggregated
-        return _Cut(
-            (),
-            (),
-            Effect.HARMLESS if is_shown or selecting in ("=", "<=") else Effect.UNKNOWN,
-            is_instant=comparison.symbol == "=",
-        )
+        effect = Effect.HARMLESS if is_shown or selecting in ("=", "<=") else Effect.UNKNOWN
+        return _Cut((), (), effect, is_instant=comparison.symbol == "=")
 
     def _window_cut(
         self, predicate: Predicate, comparison: Comparison, selecting: str, effect: Effect

@@ -27,13 +27,11 @@ def check_counter_ranges(workspace: Workspace, plan: QueryPlan) -> None:
     """Add the checks to a bound plan. They follow all nodes that the data groups can compute with the counter."""
     tests = workspace.warnings.impossible_readings if workspace.checks_readings else {}
     aggregates = COUNTER_AGGREGATES if workspace.checks_resets else ()
-    if not (tests or any(function.name in aggregates for function in workspace.functions)):
-        return
     nodes = plan.bottom_up()
-    parents = {child: node for node in nodes for child in node.inputs()}
+    parents = {child: node for node in nodes for child in node.inputs()} if tests else {}
     checks: dict[PlanNode, list[Sql]] = {}
     for node in nodes:
-        if own := [test for name in node.new_columns() for test in tests.get(name, ())]:
+        if tests and (own := [test for name in node.new_columns() for test in tests.get(name, ())]):
             checked, test = _carry_up(workspace, parents, node, Or(list(dict.fromkeys(own))))
             checks.setdefault(checked, []).append(test)
         if isinstance(node, Aggregate):
@@ -46,7 +44,8 @@ def check_counter_ranges(workspace: Workspace, plan: QueryPlan) -> None:
             return node
         return Filter(node, [Condition(warning_if(Or(checks[node]), IMPOSSIBLE_READING_WARNING))])
 
-    plan.replace_nodes(with_check)
+    if checks:
+        plan.replace_nodes(with_check)
 
 
 def _carry_up(
