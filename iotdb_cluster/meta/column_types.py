@@ -32,8 +32,7 @@ def with_column_type(table: Table, name: str, kind: ClientType) -> Table:
     reason = f"it can only be widened, to {wider}" if wider else "only INT32, INT64 and FLOAT can be widened"
     raise semantic_error(
         f"the type of column '{name}' cannot change from {column.type.name} to {kind.name}: {reason}. To convert its "
-        "values, add a column of the new type, fill it with UPDATE and CAST, and drop the old one. "
-        "Run such a script with iotdb sql --stop-on-error"
+        "values, add a column of the new type, fill it with UPDATE and CAST, and drop the old one"
     )
 
 
