@@ -39,7 +39,7 @@ def run_shell(shell: Shell, *scripts: Sequence[str], stops_on_error: bool = Fals
     failed = False
     try:
         for lines in sources or [sys.stdin]:
-            for statement in split_statements(lines, shell.dialect, tables=shell.uses_tables):
+            for statement in split_statements(lines, shell.dialect, tables=shell.uses_tables, is_pipe=not scripts):
                 failed |= not shell.run(statement)
                 if failed and stops_on_error:
                     return FAILED

@@ -62,13 +62,13 @@ class _Statement:
         return (self.lines[0].text + "".join(line.gap + line.text for line in self.lines[1:])).strip()
 
 
-def _statements(lines: Iterator[LogicalLine], needs_semicolons: bool) -> Iterator[_Statement]:
+def _statements(lines: Iterator[LogicalLine], needs_semicolons: bool, is_pipe: bool = False) -> Iterator[_Statement]:
     reader = _Reader(lines)
     pending = _Statement([])
     is_after_empty_line = False
     for line in reader:
         may_end = pending.lines and not (needs_semicolons and forms.is_delete_or_update(pending.code))
-        if may_end and _ends_before(pending, line, reader, is_after_empty_line):
+        if may_end and _ends_before(pending, line, reader, is_after_empty_line, is_pipe):
             yield pending
             pending = _Statement([])
         is_after_empty_line = not line.code
@@ -81,12 +81,15 @@ def _statements(lines: Iterator[LogicalLine], needs_semicolons: bool) -> Iterato
         yield pending
 
 
-def _ends_before(statement: _Statement, line: LogicalLine, reader: _Reader, is_after_empty_line: bool) -> bool:
+def _ends_before(
+    statement: _Statement, line: LogicalLine, reader: _Reader, is_after_empty_line: bool, is_pipe: bool
+) -> bool:
     if line.code.startswith(","):  # checked first, because an INSERT may have thousands of such lines
         return False
     code = statement.code
     if not line.code:
-        return not line.has_semicolon and forms.is_finished(code)
+        may_be_awaited = is_pipe and forms.is_safe_to_cut(code, "") and not forms.is_incomplete(code)
+        return not line.has_semicolon and (may_be_awaited or forms.is_finished(code))
     if forms.is_incomplete(code) or forms.is_continued_by(code, line.code):
         return False
     if forms.is_safe_to_cut(code, line.code):
@@ -100,14 +103,20 @@ def split_lines(text: str) -> list[str]:
 
 
 def split_statements(
-    lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT, *, tables: bool = False, needs_semicolons: bool = False
+    lines: Iterable[str],
+    dialect: Dialect = DEFAULT_DIALECT,
+    *,
+    tables: bool = False,
+    needs_semicolons: bool = False,
+    is_pipe: bool = False,
 ) -> Iterator[str]:
     """Yield the non-blank statements of a text, each as soon as its end is known.
 
     `tables` tells whether the text begins in a table session. With `needs_semicolons`, a DELETE or UPDATE does not end
-    before another statement.
+    before another statement. The writer of a pipe may wait for a result, so there an empty line ends a harmless one.
     """
-    return (statement.text for statement in _statements(logical_lines(lines, dialect, tables), needs_semicolons))
+    statements = _statements(logical_lines(lines, dialect, tables), needs_semicolons, is_pipe)
+    return (statement.text for statement in statements)
 
 
 def join_scripts(scripts: Sequence[Sequence[str]], dialect: Dialect, tables: bool) -> list[list[str]]:

@@ -166,13 +166,29 @@ def test_a_carriage_return_ends_a_comment_but_stays_in_a_string() -> None:
     assert list(split_statements(["DELETE FROM m -- one\rWHERE a = '\r'\r"])) == ["DELETE FROM m \nWHERE a = '\r'"]
 
 
-@pytest.mark.parametrize("lines", [["DELETE FROM m;"], ["INSERT INTO m VALUES (1)", ""], ["SHOW TABLES", "SELECT 1"]])
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["DELETE FROM m;"],
+        ["INSERT INTO m VALUES (1)", ""],
+        ["SHOW TABLES", "SELECT 1"],
+        ["SELECT * FROM m", ""],
+        ["CREATE DATABASE d", ""],
+    ],
+)
 def test_a_statement_of_a_pipe_does_not_wait_for_more_input(lines: list[str]) -> None:
     def pipe() -> Iterator[str]:
         yield from lines
         raise AssertionError("the splitter waits")
 
-    assert next(split_statements(pipe())) == lines[0].rstrip(";")
+    assert next(split_statements(pipe(), is_pipe=True)) == lines[0].rstrip(";")
+
+
+@pytest.mark.parametrize(
+    "text", ["DELETE FROM m\n\nWHERE ok", "INSERT INTO m SELECT * FROM n\n\nWHERE ok", "EXPLAIN\n\nDELETE FROM m"]
+)
+def test_an_empty_line_in_a_pipe_ends_only_a_harmless_statement(text: str) -> None:
+    assert list(split_statements(split_lines(text), V1_0, tables=True, is_pipe=True)) == [text]
 
 
 def test_an_argument_that_is_no_statement_continues_the_one_before() -> None:
