@@ -16,6 +16,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat, UnstoredValues
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.mqtt_payloads import without_rule
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.lines.request import LineRequest
 from iotdb_cluster.coordinator.lines.writer import LineWriter, parse_segment, report_rejections
@@ -24,7 +25,6 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.tables.line_protocol.lines import Rejections
 from iotdb_cluster.tables.mqtt.kept_lines import lines_of_rows, rows_of_lines
-from iotdb_cluster.tables.mqtt.payloads import without_rule
 from iotdb_cluster.tables.mqtt.repairs import FailedRow, ValueRetry, is_repairable
 
 if TYPE_CHECKING:

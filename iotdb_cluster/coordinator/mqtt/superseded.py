@@ -7,12 +7,12 @@ from collections.abc import Hashable, Sequence
 from typing import Any, NamedTuple
 
 from iotdb_cluster.common.kept_messages import KeptRow, PayloadFormat
+from iotdb_cluster.common.mqtt_payloads import read_records
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.mqtt.kept_table import SUPERSEDED, SUPERSEDED_DAYS, KeptMessage
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.tables.layout import STORAGE_NODES, SplitPaths
-from iotdb_cluster.tables.mqtt.payloads import read_records
 
 _ERROR = "superseded: a cell of this row already had another value, which may be older or newer"
 

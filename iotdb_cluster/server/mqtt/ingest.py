@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status, incomplete_restore_error
 from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage, UnstoredValues
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_BATCH_ROWS
+from iotdb_cluster.common.mqtt_payloads import without_rule
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
@@ -25,7 +26,6 @@ from iotdb_cluster.runtime.held_writes import run_held
 from iotdb_cluster.server.mqtt.pacing import Clock
 from iotdb_cluster.server.mqtt.packets import BRIDGE_STATE_PREFIX, Publish
 from iotdb_cluster.server.mqtt.payloads import read_points
-from iotdb_cluster.tables.mqtt.payloads import without_rule
 
 logger = logging.getLogger(__name__)
 

@@ -16,9 +16,9 @@ import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, MIB
+from iotdb_cluster.common.mqtt_payloads import without_rule
 from iotdb_cluster.rpc.handler import TextRow
 from iotdb_cluster.rpc.ingest.caches import ComputedCache, decoded_bytes
-from iotdb_cluster.tables.mqtt.payloads import without_rule
 
 EXPECTED_FORMAT = (
     'a topic without an MQTT rule expects line protocol, or JSON like {"device": "root.a.d1", '

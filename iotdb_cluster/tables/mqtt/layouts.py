@@ -10,6 +10,7 @@ from typing import Any, TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
+from iotdb_cluster.common.mqtt_payloads import BARE_KEY, invalid_payload, rule_mismatch
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule
 from iotdb_cluster.common.packed_cells import RowPacker
 from iotdb_cluster.common.value_types import ClientType
@@ -18,7 +19,6 @@ from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.column_origins import FROM_TEXT, MISFITS_ONLY, TEXT_ONLY, has_note, is_added_by_rule
 from iotdb_cluster.tables.layout import device_of_plain_tags, device_of_tags
 from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, add_suffix, first_name, numbered_names
-from iotdb_cluster.tables.mqtt.payloads import BARE_KEY, invalid_payload, rule_mismatch
 from iotdb_cluster.tables.mqtt.values import (
     EXACT_INTEGER_MAX,
     NEW_TYPES,

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat, UnstoredValues
+from iotdb_cluster.common.mqtt_payloads import RuleMismatch, read_records, storable_records
 from iotdb_cluster.common.mqtt_rules import RuleMessage
-from iotdb_cluster.tables.mqtt.payloads import RuleMismatch, read_records, storable_records
 from iotdb_cluster.tables.mqtt.repairs import is_settled
 from iotdb_cluster.tables.mqtt.rows import MessageRows
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes

@@ -6,6 +6,7 @@ from typing import Any
 
 from msgspec import structs
 
+from iotdb_cluster.common.mqtt_payloads import invalid_payload
 from iotdb_cluster.common.mqtt_rules import RuleMessage, TopicTree
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.source import abbreviate
@@ -13,7 +14,6 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE
 from iotdb_cluster.tables.mqtt.overlaps import RecentRows
-from iotdb_cluster.tables.mqtt.payloads import invalid_payload
 from iotdb_cluster.tables.mqtt.rows import MessageRows, ReadContext
 from iotdb_cluster.tables.mqtt.values import to_text
 

@@ -11,9 +11,9 @@ from msgspec import structs
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat
+from iotdb_cluster.common.mqtt_payloads import read_records
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.mqtt.payloads import read_records
 from iotdb_cluster.tables.mqtt.rows import MessageRows, ReadContext, UnstoredPart
 from iotdb_cluster.tables.mqtt.unstored import labels_of
 

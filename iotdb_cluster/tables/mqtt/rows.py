@@ -17,6 +17,7 @@ from iotdb_cluster.common.blocks import RowBlock
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, TABLE_TAGS_MAX
+from iotdb_cluster.common.mqtt_payloads import Record, invalid_payload, read_records, rule_mismatch, storable_records
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage
 from iotdb_cluster.dialects.write_outcomes import future_time_error, limit_exceeded, most_severe
 from iotdb_cluster.sql.source import abbreviate
@@ -27,7 +28,6 @@ from iotdb_cluster.tables.errors import OtherDevice, TimeCollision, semantic_err
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds
-from iotdb_cluster.tables.mqtt.payloads import Record, invalid_payload, read_records, rule_mismatch, storable_records
 from iotdb_cluster.tables.mqtt.repairs import is_repairable, is_settled
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, fits_some_unit, read_time_ns
 from iotdb_cluster.tables.mqtt.values import KINDS, exact_kind, to_text

@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import Any
 
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX
-from iotdb_cluster.tables.mqtt.payloads import NUMBER
+from iotdb_cluster.common.mqtt_payloads import NUMBER
 
 UNITS_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 # A number's magnitude decides its unit from 2001 on. Smaller ones are more likely a device's uptime.

@@ -13,8 +13,8 @@ from types import NoneType
 from typing import Any, TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.mqtt_payloads import NUMBER
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.tables.mqtt.payloads import NUMBER
 
 Converter: TypeAlias = Callable[[Any], Any]
 EXACT_INTEGER_MAX = 2**53  # a DOUBLE would round larger integers
