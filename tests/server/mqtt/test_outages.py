@@ -195,13 +195,14 @@ class Plant:
         self.reader = 1 + number % len(self.ports)
         self.wait_until_stored(self.sent)
 
-    def check_readings(self) -> None:
+    def check_readings(self, bridge_window: int = 20) -> None:
         for sender in self.senders:
             rows = self.query(f"SELECT time, n FROM plant.timed WHERE sender = '{sender.name}' ORDER BY time")
             assert rows == [(T0 + number, number) for number in range(self.sent)]
             copies = Counter(self.query(f"SELECT n FROM plant.untimed WHERE sender = '{sender.name}'"))
             assert sorted(copies) == [(number,) for number in range(self.sent)]
-            assert copies.total() <= self.sent + 3 * 20  # each outage repeats at most the messages in flight
+            window = bridge_window if isinstance(sender, Sensors) else 20
+            assert copies.total() <= self.sent + 3 * window  # each outage repeats at most the messages in flight
 
 
 @contextmanager
@@ -245,9 +246,10 @@ def test_stopping_all_nodes_stores_the_qos_0_messages_that_one_has_received(tmp_
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_each_of_5000_readings_is_stored_directly_and_through_mosquitto(tmp_path: Path, nodes: int) -> None:
+    window = 20 if nodes == 1 else 1_000  # Mosquitto's default, and the manual's value
     with (
         plant_with(nodes, tmp_path) as plant,
-        broker_with_bridge(plant.ports, USER, tmp_path) as broker,
+        broker_with_bridge(plant.ports, USER, tmp_path, f"max_inflight_messages {window}") as broker,
         closing(Sensors(broker)) as sensors,
         closing(Device(plant.ports)) as device,
     ):
@@ -260,7 +262,7 @@ def test_each_of_5000_readings_is_stored_directly_and_through_mosquitto(tmp_path
         assert until(lambda: states() == [(1,), (1,)])
         plant.senders = [device, sensors]
         plant.run_through_outages(5_000)
-        plant.check_readings()
+        plant.check_readings(window)
         assert_session_was_kept(device)
 
         time.sleep(2 * IDLE_S)  # the replays have arrived, and their period is over
