@@ -44,6 +44,20 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
     return new
 
 
+def inherits_readings(old: Rollup, new: Rollup, new_source: Table | None) -> bool:
+    """Return whether the last readings that a view has kept under one definition apply under the next.
+
+    They are stored by column id, so another source must agree on the ids and names that both queries use. A step
+    discloses them, so a new owner must be the administrator, or read the same table. The tree has grants by path.
+    """
+    is_trusted = new.owner in (None, old.owner)
+    if old.source_id == new.source_id:
+        return is_trusted or (new_source is not None and new_source.view is None)
+    columns = {*old.source_columns, *new.source_columns}
+    is_unambiguous = len(columns) == len({name for name, _ in columns}) == len({number for _, number in columns})
+    return is_unambiguous and is_trusted
+
+
 def record_state(rollup: Rollup, change: changes.RollupStateChange) -> Rollup:
     if isinstance(change, changes.RecordExpiry):
         return with_expiry(rollup, Cutoffs(dict(change.cutoffs)))

@@ -282,7 +282,11 @@ class TableCatalog:
         old = self.get(change.database, change.table)
         if old is not None and change.replace and not change.if_not_exists:
             extended = _with_query_fields(old, change.columns) if change.may_add_fields and old.rollup else old
-            return [old], self._store(rollups.replace_query(extended, change, self.source_of))
+            view = self._store(rollups.replace_query(extended, change, self.source_of))
+            inherits = old.rollup and rollups.inherits_readings(old.rollup, change.rollup, self.source_of(view))
+            if inherits or (readings := self._tables[old.database].pop(old.name + READINGS_SUFFIX, None)) is None:
+                return [old], view
+            return [old, readings], view
         self._check_view_count(int(old is None))
         ttl_ms = self._ttl(change.database, change.ttl_ms, True)  # it is meant to outlive the database's raw data
         fields = change.database, change.table, change.columns, ttl_ms, change.comment

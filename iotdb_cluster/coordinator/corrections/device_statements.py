@@ -20,6 +20,7 @@ from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, PagedResult
 from iotdb_cluster.coordinator.corrections.batches import BatchGuard
 from iotdb_cluster.coordinator.corrections.execution import CorrectionStatements
+from iotdb_cluster.coordinator.corrections.kept_readings import DeletedDevices
 from iotdb_cluster.coordinator.corrections.resends import ResendGuard
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
 from iotdb_cluster.coordinator.read.queries import StatementCall
@@ -285,6 +286,7 @@ class DeviceStatements:
     ) -> BufferedResult:
         table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.DELETE, by_tag=True)
         table = await self._corrections.restrict(call, RowCorrection(table, (), statement.where), context)
+        deleted = DeletedDevices(self._node, table)
         count = 0
 
         async def plan() -> AsyncIterator[Iterable[StatementStep]]:
@@ -294,11 +296,15 @@ class DeviceStatements:
             except CallerError:  # patterns cannot express the condition; evaluating it reports an invalid one
                 async for devices in self._select_devices(call, table, statement.where, latest=True):
                     count += len(devices)
-                    yield delete_steps(IntentKind.TIMESERIES, map(device_pattern, devices.selection.devices))
+                    patterns = map(device_pattern, devices.selection.devices)
+                    yield delete_steps(IntentKind.TIMESERIES, deleted.recorded(patterns))
             else:
                 count = await self._count(call, table, statement.where, latest=True)
-                yield delete_steps(IntentKind.TIMESERIES, ranges.get(_ALL_TIMES, []) if count else [])
+                # A view can have readings of devices that the table lacks, as after a restore.
+                selected = list(deleted.recorded(ranges.get(_ALL_TIMES, [])))
+                yield delete_steps(IntentKind.TIMESERIES, selected if count else [])
 
         async with self._storage(table) as storage:
             await self._queue.execute(storage, plan)
+        await deleted.forget_readings(self._services.catalog, self._queue)
         return rows_result("num_of_deleted_devices", [(str(count),)])

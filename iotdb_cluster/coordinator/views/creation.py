@@ -10,6 +10,7 @@ from msgspec import UNSET, structs
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.common.cutoffs import shifted_cutoff
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.access.grant_warnings import view_warning
 from iotdb_cluster.coordinator.read.queries import StatementCall
@@ -23,6 +24,7 @@ from iotdb_cluster.coordinator.views.nesting import crossed_window_warnings
 from iotdb_cluster.coordinator.views.saved_queries import QUERY_CHARS_MAX, SavedQueryStatements, checked_zone
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.source_changes import short_ttl_warning
+from iotdb_cluster.meta.rollups import inherits_readings
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.rpc.zones import zone_info
@@ -115,6 +117,7 @@ class RollupStatements:
         orphans = ""
         if old is not None and statement.replace and not statement.if_not_exists:
             rollup, orphans = await self._with_orphans_frozen(call, old, plan, rollup)
+            warnings += self._lost_reading_warnings(old, plan, rollup)
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
         (database, name), deadline = statement.table, self._node.write_deadline()
         change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields=True)
@@ -157,6 +160,17 @@ class RollupStatements:
         if end >= current:
             warning += " The current window cannot be frozen, and loses the rows that the source lacks."
         return structs.replace(rollup, expired_before=max(rollup.expired_before, before - rollup.lookback)), warning
+
+    def _lost_reading_warnings(self, old: Table, plan: RollupPlan, rollup: Rollup) -> tuple[str, ...]:
+        """Return a warning if the counters of a new query cannot use the readings that the view has kept."""
+        if old.rollup is None or plan.counters is None or inherits_readings(old.rollup, rollup, plan.source):
+            return ()
+        if self._node.meta.state.tables.readings_of(old) is None or frozen_before(self._node, old) == INT64_MIN:
+            return ()
+        return (
+            "The view forgets the last readings that it has kept, because the source's columns or the owner differ. "
+            "A device's first reading in the source has no step, unless you insert the reading before it.",
+        )
 
     def _erasure_warning(self, view: Table, source: Table) -> str:
         """Return a warning if a new view leaves out windows in which its source can show rows, or an empty string."""

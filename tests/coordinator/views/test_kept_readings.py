@@ -238,6 +238,65 @@ def test_row_that_an_earlier_release_has_stopped_is_a_gap(
     assert status(sql)["state"] == ("INCOMPLETE" if repair == "accept" else "CURRENT")
 
 
+@pytest.mark.parametrize("where", ["meter = 'a'", "meter LIKE 'a%'"])
+def test_deleted_device_leaves_no_reading_for_its_successor(trial: Trial, sql: SqlSession, where: str) -> None:
+    insert(sql, [(0, "a", 110), (0, "b", 10), (HOUR, "a", 120)])
+    sql(CREATE_ENERGY)
+    purge(sql, HOUR)
+    refreshed(sql)  # merges the first readings
+    purge(sql, 2 * HOUR)
+    sql(f"DELETE DEVICES FROM meters WHERE {where}")
+    insert(sql, [(WEEK, "a", 50_000), (WEEK + 1, "a", 50_001), (WEEK, "b", 17)])
+    assert refreshed(sql)[2:] == [(HOUR, "a", 10), (WEEK, "a", 1), (WEEK, "b", 7)]
+
+    sql("DELETE DEVICES FROM meters")
+    refreshed(sql)
+    assert not run_job(trial, "backup", repository="/backup")["failure"]
+    restored = run_job(trial, "restore", repository="/backup", database="plant", table="hourly", new_database="copy")
+    assert restored["result"]["rows"] == len(sql("SELECT * FROM hourly"))
+
+
+@pytest.mark.parametrize(
+    ("columns", "counter", "user", "step"),
+    [
+        ("kwh DOUBLE, water DOUBLE", "kwh", "root", 10),
+        ("kwh DOUBLE, water DOUBLE", "kwh", "other", None),
+        ("wh DOUBLE", "wh", "root", None),
+        ("water DOUBLE, kwh DOUBLE", "kwh", "root", None),
+    ],
+)
+def test_new_source_inherits_only_readings_of_the_same_columns_and_owner(
+    trial: Trial, sql: SqlSession, columns: str, counter: str, user: str, step: int | None
+) -> None:
+    query = "SELECT date_bin(1h, time), sum(counter_diff({})) AS e FROM {} GROUP BY 1"
+    create = f"CREATE OR REPLACE MATERIALIZED VIEW hourly AS {query}"
+    sql("CREATE TABLE earlier (meter TAG, kwh DOUBLE, water DOUBLE)")
+    sql("INSERT INTO earlier VALUES (0, 'a', 110, 5)")
+    sql(create.format("kwh", "earlier"))
+    sql(f"ALTER MATERIALIZED VIEW hourly FREEZE BEFORE {HOUR}")
+    sql(f"CREATE TABLE later (meter TAG, {columns})")
+    sql(f"INSERT INTO later (time, meter, {counter}) VALUES ({WEEK}, 'a', 120)")
+    sql("CREATE USER other 'secret-2468'")
+    sql("GRANT CREATE, DROP ON TABLE hourly TO USER other")
+    sql("GRANT SELECT ON TABLE later TO USER other")
+    warnings = SqlSession(trial, user=user).warnings(create.format(counter, "later"))
+    assert any("forgets the last readings" in warning for warning in warnings) == (step is None)
+    assert refreshed(sql)[-1] == (WEEK, step)
+    trial.until(lambda: len(trial.state().databases(hidden=True)) == 5)  # three tables, the view and its readings
+
+
+def test_new_owner_does_not_inherit_readings_of_the_tree(trial: Trial, sql: SqlSession) -> None:
+    SqlSession(trial, tables=False)("INSERT INTO root.grid.a (time, kw) VALUES (0, 1.5)")
+    sql("CREATE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.grid.**")
+    sql(CREATE_ENERGY.replace("meters", "grid"))
+    sql(f"ALTER MATERIALIZED VIEW hourly FREEZE BEFORE {HOUR}")
+    (earlier,) = internal_tables(trial)
+    sql("CREATE USER other 'secret-2468'")
+    sql("GRANT CREATE, DROP, SELECT ON DATABASE plant TO USER other")
+    SqlSession(trial, user="other")(REPLACE_ENERGY.replace("meters", "grid"))
+    assert earlier.id not in [table.id for table in internal_tables(trial)]
+
+
 def test_next_leader_has_the_readings() -> None:
     with Trial(1, partition_interval_ms=WEEK) as trial:
         sql = create_meters(trial)
