@@ -47,10 +47,8 @@ class Features(NamedTuple):
     file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
     exclusive_restores: bool  # clients cannot write until a full restore is complete
     changes_by_device: bool  # the trackers of materialized views record which devices have changed
-    views_over_hold: bool  # a materialized view can select from HOLD, and records its MAX_AGE
     earlier_labels: bool  # a table records the earlier names of its tags and attributes
-    kept_messages: bool  # MQTT messages that an operator can repair are kept in a table, and can be replayed
-    limited_senders: bool  # a sender with grants by tag shares the tables that it claims, and has a quota of columns
+    counter_ranges: bool  # fragments look for counter readings below 0 or above the rollover
     kept_readings: bool  # a view with counters has a table of last readings, and records the rows that have stalled
     held_records: bool  # a kept MQTT message can have both read and unread records, and marks those that collide
     login_history: bool  # a node remembers logins across restarts, and reports which ones the cluster may lack
@@ -71,10 +69,8 @@ FEATURE_LEVELS: Final = {
     "file_summaries": 9,
     "exclusive_restores": 10,
     "changes_by_device": 10,
-    "views_over_hold": 10,
     "earlier_labels": 10,
-    "kept_messages": 10,
-    "limited_senders": 10,
+    "counter_ranges": 11,
     "kept_readings": 11,
     "held_records": 11,
     "login_history": 11,

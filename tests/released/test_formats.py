@@ -33,7 +33,8 @@ PINNED = {
 def test_fragments_have_the_released_sql_and_the_released_sql_gives_the_same_rows(name: str) -> None:
     released = PINNED[f"fragment/{name}"]
     with pinned_formats.intercept_fragments(msgspec.msgpack.decode(released, type=Fragment)) as sent:
-        assert pinned_formats.query_in_memory(name) == PINNED[f"rows/{name}"]
+        options = {"checks_ranges": False} if name in pinned_formats.TABLE_QUERIES else {}  # as at the release's level
+        assert pinned_formats.query_in_memory(name, **options) == PINNED[f"rows/{name}"]
     assert msgspec.msgpack.decode(sent[0]) == msgspec.msgpack.decode(released)
 
 

@@ -208,7 +208,7 @@ class MemoryTables:
                     results.append(result)
         return results, types
 
-    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None, rules=RULES, checks_resets=True):
+    def query(self, text, *, zone=UTC, precision="ms", pushdown=True, engine=None, rules=RULES, **checks):
         """Return the header as "name:TYPE" and the rows. DATE is yyyymmdd."""
         connection = (engine or shared_engine()).connect()
         options = TableQueryOptions(
@@ -216,7 +216,7 @@ class MemoryTables:
             "db",
             pushdown,
             rules=with_checks(rules),
-            checks_resets=checks_resets,
+            **checks,
         )
         execution = Execution(connection, self, options, read)
         try:

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import Features
-from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.tables.catalog import Table
 
 NAMES_SHOWN_MAX = 5
@@ -21,10 +20,5 @@ def check_supported(tables: Iterable[Table], features: Features) -> None:
 
 
 def _lacks_feature(table: Table, features: Features) -> bool:
-    return bool(
-        (table.id == KEPT_TABLE.id and not features.kept_messages)
-        or ((table.is_internal or (table.rollup is not None and table.rollup.stalled)) and not features.kept_readings)
-        or (table.earlier_labels and not features.earlier_labels)
-        or (table.shares_claim and not features.limited_senders)
-        or (table.rollup is not None and table.rollup.lookback and not features.views_over_hold)
-    )
+    has_stalled = table.rollup is not None and bool(table.rollup.stalled)
+    return (table.is_internal or has_stalled) and not features.kept_readings

@@ -25,7 +25,9 @@ from iotdb_cluster.table_sql.plan.query import QueryPlan
 
 def check_counter_ranges(workspace: Workspace, plan: QueryPlan) -> None:
     """Add the checks to a bound plan. They follow all nodes that the data groups can compute with the counter."""
-    tests = workspace.warnings.impossible_readings if workspace.checks_readings else {}
+    if not workspace.checks_readings:
+        return
+    tests = workspace.warnings.impossible_readings
     aggregates = COUNTER_AGGREGATES if workspace.checks_resets else ()
     nodes = plan.bottom_up()
     parents = {child: node for node in nodes for child in node.inputs()} if tests else {}
