@@ -11,6 +11,7 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals
 
 DELETES_PER_DAY: Final = 100_000  # the default limit for the rows that a site removes from one table
+DEFAULT_SITE_TAG: Final = "site"
 
 
 def sql_name(name: str) -> str:
@@ -102,6 +103,7 @@ class Link(msgspec.Struct, frozen=True):
     copies: tuple[TableCopy, ...] | UnsetType = UNSET  # in the order of their table ids
     # The center may have lost rows since `complete_until_ms`. That time still limits how long expiry waits.
     is_incomplete: bool | UnsetType = UNSET
+    site_tag: str | UnsetType = UNSET  # the center's column for the site's name, if it has said so; since level 11
 
     @property
     def proven_until_ms(self) -> int | None:
@@ -172,7 +174,7 @@ class Site(msgspec.Struct, frozen=True):
     name: str
     user: str | None
     database: str
-    tag: str = "site"
+    tag: str = DEFAULT_SITE_TAG
     deletes_per_day: int = DELETES_PER_DAY
     created_ms: int = 0
     identity: str = ""

@@ -118,6 +118,7 @@ class Hello(_Message, frozen=True, tag=1):
     previous: Connection | None
     token: Token
     precision: Precision
+    wants_site_tag: bool = False
 
 
 class _Request(_Message, frozen=True):
@@ -212,6 +213,7 @@ class Welcome(_Message, frozen=True, tag=2):
     precision: Precision
     settle_ms: Count
     now_ms: Count | None = None  # the center's wall clock; since version 2
+    site_tag: Name | None = None  # if the edge wants it; since 0.9.0
 
 
 class Declared(_Message, frozen=True, tag=3):

@@ -478,6 +478,7 @@ class ConfirmConnection(_Command, tag="confirm_connection"):
 
     link: int
     connection: Connection
+    site_tag: str | msgspec.UnsetType = msgspec.UNSET  # since level 11
 
 
 class RetireIdentity(_Command, tag="retire_identity"):

@@ -53,6 +53,7 @@ class Features(NamedTuple):
     held_records: bool  # a kept MQTT message can have both read and unread records, and marks those that collide
     login_history: bool  # a node remembers logins across restarts, and reports which ones the cluster may lack
     certified_hosts: bool  # a node reports whether its certificate for clients lists its host
+    link_site_tags: bool  # a link records the column in which its center stores the site's name
 
 
 FEATURE_LEVELS: Final = {
@@ -75,6 +76,7 @@ FEATURE_LEVELS: Final = {
     "held_records": 11,
     "login_history": 11,
     "certified_hosts": 11,
+    "link_site_tags": 11,
 }
 
 

@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from iotdb_cluster.common.link_addresses import without_password
-from iotdb_cluster.common.link_records import Link, LinkedTable, sql_name
+from iotdb_cluster.common.link_records import DEFAULT_SITE_TAG, Link, LinkedTable, sql_name
 from iotdb_cluster.common.time_ranges import coarsen, unite
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.named_records import NamedRecords
@@ -53,6 +53,16 @@ class Links(NamedRecords[Link]):
     def sends(self, catalog: TableCatalog, table: Table) -> bool:
         """Return whether any link sends a table."""
         return any(linked.id == table.id for link in self.all() for linked in linked_tables(catalog, link))
+
+    def site_tags(self, catalog: TableCatalog, database: str, name: str) -> tuple[str, ...]:
+        """Return the columns in which centers store the site's name for a table that is linked, or would be if new."""
+        table = catalog.get(database, name)
+        return tuple(
+            link.site_tag or DEFAULT_SITE_TAG
+            for link in self.all()
+            if link.database == database
+            and (link.selected is None or name in link.selected or table in linked_tables(catalog, link))
+        )
 
     def for_backup(self) -> Links:
         """Return the links as a restore installs them: paused, and without passwords or identities."""
@@ -108,11 +118,11 @@ class Links(NamedRecords[Link]):
                 self._store(replace(self.named(name), pause=reason))
             case commands.AcceptLinkGaps(name):
                 self._store(replace(without_kept_rows(self.named(name)), gaps=()))
-            case commands.ConfirmConnection(link_id, connection):
+            case commands.ConfirmConnection(link_id, connection, site_tag):
                 current = self.by_id(link_id)
                 if current is None or current.offered != connection.token:
                     return False
-                self._store(replace(current, accepted=connection, offered=""))
+                self._store(replace(current, accepted=connection, offered="", site_tag=site_tag))
                 return True
             case _:
                 if (current := self.by_id(command.link)) is not None:

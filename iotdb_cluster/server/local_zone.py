@@ -44,11 +44,12 @@ def machine_zone() -> str:
 
 def checked_machine_zone() -> MachineZone:
     """Return the machine's time zone. The first call logs a doubt as a warning."""
-    return _zone_of_setting(os.environ.get("TZ"))
+    return zone_of_setting(os.environ.get("TZ"))
 
 
 @lru_cache(maxsize=1)
-def _zone_of_setting(setting: str | None) -> MachineZone:
+def zone_of_setting(setting: str | None) -> MachineZone:
+    """Return the machine's zone while TZ has this value, or is not set."""
     time.tzset()
     readings = _library_readings()
     name = local_region_name() if setting is None else _named_zone(setting.removeprefix(":"))

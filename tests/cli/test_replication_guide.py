@@ -50,6 +50,7 @@ def test_replication_guide_commands_run_as_written(tmp_path: Path) -> None:
     last_rows = {
         "An outage": "5 29.0",
         "Held deletes": "3",
+        "Fetching rows back": "3",
         "A replaced edge": "6",
         "A restored edge": "7",
         "Sending only aggregates": "south 2.5",

@@ -48,7 +48,7 @@ RESTORED = {
     "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules links sites",
     "Links": "_by_name",
     "Link": "name database selected url user options created_ms complete_until_ms verified_ms tables gaps copies "
-    "is_incomplete",
+    "is_incomplete site_tag",
     "TableCopy": "table sources source_breaks history outdated_before overwrites kept_deletes kept_values",
     "LinkOptions": "interval_ms max_rate since ca_file proxy",
     "LinkedTable": "id name columns breaks center_version databases",
@@ -201,7 +201,7 @@ def populated() -> MetaState:
     link_id = state.applied
     for command in (
         commands.OfferConnection(link_id, "a"),
-        commands.ConfirmConnection(link_id, Connection(1, "a")),
+        commands.ConfirmConnection(link_id, Connection(1, "a"), "origin"),
         commands.RecordLinkedTable(link_id, LinkedTable(1, "pumps", ((1, "flow"),), 1, "version", (7,))),
         commands.RecordLinkProgress(link_id, 5, 6),
         commands.MarkLinkIncomplete(link_id),

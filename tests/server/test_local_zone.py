@@ -9,8 +9,7 @@ import pytest
 from iotdb_cluster.common import zone_rules
 from iotdb_cluster.common.zone_rules import local_region_name, rules_of
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.server import local_zone
-from iotdb_cluster.server.local_zone import checked_machine_zone
+from iotdb_cluster.server.local_zone import checked_machine_zone, zone_of_setting
 
 
 @pytest.fixture
@@ -22,11 +21,11 @@ def machine(tmp_path, monkeypatch):
         file.write_bytes(rules_of(name))
     (tmp_path / "copy").write_bytes(rules_of("Europe/Berlin"))
     monkeypatch.setenv("TZDIR", str(tmp_path / "zoneinfo"))
-    local_zone._zone_of_setting.cache_clear()
+    zone_of_setting.cache_clear()
     yield lambda setting: monkeypatch.setenv("TZ", setting.format(tmp_path))
     monkeypatch.undo()
     time.tzset()
-    local_zone._zone_of_setting.cache_clear()
+    zone_of_setting.cache_clear()
     local_region_name.cache_clear()
 
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import cached_property
+
+import msgspec
 
 from iotdb_cluster.cli.import_export.import_session import ImportSession
 from iotdb_cluster.common.postgres.quoting import quote_name
@@ -13,8 +15,15 @@ from iotdb_cluster.schema import split_device
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.sql.request_names import parse_path
 from iotdb_cluster.tables.catalog import Category, TableColumn
+from iotdb_cluster.tables.line_protocol import requests
 
 DeviceSeriesTypes = Mapping[str, tuple[str, ClientType]]  # measurement or alias -> (measurement, type)
+
+
+def send_request(session: ImportSession, request: requests.Request) -> requests.Response | None:
+    """Send a request about the catalog. Return the response, or None if the server does not support it."""
+    rows = session.query(requests.PREFIX + msgspec.json.encode(request).decode())
+    return msgspec.json.decode(rows[0][0], type=requests.Response) if rows else None
 
 
 class ImportCatalog:
@@ -41,6 +50,24 @@ class ImportCatalog:
             name: TableColumn(name, ClientType[data_type], Category[category])
             for name, data_type, category in ([cell.decode() for cell in row] for row in rows)
         }
+
+    def earlier_names(self, database: str, table: str) -> Mapping[str, str]:
+        """Return the present name for each earlier name of a table's tags and attributes."""
+        response = send_request(self.table_session, requests.FindNames(database, table.lower()))
+        return {} if response is None or response.names is None else response.names.earlier
+
+    def site_tags(self, database: str, table: str) -> Sequence[str]:
+        """Return the names under which the centers of a table's links store the site. The table need not exist."""
+        response = send_request(self.table_session, requests.FindSiteTags(database, table))
+        return () if response is None else response.site_tags
+
+    def may_have_rows(self, database: str, table: str) -> bool:
+        """Return whether a table exists and has rows, or the user may not find out."""
+        if not self.columns(database, table):
+            return False
+        statement = f"SELECT 1 FROM {quote_name(database)}.{quote_name(table)} LIMIT 1"
+        has_rows = self.table_session.read(statement, lambda pages: any(len(page.columns[0].cells) for page in pages))
+        return has_rows is not False
 
     def record_type(self, device: str, measurement: str, data_type: ClientType) -> None:
         """Record a type that the server named when it rejected a value."""

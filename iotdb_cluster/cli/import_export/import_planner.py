@@ -26,6 +26,7 @@ class ServerTable:
         self._database = database.lower()
         self._quoted_name = f"{quote_name(self._database)}.{quote_name(name.lower())}"
         self.columns: ColumnsByName = catalog.columns(database, name)
+        self.earlier_names = catalog.earlier_names(database, name) if self.columns else {}
         self.rows = StoredTableRows(catalog, self._quoted_name, self.columns)
         self._exists = bool(self.columns)
 

@@ -30,6 +30,7 @@ from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.import_planner import plan_inputs
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession, RetriesExhausted
 from iotdb_cluster.cli.import_export.import_state import ImportProgress, ResumeFile, state_path
+from iotdb_cluster.cli.import_export.new_columns import check_new_columns
 from iotdb_cluster.cli.import_export.tablet_sender import TabletSender
 from iotdb_cluster.common.wording import count_of
 
@@ -119,6 +120,7 @@ def import_files(
         for session in (reads, writes, rewrites, catalog.table_session):
             stack.callback(session.disconnect)
         inputs = plan_inputs(names, options, catalog, screen)
+        column_warnings = check_new_columns(inputs, catalog)
         overwrites = stack.enter_context(closing(OverwriteDetector(inputs, last_wins=options.last_wins)))
         overwrites.search(screen)
         if overwrites.example is not None and not options.last_wins:
@@ -128,6 +130,8 @@ def import_files(
         for planned in inputs:
             if dry_run or not (quiet and planned.is_plain):
                 screen.print_lines(*planned.describe())
+        for warning in column_warnings:
+            screen.print_lines(warning)
         if options.last_wins and (count := overwrites.conflicts + overwrites.duplicates):
             screen.print_lines(
                 f"--last-wins excludes {count:,} values that a later value of the same series and time replaces"

@@ -9,10 +9,11 @@ from functools import cached_property
 
 import numpy as np
 
+from iotdb_cluster.cli.import_export.files.added_columns import NAME_TAG_REMEDY, exclusion_remedy
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch, RefusedRecord, TableTablet, TabletOrigin
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
-from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, PlannedInput
+from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, NewColumn, PlannedInput
 from iotdb_cluster.cli.import_export.files.planning import device_prefix
 from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource, open_decompressed
@@ -25,7 +26,7 @@ from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.wording import count_of
-from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, TableColumn
+from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, LineSource, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.fitting import table_rows
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
@@ -116,6 +117,23 @@ class _LineInput(PlannedInput):
     def describe(self) -> list[str]:
         lines = count_of(self._file.points, "lines")
         return [f"{self.title}: {lines} of line protocol, with timestamps in {self._file.unit}"]
+
+    def new_columns(self) -> Iterator[NewColumn]:
+        plan, database = self._plan, self._plan.options.database
+        for context, measurement in self._file.measurements if database else ():
+            name, keys = plan.names.written_keys(measurement, plan.survey.keys[measurement])
+            source = LineSource(str(database), context.policy, name)
+            target = (
+                plan.tables[False].target(source, context.database, is_main=not plan.origin(context)) if keys else None
+            )
+            if target is None:
+                continue
+            stored = {*target.columns, *target.renamed_labels, *(column.spelling for column in target.columns.values())}
+            written = [(new, key.category is Category.TAG, exclusion_remedy(key.name)) for key, new in keys.items()]
+            written += [(tag, True, NAME_TAG_REMEDY.format(tag)) for tag in self._name_tags]
+            for column, is_tag, remedy in written:
+                if stored.isdisjoint((column, column.lower())):
+                    yield NewColumn(*target.scope, column.lower(), is_tag, remedy)
 
     def remarks(self) -> list[str]:
         truncated = f"{self._truncated:,} timestamps were truncated to {self._clock.precision}"
@@ -211,7 +229,8 @@ class _LineInput(PlannedInput):
             if rows.table.table != lines.table:
                 self._remark(f"{'/'.join(filter(None, (*context, lines.measurement)))} is stored in {rows.table}")
             for name in sorted(set(rows.shape.measurements) - names):
-                self._remark(f"{rows.table} has the column {name}, because the name without the suffix is in use")
+                cause = "the name without the suffix is in use" if "__" in name else "it was renamed"
+                self._remark(f"{rows.table} has the column {name}, because {cause}")
 
     def _add_to_tree(self, batch: _LineBatch, lines: Lines, rejections: Rejections) -> None:
         names, columns = self._plan.names, {}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 import numpy as np
@@ -55,6 +55,11 @@ class LineNames:
                     exact.add((new, name))
         for measurement, name in exact:
             self.doubles[measurement].discard(name)
+
+    def written_keys(self, measurement: str, keys: Iterable[LineKey]) -> tuple[str, dict[LineKey, str]]:
+        """Return the new name of a measurement, and that of each of its keys that is not excluded."""
+        names = {key: self._renamed[measurement].get(key, key.name) for key in keys}
+        return self._measurements[measurement], {key: name for key, name in names.items() if name}
 
     def apply(self, lines: Lines, rejections: Rejections) -> Lines:
         """Return the lines with their new names, without the excluded values and the lines that have no other field."""

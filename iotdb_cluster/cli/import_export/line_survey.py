@@ -68,6 +68,7 @@ class LineFile:
     chunks: list[LineChunk] = field(default_factory=list)
     points: int = 0
     unit: str = "ns"
+    measurements: dict[tuple[LineContext, str], None] = field(default_factory=dict)
     # without invalid lines; the times are as written
     parsed_cache: dict[LineChunk, list[Lines]] = field(default_factory=dict)
 
@@ -123,6 +124,7 @@ class LineSurvey:
                 units.add(np.concatenate([lines.times for lines in parsed]))
             for lines in parsed:
                 guess = guess or units.likeliest()
+                file.measurements[chunk.context, lines.measurement] = None
                 file.points += len(lines.numbers)
                 self._add(lines, name_hash(tags, self.policy(chunk.context), lines.measurement), guess)
         file.unit = self._options.time_format or units.unit(source)

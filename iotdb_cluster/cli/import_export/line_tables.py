@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from dataclasses import replace
 
-import msgspec
 import numpy as np
 from msgspec import structs
 
+from iotdb_cluster.cli.import_export.import_catalog import send_request
 from iotdb_cluster.cli.import_export.import_session import ImportSession
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Array
@@ -44,7 +44,7 @@ class LineTables:
         """Create a database with this default retention policy. Return the reason if the server refuses."""
         if self._dry_run:
             return None
-        if (response := self._send(requests.Create(name, policy))) is not None:
+        if (response := send_request(self._session, requests.Create(name, policy))) is not None:
             return response.refusal
         return self._session.execute(f"CREATE DATABASE IF NOT EXISTS {quote_name(name)}")
 
@@ -91,6 +91,13 @@ class LineTables:
             lines.reject(np.flatnonzero(lines.accepted), error, rejections)
             return iter(())
 
+    def target(self, source: LineSource, origin: str, *, is_main: bool) -> LineTarget | None:
+        """Return the table that `rows` would use now, or None if it would reject the lines."""
+        try:
+            return self._find(source, origin, is_main)
+        except CallerError:
+            return None
+
     def _find(self, source: LineSource, origin: str, is_main: bool) -> LineTarget:
         """Return the table for lines exported from the Influx database `origin`.
 
@@ -119,13 +126,8 @@ class LineTables:
         columns = {**target.columns, **{column.name: column for column in declared}}
         return structs.replace(target, columns=columns, is_claimed=True, imported_from=origin)
 
-    def _send(self, request: requests.Request) -> requests.Response | None:
-        """Send a line protocol catalog request. Return the response, or None if the server does not support it."""
-        rows = self._session.query(requests.PREFIX + msgspec.json.encode(request).decode())
-        return msgspec.json.decode(rows[0][0], type=requests.Response) if rows else None
-
     def _request_target(self, request: requests.FindTarget) -> LineTarget | None:
-        response = self._send(request) or requests.Response()
+        response = send_request(self._session, request) or requests.Response()
         if response.refusal is not None:
             raise semantic_error(response.refusal)
         return response.target

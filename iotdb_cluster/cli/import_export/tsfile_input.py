@@ -19,7 +19,7 @@ from iotdb_cluster.cli.import_export.files.batch import (
 )
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.paths import exact_node
-from iotdb_cluster.cli.import_export.files.planned_input import InputScan, PlannedInput
+from iotdb_cluster.cli.import_export.files.planned_input import InputScan, NewColumn, PlannedInput
 from iotdb_cluster.cli.import_export.files.planning import device_prefix
 from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
@@ -38,6 +38,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import dialect_of_release
 from iotdb_cluster.sql.names import display_path
+from iotdb_cluster.tables.catalog import Category
 
 BATCH_CELLS_MAX, BATCH_TABLETS_MAX = 100_000, 2_000
 _TREE = ""  # instead of a table name: the devices of the tree, which `--table` stores with their path as a tag
@@ -152,7 +153,10 @@ class TsFileInput(PlannedInput):
             if (database, name) not in self._schemas:
                 table = (self._options.table or name).lower()
                 self._schemas[database, name] = TsFileTableSchema(
-                    database, table, self._catalog.columns(database, table)
+                    database,
+                    table,
+                    self._catalog.columns(database, table),
+                    self._catalog.earlier_names(database, table),
                 )
             schema = self._schemas[database, name]
             self._tables[-1][name] = schema, schema.add(columns)
@@ -167,6 +171,13 @@ class TsFileInput(PlannedInput):
 
     def describe(self) -> list[str]:
         return [f"Skipping {count_of(self._skipped, 'files')} of IoTDB's internal databases"] if self._skipped else []
+
+    def new_columns(self) -> Iterator[NewColumn]:
+        remedy = "import the files into another table or database, and copy the other columns with INSERT ... SELECT"
+        for table in self._schemas.values():
+            for column in table.columns.values():
+                if column.name not in table.existing:
+                    yield NewColumn(table.database, table.name, column.name, column.category is Category.TAG, remedy)
 
     def remarks(self) -> list[str]:
         lines = [

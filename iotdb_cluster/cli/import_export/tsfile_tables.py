@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import numpy as np
@@ -27,6 +27,7 @@ class TsFileTableSchema:
     database: str
     name: str
     existing: ColumnsByName
+    earlier_names: Mapping[str, str]  # the present names of renamed tags and attributes
     columns: dict[str, TableColumn] = field(default_factory=dict)  # by their names in the files
     unnamed_tags: set[str] = field(default_factory=set)
     _tag_lists: dict[tuple[str, ...], None] = field(default_factory=dict)
@@ -37,8 +38,7 @@ class TsFileTableSchema:
             if category not in (index.TAG, index.FIELD, index.ATTRIBUTE):
                 continue
             if (old := self.columns.get(name)) is None:
-                used = [time_name(self.existing), *(column.name for column in self.columns.values())]
-                self.columns[name] = TableColumn(numbered_names([name], used)[0], data_type, Category(category))
+                self.columns[name] = TableColumn(self._stored_name(name), data_type, Category(category))
             elif all(
                 accepts_type(wider := common_type({old.type, data_type}), file_type, CURRENT_DIALECT)
                 for file_type in (old.type, data_type)
@@ -47,6 +47,14 @@ class TsFileTableSchema:
         tags = tuple(self.columns[column.name].name for column in columns if column.category == index.TAG)
         self._tag_lists[tags] = None
         return tags
+
+    def _stored_name(self, name: str) -> str:
+        """Return the table's column for a new name in the files. Files from before and after a rename share one."""
+        used = [time_name(self.existing), *(column.name for column in self.columns.values())]
+        if name in self.earlier_names.values():
+            return name
+        (numbered,) = numbered_names([name], used)
+        return self.earlier_names.get(numbered, numbered)
 
     def tag_names(self, file_tags: tuple[str, ...], count: int) -> tuple[str, ...]:
         """Extend a file's tag names to `count`, because IoTDB omits a tag that was added while the file was open."""

@@ -133,6 +133,12 @@ class InfluxStatements:
                 access = TableAccess(self._node, session)
                 table = access.table(access.stored_scope(ObjectName(request.database.lower(), request.table)), None)
                 response = requests.Response(names=requests.WrittenNames.of(table))
+            elif isinstance(request, requests.FindSiteTags):
+                state = self._node.meta.state
+                database = TableAccess(self._node, session).database(request.database)
+                response = requests.Response(
+                    site_tags=state.links.site_tags(state.tables, database.name, request.table)
+                )
             else:
                 response = requests.Response(await self._import_target(session, request))
         except CallerError as error:

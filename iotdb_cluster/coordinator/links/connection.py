@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Pacer
@@ -147,7 +147,8 @@ class CenterConnection:
         if self._connection not in (None, link.accepted):  # the work in progress belongs to another history
             raise LinkSuperseded
         precision = node.settings.timestamp_precision
-        hello = messages.Hello(HIGHEST_VERSION, link.identity, link.accepted, link.offered, precision)
+        wants_site_tag = node.meta.state.features.link_site_tags
+        hello = messages.Hello(HIGHEST_VERSION, link.identity, link.accepted, link.offered, precision, wants_site_tag)
         try:
             response, elapsed_ms = await self._post(messages.encode(hello, messages.VERSION_1), HELLO_TIMEOUT_MS)
             welcome = _expected_response(hello, response, Welcome)
@@ -160,7 +161,9 @@ class CenterConnection:
         if not messages.VERSION_1 <= welcome.version <= hello.version:
             raise ChannelError("the center has chosen a version of messages that was not offered", is_lasting=True)
         # Of two leaders that offered the same token, only one may use it.
-        if not await node.meta.propose(commands.ConfirmConnection(link.id, welcome.connection), node.write_deadline()):
+        site_tag = welcome.site_tag if wants_site_tag and welcome.site_tag else UNSET
+        confirmation = commands.ConfirmConnection(link.id, welcome.connection, site_tag)
+        if not await node.meta.propose(confirmation, node.write_deadline()):
             raise LinkSuperseded
         if self._connection is not None and (welcome.version, welcome.precision) != (self.version, self.precision):
             raise LinkSuperseded  # the declarations and the work in progress depend on both

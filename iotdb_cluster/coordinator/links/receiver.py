@@ -192,7 +192,8 @@ class SiteReceiver:
             return Refusal(Reason.UNAVAILABLE, "the center has closed this connection")
         settle_ms = await self._writes.delay_ms(site.name, connection.number) if connection.number > 1 else 0
         version = min(hello.version, HIGHEST_VERSION)
-        return Welcome(version, connection, precision, settle_ms, self._stated_time_ms(version))
+        site_tag = site.tag if hello.wants_site_tag else None
+        return Welcome(version, connection, precision, settle_ms, self._stated_time_ms(version), site_tag)
 
     def _traffic_of(self, site: Site) -> _Traffic:
         traffic = self._traffic.get(site.name)

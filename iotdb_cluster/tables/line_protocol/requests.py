@@ -48,7 +48,14 @@ class FindNames(msgspec.Struct, frozen=True, tag=True):
     table: str
 
 
-Request = FindTarget | Declare | Create | FindNames
+class FindSiteTags(msgspec.Struct, frozen=True, tag=True):
+    """Look up the column names that would stop a link of a table, which need not exist. Since 0.9.0."""
+
+    database: str
+    table: str
+
+
+Request = FindTarget | Declare | Create | FindNames | FindSiteTags
 
 
 class WrittenNames(msgspec.Struct, frozen=True):
@@ -75,6 +82,7 @@ class Response(msgspec.Struct, frozen=True):
     target: LineTarget | None = None
     refusal: str | None = None
     names: WrittenNames | None = None
+    site_tags: tuple[str, ...] = ()
 
 
 def check_columns(columns: tuple[TableColumn, ...]) -> None:

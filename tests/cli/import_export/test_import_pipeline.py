@@ -305,6 +305,79 @@ def test_parquet_columns_without_values_are_created(db: ImportDatabase) -> None:
     assert db.select("v, f, ok, s") == [(1.5, None, None, None)]
 
 
+# --- new and renamed tags ---------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("form", ["csv", "flux.csv", "lp", "tsfile"])
+def test_a_tag_that_is_added_to_a_table_with_rows_has_a_warning(db: ImportDatabase, form: str) -> None:
+    case = ImportCase(db, form, "table")
+    file = case.file("a", [(T0, "a", 1.5)])
+    db.create("(v DOUBLE)")
+    assert "warning" not in case.run(file, "--dry-run")
+    db.tables.execute(f"INSERT INTO {db.name}.m VALUES (1, 0.5)")
+    for options in ["--dry-run"], []:
+        assert f"warning: the tag site is added to {db.name}.m" in case.run(file, *options)
+    assert "is added" not in case.run(file)
+    assert case.stored() == [(1, None, 0.5), (T0, "a", 1.5)]
+
+
+@pytest.mark.parametrize("form", ["csv", "flux.csv", "lp", "tsfile"])
+def test_import_follows_a_renamed_tag(db: ImportDatabase, form: str) -> None:
+    case = ImportCase(db, form, "table")
+    db.create("(site TAG, v DOUBLE)")
+    case.run(case.file("a", [(T0, "a", 1.5)]))
+    db.tables.execute(f"ALTER TABLE {db.name}.m RENAME COLUMN site TO place")
+    columns = db.types()
+    assert "is added" not in case.run(case.file("b", [(T0, "a", 2.5), (T0, "b", 3.5)]))
+    assert db.types() == columns
+    assert db.select("time, place, v") == [(T0, "a", 2.5), (T0, "b", 3.5)]
+
+
+def test_earlier_names_are_followed_without_an_option_and_from_options(db: ImportDatabase) -> None:
+    db.create("(site TAG, model ATTRIBUTE, v DOUBLE)")
+    for old, new in ("site", "region"), ("region", "place"), ("model", "kind"):
+        db.tables.execute(f"ALTER TABLE {db.name}.m RENAME COLUMN {old} TO {new}")
+    db.load_table(write_lines("a.csv", "time,Site,model,v", f"{T0},007,10,1", f"{T0},008,20,2"))
+    db.load_table(write_lines("b.csv", "time,v", f"{T0},3"), "--file-tag", "region")
+    db.load_table(write_lines("c.csv", "time,town,v", f"{T0},c,4"), "--rename", "town=site")
+    both = write_lines("d.csv", "time,site,place,v", f"{T0},x,d,5")
+    assert "so the file has it twice: exclude it with --rename site=" in db.load_table(both, code=1)
+    db.load_table(both, "--rename", "site=")
+    assert list(db.types()) == ["place", "kind", "v"]
+    expected = [(1, "007", "10"), (2, "008", "20"), (3, "b", None), (4, "c", None), (5, "d", None)]
+    assert db.select("v, place, kind") == expected
+
+
+def test_import_refuses_only_a_column_that_would_stop_a_link(db: ImportDatabase, port: str) -> None:
+    """The node is its own center, which stores the site's name as `origin`."""
+    name, url = db.name, f"http://127.0.0.1:{int(port) - 55_560 + 18_080}"
+    db.create("(meter TAG, v DOUBLE)")
+    for statement in (
+        f"CREATE USER {name}_gw 'north-secret-1'",
+        f"CREATE SITE {name} USER {name}_gw INTO DATABASE {name}_center WITH (tag='origin')",
+        f"INSERT INTO {name}.m VALUES ({T0}, 'm1', 1)",
+        f"CREATE LINK {name} FOR DATABASE {name} TO '{url}' USER {name}_gw PASSWORD 'north-secret-1'",
+        f"FLUSH LINK {name}",
+    ):
+        db.tables.execute(statement)
+
+    rows = write_lines("a.csv", "time,origin,meter,v", f"{T0 + 1},north,m1,2")
+    typed = write_lines("b.csv", "time,origin(STRING TAG),meter(STRING TAG),v", f"{T0 + 2},north,m1,3")
+    lines = write_lines("c.lp", f"m,origin=north,meter=m1 v=4 {T0 + 3}000000")
+    for file in rows, typed, lines:
+        assert db.load_table(file, code=1).endswith("exclude it with --rename origin=\n")
+        assert "warning" not in db.load_table(file, "--rename", "origin=")
+    assert "--rename origin= instead of --tag origin" in db.load_table(rows, "--tag", "origin", code=1)
+    assert "would stop the link" in db.load("--table", "new", rows, code=1)
+    assert list(db.types()) == ["meter", "v"]
+
+    other_tag = write_lines("d.csv", "time,site,meter,v", f"{T0 + 4},hall,m1,5")
+    assert "warning: the tag site" in db.load_table(other_tag, "--tag", "site")
+    db.tables.execute(f"FLUSH LINK {name}")
+    assert fetch(db.tables, f"SELECT count(*), sum(v) FROM {name}_center.m") == [(5, 15)]
+    db.tables.execute(f"DROP LINK {name}")
+
+
 # --- TsFiles ----------------------------------------------------------------------------------------------------------
 
 

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from typing import Protocol, cast
 
+from iotdb_cluster.cli.import_export.files.added_columns import added_columns
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch
 from iotdb_cluster.cli.import_export.files.conflicts import explain_changed_label, likely_cause
 from iotdb_cluster.cli.import_export.files.convert import PartBatch, convert_part
@@ -28,7 +29,13 @@ from iotdb_cluster.cli.import_export.files.plan import (
     overlapping_in_tree,
     reconcile_tree_plans,
 )
-from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputCell, InputScan, PlannedInput
+from iotdb_cluster.cli.import_export.files.planned_input import (
+    ImportReporter,
+    InputCell,
+    InputScan,
+    NewColumn,
+    PlannedInput,
+)
 from iotdb_cluster.cli.import_export.files.planning import plan_file
 from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
 from iotdb_cluster.cli.import_export.files.records import PartCells
@@ -48,6 +55,7 @@ class ImportTable(Protocol):
     """The table that an import writes to. It has no columns if it does not exist yet."""
 
     columns: ColumnsByName
+    earlier_names: Mapping[str, str]  # the present names of renamed tags and attributes
 
     def create(self, columns: Sequence[TableColumn]) -> None: ...
 
@@ -69,7 +77,7 @@ def column_inputs(
 ) -> list[PlannedInput]:
     """Plan all files of an import together. Without a `table`, they go into the tree."""
     existing = None if table is None else table.columns
-    names = ColumnNames()
+    names = ColumnNames({} if table is None else table.earlier_names)
     plans = _plan_files(sources, options, screen, existing, names)
     if names.has_changed:
         plans = _plan_files([plan.source for plan in plans], options, screen, existing, names)
@@ -78,7 +86,7 @@ def column_inputs(
     if existing is None:
         plans = reconcile_tree_plans(plans)
     else:
-        plans = reconcile_table_plans(plans, existing, names.found_tag)
+        plans = reconcile_table_plans(plans, existing, names.found_tag, names.earlier)
     search = None
     if existing is not None and not existing and not names.found_tag and overlapping_in_table(plans):
         search = search_tag(plans, options, screen)
@@ -188,6 +196,9 @@ class _ColumnInput(PlannedInput):
                 f"Values with the same time are replaced; another device needs its own {remedy}"
             )
         return lines
+
+    def new_columns(self) -> Iterator[NewColumn]:
+        return added_columns(self._plan, () if self._table is None else self._table.columns)
 
     def label_of(self, cell: InputCell, target: int) -> str:
         headers = [column.header for column in self._plan.targets]

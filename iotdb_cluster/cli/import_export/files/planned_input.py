@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Container, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -48,6 +48,16 @@ class InputCell(NamedTuple):
     row: int
 
 
+class NewColumn(NamedTuple):
+    """A column that an input would add to a table. `remedy` tells the user how to import it without that column."""
+
+    database: str
+    table: str
+    name: str
+    is_tag: bool
+    remedy: str
+
+
 class PlannedInput(ABC):
     """A file, sheet or set of TsFiles that is ready to import. Every scan divides it into the same batches."""
 
@@ -77,6 +87,10 @@ class PlannedInput(ABC):
     def check_stored_rows(self, _screen: ImportReporter, /) -> None:
         """Raise `DataFileError` if the input would replace rows that seem to be another device's."""
         return
+
+    def new_columns(self) -> Iterable[NewColumn]:
+        """Return the columns that the input would add to tables, including those of new tables."""
+        return ()
 
     def remarks(self) -> list[str]:
         """Return notes for the user about the last scan, such as renamed columns."""

@@ -100,7 +100,7 @@ def plan_file(
     def plan(file: InputFile) -> ImportPlan:
         table = open_table(file)
         table = replace(table, layout=fit_header(table.layout, options, existing or {}))
-        names = shared or ColumnNames()
+        names = shared or ColumnNames({})
         starts_table = existing is not None and not existing and names.is_empty
         planner = _rewritten_planner(table, options, existing, names)
         if starts_table and (tag := planner.tag_of_first_part(source)):
@@ -147,6 +147,7 @@ class _Planner:
     stored_types: dict[int, ClientType]  # the types of the columns that exist in the target table
     suspects: dict[int, str]  # the value columns that may be tags, each with the option that makes it one
     time_warning: str  # set if other columns may be the time
+    shared: ColumnNames
     part_file: PartFile | None = None
 
     @classmethod
@@ -207,7 +208,9 @@ class _Planner:
             suspects = (
                 {} if existing else dict.fromkeys(possible_tags(table, values, tags, options), options.tag_option)
             )
-        return cls(table, options, time, tags, tuple(values), renamed, types, columns, stored, suspects, time_warning)
+        return cls(
+            table, options, time, tags, tuple(values), renamed, types, columns, stored, suspects, time_warning, shared
+        )
 
     @property
     def layout(self) -> FileLayout:
@@ -293,7 +296,8 @@ class _Planner:
             return reconcile_tree_plans([plan])[0]
         database, table = str(self.options.database).lower(), str(self.options.table).lower()
         tags = tuple(self.columns[column_index] for column_index in self.tags.devices)
-        target_table = TargetTable(database, table, tags, name_tags(source, self.options), {})
+        from_name = {self.shared.present_name(name): tag for name, tag in name_tags(source, self.options).items()}
+        target_table = TargetTable(database, table, tags, from_name, {})
         return replace(plan, target_table=target_table, tag_question=tag_question)
 
     # --- surveys ------------------------------------------------------------------------------------------------------

@@ -151,7 +151,7 @@ def outside_quotes(data: bytes, separator: str, offsets: Int64Array) -> Int64Arr
     quotes = np.flatnonzero(text == ord('"'))
     if _opening_quotes(text, quotes, separator) is None:
         quotes = np.array([match.span(1) for match in _patterns(separator).quoted.finditer(data)], np.int64).ravel()
-    return offsets[np.searchsorted(quotes, offsets, side="right") % 2 == 0]
+    return offsets.compress(np.searchsorted(quotes, offsets, side="right") % 2 == 0)
 
 
 def _opening_quotes(text: Any, quotes: Int64Array, separator: str) -> Int64Array | None:

@@ -117,7 +117,8 @@ class ShortRecordFiller:
         time_kind = max(_CellKind.VALUE, self._column_kinds.max())
         has_time = count((kinds == time_kind) & (expected == time_kind)) > 0
         is_short = widths < self._layout.width
-        is_omitting = is_short & has_time & (count((kinds == _CellKind.WORD) & (expected >= _CellKind.VALUE)) == 0)
+        has_stray_words = count((kinds == _CellKind.WORD) & (expected >= _CellKind.VALUE)) > 0
+        is_omitting: BoolArray = is_short & has_time & ~has_stray_words
 
         is_comment = np.frombuffer(data, np.uint8)[offsets[starts]] == ord("#")
         is_header = is_short & ~is_comment & (count(kinds == _CellKind.WORD) > 1) & (count(kinds > _CellKind.WORD) == 0)

@@ -7,8 +7,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TypeAlias
 
+from iotdb_cluster.cli.import_export.files.added_columns import exclusion_remedy
 from iotdb_cluster.cli.import_export.files.clock_columns import TimeChoice
-from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classify_columns
+from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classify_columns, column_reference
 from iotdb_cluster.cli.import_export.files.headers import declared_categories, parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
@@ -59,10 +60,12 @@ def _header_names(layout: FileLayout, renamed: Mapping[int, str]) -> list[str]:
 class ColumnNames:
     """Assigns table columns to headers, so that a header gets the same column in all files of an import.
 
-    Spellings that differ only in case share a column, unless some file contains more than one of them.
+    Spellings that differ only in case share a column, unless some file contains more than one of them. `earlier` has
+    the present name for each earlier name of the table's tags and attributes.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, earlier: Mapping[str, str]) -> None:
+        self.earlier = earlier
         self._columns: dict[tuple[str, int], str] = {}  # by spelling and occurrence within a file
         self._case_sensitive: set[str] = set()
         self._is_tag: dict[str, bool] = {}
@@ -91,6 +94,9 @@ class ColumnNames:
         self._columns = columns
         return [columns[header] for header in headers]
 
+    def present_name(self, name: str) -> str:
+        return self.earlier.get(name, name)
+
     def share_tags(self, names: Mapping[int, str], tags: Collection[int]) -> list[int]:
         """Record the tags of one file. Return the indexes of its columns that are tags in any file."""
         for index, name in names.items():
@@ -108,7 +114,16 @@ def column_names(
     # A name from --rename has priority. An excluded column keeps its number, so the other names do not shift.
     indexes = sorted(names, key=lambda index: not renamed.get(index))
     reserved = time_name(existing) if existing else declared_time_name(layout)
-    return dict(zip(indexes, shared.assign([names[index] for index in indexes], reserved), strict=True))
+    assigned = shared.assign([names[index] for index in indexes], reserved)
+    columns = {index: shared.present_name(name) for index, name in zip(indexes, assigned, strict=True)}
+    stored = Counter(name for index, name in columns.items() if renamed.get(index) != "")
+    for index, name in zip(indexes, assigned, strict=True):
+        if name in shared.earlier and renamed.get(index) != "" and stored[columns[index]] > 1:
+            raise DataFileError(
+                f"the table's column {name} was renamed to {columns[index]}, so the file has it twice: "
+                f"{exclusion_remedy(column_reference(layout, index))}"
+            )
+    return columns
 
 
 def find_table_time_columns(
@@ -235,7 +250,10 @@ def explicit_definition(plan: ImportPlan) -> list[TableColumn]:
 
 
 def reconcile_table_plans(
-    plans: Sequence[ImportPlan], existing: ColumnsByName, found_tag: FoundTag | None = None
+    plans: Sequence[ImportPlan],
+    existing: ColumnsByName,
+    found_tag: FoundTag | None = None,
+    earlier: Mapping[str, str] | None = None,
 ) -> list[ImportPlan]:
     """Return the plans with one definition of the table, in which a new column fits the values of all files."""
     time = declared_time_name(plans[0].layout)
@@ -252,7 +270,9 @@ def reconcile_table_plans(
     reserved = [name for name, column in columns.items() if column.category in (Category.TAG, Category.TIME)]
     narrow = [plan for plan in plans if plan.tags.quantity is not None]
     quantities = sorted({key[len(plan.tags.devices)] for plan in narrow for key in plan.keys} - {""}, reverse=True)
-    nodes = dict(zip(quantities, numbered_names(quantities, reserved), strict=True))
+    earlier = earlier or {}
+    numbered = numbered_names(quantities, [*reserved, *(old for old, new in earlier.items() if new in reserved)])
+    nodes = {quantity: earlier.get(name, name) for quantity, name in zip(quantities, numbered, strict=True)}
     split = _split_columns(plans, existing)
     plans = [
         replace(plan, nodes=nodes, target_table=table._replace(split_columns=split, found_tag=found_tag))
