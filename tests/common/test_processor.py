@@ -42,6 +42,7 @@ def run(directory: Path, command: str) -> subprocess.CompletedProcess[str]:
     "command",
     [
         "iotdb_cluster node -c missing",
+        "iotdb_cluster start --nodes 2 2",
         "iotdb_cluster chunk-file missing",
         "iotdb_cluster.table_sql.execute.engine",
     ],

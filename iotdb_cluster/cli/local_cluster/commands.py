@@ -15,6 +15,7 @@ from click.core import ParameterSource
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, LoopbackNode, StartError
 from iotdb_cluster.cli.local_cluster.stop import pid_on_port, stop_node
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.processor import require_instructions
 from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.exit_codes import DONE, TERMINATED, CommandFailed
 from iotdb_cluster.server.homes import CHECKOUT, DATA, DEMO_DATA, running_homes, running_node
@@ -57,6 +58,7 @@ def _start_command(default_nodes: int, directory: str) -> click.Command:
         mqtt: bool,
         add: bool,
     ) -> None:
+        require_instructions()
         if nodes is not None and named is not None:
             raise click.UsageError("the number of nodes is given twice")
         options = nodes if named is None else named, replication, port_offset, precision
