@@ -24,6 +24,7 @@ from iotdb_cluster.table_sql.plan.nodes import Aggregate
 from iotdb_cluster.tables.catalog import Table
 
 COMPARED_YEARS = 5  # before and after now; zones had other offsets long ago
+MILLISECOND_US = 1_000
 CONSECUTIVE_WINDOWS = 48  # from now on, that are compared besides those of each month and clock change
 _MINUTES = (60, 30, 15, 5, 1)  # the widths that a warning can suggest
 _SEE = "; see docs/materialized-views.md#views-of-views."
@@ -61,7 +62,7 @@ def nesting_warnings(new: Definition, definition_of: Callable[[Table], Definitio
     for outer, is_label, inner, views in _Groupings(new).all():
         sources = [*inner, *_windows_below(views, definition_of)]
         known = [each for each in sources if each is not None and (is_label or each.longest <= outer.longest)]
-        if crossing := [each for each in known if not nests(each, outer, new.times.now)]:
+        if crossing := [each for each in known if not _fits(each, outer, new.times.now)]:
             warnings.append(
                 "A window of a view or subquery from which the rows come reaches across a bound of the new windows, "
                 "and counts entirely for the one in which it starts. Select from the table, or from a view that "
@@ -131,6 +132,15 @@ class _Groupings:
                 windows += [bins] if sql in self._grouped else []
                 times.append(bins.source)
         return windows, views
+
+
+def _fits(inner: Bins, outer: Bins, now: int) -> bool:
+    """Return whether the windows nest, or would if the inner ones began a millisecond earlier.
+
+    That offset makes a counter's window include the reading that ends it, and then also the outer window.
+    """
+    millisecond = inner.calendar.units_of(MILLISECOND_US) if inner.width else MILLISECOND_US
+    return nests(inner, outer, now) or nests(replace(inner, origin=inner.origin - millisecond), outer, now)
 
 
 def nests(inner: Bins, outer: Bins, now: int) -> bool:

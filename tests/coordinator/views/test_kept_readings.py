@@ -297,6 +297,21 @@ def test_new_owner_does_not_inherit_readings_of_the_tree(trial: Trial, sql: SqlS
     assert earlier.id not in [table.id for table in internal_tables(trial)]
 
 
+def test_view_of_another_owner_keeps_readings_that_no_tablet_reaches(trial: Trial, sql: SqlSession) -> None:
+    sql("CREATE USER other 'secret-2468'")
+    sql("GRANT CREATE ON TABLE hourly TO USER other")
+    sql("GRANT SELECT ON TABLE meters TO USER other")
+    insert(sql, [(0, "a", 110)])
+    SqlSession(trial, user="other")(CREATE_ENERGY)
+    purge(sql, HOUR)
+    (readings,) = internal_tables(trial)
+    columns = [(column.name, column.type, column.category) for column in readings.columns[1:]]
+    sql.insert(readings.name, columns, [(0, b"a", 0, 1.0)])  # creates a table with a name in lower case
+    insert(sql, [(WEEK, "a", 120)])
+    assert refreshed(sql)[-1] == (WEEK, "a", 10)
+    assert internal_tables(trial) == [readings]
+
+
 def test_next_leader_has_the_readings() -> None:
     with Trial(1, partition_interval_ms=WEEK) as trial:
         sql = create_meters(trial)

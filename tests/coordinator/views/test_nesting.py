@@ -26,6 +26,11 @@ PAIRS = [
     ("date_bin(1h, time)", "date_bin(1d, time, 1800000)", "date_bin(30m, time)"),
     ("date_bin(1h, time)", "date_bin(20m, time)", "date_bin(5m, time)"),
     ("date_bin(1h, time)", "date_bin(1d, time, 1)", "these same windows"),
+    ("time_bucket(1h, time, 'Europe/Berlin', 1ms)", "date_trunc('day', time, 'Europe/Berlin')", None),
+    ("time_bucket(1d, time, 'Europe/Berlin', 1ms)", "date_trunc('month', time, 'Europe/Berlin')", None),
+    ("date_bin(1h, time, 1)", "date_bin(1d, time)", None),
+    ("date_bin(1h, time, 2)", "date_bin(1d, time)", "date_trunc('hour', time, 'UTC')"),
+    ("date_bin(1h, time, 1)", INDIAN_DAY, "date_trunc('hour', time, 'Asia/Kolkata')"),
 ]
 
 
