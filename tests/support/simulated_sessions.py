@@ -60,11 +60,6 @@ class SqlSession:
         done = self._complete(text)
         return "" if done is None or (done.counts and done.message == EXECUTED) else str(done.message)
 
-    def warnings(self, text: str) -> list[str]:
-        """Execute a statement without a result set, and return the warnings about its query."""
-        done = self._complete(text)
-        return [] if done is None else list(done.warnings)
-
     def counts(self, text: str) -> dict[str, int] | None:
         """Execute a statement that changes rows, and return its row counts."""
         done = self._complete(text)
