@@ -131,6 +131,7 @@ class ServerConnection:
         self.fetch_rows = 1_000
         self.timeout_ms = 0
         self.cancels_queries = True  # on Ctrl-C; otherwise that raises KeyboardInterrupt at once
+        self.interrupted_calls = 0  # those during which Ctrl-C was pressed, even if too late to cancel them
         self.properties: Any = None  # the server's properties, once the session is open
         try:
             plain = sockets.connect(normalize_host(host), port, CONNECT_TIMEOUT_S)
@@ -296,6 +297,8 @@ class ServerConnection:
                 raise
             self.abandon()
             raise Disconnected("interrupted") from None
+        finally:
+            self.interrupted_calls += bool(interrupts.count)
         return response
 
     def fetch(self, text: str, query_id: int, aligned: bool) -> Any:

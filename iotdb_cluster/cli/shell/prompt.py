@@ -155,7 +155,8 @@ def _read(session: PromptSession[str], shell: Shell) -> str:
 def run_interactive(shell: Shell, stops_on_error: bool) -> None:
     """Read and run statements until `quit`, `exit` or the end of the input. Ctrl-C at the prompt discards the line.
 
-    With `stops_on_error`, a failure discards the statements that were entered together with the failed one.
+    Ctrl-C during a statement discards those that were entered together with it.
+    With `stops_on_error`, a failure does too.
     """
     session = _session(shell)
     while True:
@@ -170,7 +171,7 @@ def run_interactive(shell: Shell, stops_on_error: bool) -> None:
         )
         try:
             for statement in statements:
-                if not shell.run(statement) and stops_on_error:
+                if (not shell.run(statement) and stops_on_error) or shell.was_interrupted:
                     break
         except Quit:
             return

@@ -28,7 +28,7 @@ def read_lines(path: Path) -> list[str]:
 def run_shell(shell: Shell, *scripts: Sequence[str], stops_on_error: bool = False) -> int:
     """Run the scripts, each given as its lines, or else standard input, and return the exit code.
 
-    A failed statement ends the run only with `stops_on_error`.
+    A failed statement ends the run only with `stops_on_error`, but Ctrl-C always does.
     """
     if not scripts and sys.stdin.isatty():
         from iotdb_cluster.cli.shell.prompt import run_interactive  # slow to load
@@ -41,6 +41,8 @@ def run_shell(shell: Shell, *scripts: Sequence[str], stops_on_error: bool = Fals
         for lines in sources or [sys.stdin]:
             for statement in split_statements(lines, shell.dialect, tables=shell.uses_tables, is_pipe=not scripts):
                 failed |= not shell.run(statement)
+                if shell.was_interrupted:
+                    return INTERRUPTED
                 if failed and stops_on_error:
                     return FAILED
     except Quit:

@@ -6,6 +6,7 @@ import re
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, TextIO
 
@@ -80,6 +81,7 @@ class Shell:
         self.dialect = dialect
         self._fallback = DialectFallback() if fallback else None
         self._guard = DestructionGuard(dialect)
+        self.was_interrupted = False  # Ctrl-C was pressed during the latest statement
         self._connect = connect
         self._out = out
         self._errors = errors
@@ -174,6 +176,7 @@ class Shell:
 
     def run(self, statement: str) -> bool:
         """Run a statement or shell command, print its result and return whether it succeeded. `quit` raises `Quit`."""
+        self.was_interrupted = False
         if (command_word := _IMPORT.match(statement)) is not None:  # white space in a file name is significant
             return self._run_reporting_errors(lambda: self._import(statement[command_word.end() :].strip()))
         normalized = " ".join(statement.split())
@@ -195,18 +198,28 @@ class Shell:
         except TApplicationException as error:
             return self._fail(f"Msg: 500: {error.message}")
         except KeyboardInterrupt:
+            self.was_interrupted = True
             self._on_connection_lost("interrupted")
         return False
 
     def _execute_and_record(self, statement: str) -> bool:
         try:
-            has_succeeded = self._execute(statement)
+            with self._noting_interrupts(self.connection):
+                has_succeeded = self._execute(statement)
         except BaseException as error:  # after a lost connection or Ctrl-C, a USE has not taken effect either
             syntax_error = self.dialect.status.code(CallerError(Status.SQL_PARSE_ERROR, ""))
             self._guard.record_failure(statement, isinstance(error, RequestRefused) and error.code == syntax_error)
             raise
         self._guard.record_success(statement)
         return has_succeeded
+
+    @contextmanager
+    def _noting_interrupts(self, connection: ServerConnection) -> Iterator[None]:
+        earlier_count = connection.interrupted_calls
+        try:
+            yield
+        finally:
+            self.was_interrupted |= connection.interrupted_calls > earlier_count
 
     def _execute(self, statement: str) -> bool:
         started_at = time.monotonic()
@@ -246,6 +259,7 @@ class Shell:
                 )
                 first = False
         except KeyboardInterrupt:
+            self.was_interrupted = True
             return self._fail("Msg: interrupted")
         finally:
             results.close()

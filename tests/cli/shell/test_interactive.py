@@ -1,5 +1,6 @@
 """Tests the shell: statement splitting, result formatting, and use from a terminal, a pipe and the command line."""
 
+import io
 import json
 import os
 import pty
@@ -12,6 +13,7 @@ import sys
 import termios
 import time
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
@@ -31,10 +33,13 @@ from iotdb_cluster.cli.client.connection import (
 )
 from iotdb_cluster.cli.shell.cli_command import BadUsage, parse_arguments
 from iotdb_cluster.cli.shell.formatting import format_page, repaginate
+from iotdb_cluster.cli.shell.runner import run_shell
+from iotdb_cluster.cli.shell.shell import Shell
 from iotdb_cluster.cli.shell.splitter import is_incomplete, split_statements
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.dialects import DEFAULT_DIALECT
 from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
 from tests.support.write_interfaces import reserved_port
@@ -578,6 +583,19 @@ def test_connection_stays_usable_after_ctrl_c_during_fetch(port: str, before: in
     assert isinstance(version, RemoteResultSet)
     assert [page.columns[0].cells.tolist() for page in version.pages()] == [[b"0.12.5"]]
     connection.close()
+
+
+@pytest.mark.parametrize("presses", [1, 2])
+def test_ctrl_c_ends_a_script(port: str, presses: int) -> None:
+    cli("-p", port, "-e", "insert into root.tty.c(timestamp, s) values(1, 1)")
+    connections = iter([InterruptedConnection(port, 0, presses), InterruptedConnection(port, 0, 0)])
+    with closing(
+        Shell(lambda *_, **__: next(connections), io.StringIO(), io.StringIO(), dialect=DEFAULT_DIALECT, fallback=False)
+    ) as shell:
+        assert run_shell(shell, [ROWS_TO_CANCEL, "delete from root.tty.c.s"]) == 130
+    for unused in connections:
+        unused.close()
+    assert "Total line number = 1" in cli("-p", port, "-e", "select s from root.tty.c")[1]
 
 
 def test_second_ctrl_c_closes_connection(port: str) -> None:
