@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.zone_rules import (
+    LOCALTIME_FILE,
     ClockReading,
     closest_region,
     local_region_name,
@@ -28,6 +29,7 @@ logger = logging.getLogger(__name__)
 
 _COMPARED_DAYS = 366  # before now, because versions of the rules differ most about the future
 _POSIX_ZONE = re.compile(r"(?:[A-Za-z]{3,}|<[\w+-]{3,}>)[+-]?\d")
+_UTC = re.compile(r"(?i:(?:.*/)?(?:UTC|GMT))?")  # for these, the C library's fallback to UTC is what was meant
 
 
 class MachineZone(NamedTuple):
@@ -52,13 +54,15 @@ def zone_of_setting(setting: str | None) -> MachineZone:
     """Return the machine's zone while TZ has this value, or is not set."""
     time.tzset()
     readings = _library_readings()
-    name = local_region_name() if setting is None else _named_zone(setting.removeprefix(":"))
+    value = str(LOCALTIME_FILE) if setting is None else setting.removeprefix(":")
+    name = _named_zone(value)
     doubt = ""
     if name is None:
         offsets = {reading.offset_s for reading in readings}
         name = closest_region(readings) if len(offsets) > 1 else canonical_zone(offset_text(offsets.pop()))
-        if setting and not _POSIX_ZONE.match(setting.removeprefix(":")):
-            doubt = f"TZ={setting} is not a known time zone, so {'UTC' if name == 'Z' else name} is assumed"
+        name = "UTC" if name == "Z" else name
+        if not (_POSIX_ZONE.match(value) or _UTC.fullmatch(value)):
+            doubt = f"TZ={setting} is not a known time zone, so {name} is assumed"
     if doubt := doubt or _disagreement(name, readings):
         logger.warning("%s: set TZ to a region such as Europe/Berlin, and update the system's package tzdata", doubt)
     return MachineZone(name, doubt)
@@ -66,6 +70,8 @@ def zone_of_setting(setting: str | None) -> MachineZone:
 
 def _named_zone(setting: str) -> str | None:
     """Return the zone that a value of TZ names, or None if only the C library can interpret it."""
+    if Path(setting) == LOCALTIME_FILE:
+        return local_region_name()
     if setting.startswith("/"):
         return region_of_file(Path(setting))
     if is_offset(setting) and _POSIX_ZONE.match(setting):  # GMT+5 is west of Greenwich here, but east in Java

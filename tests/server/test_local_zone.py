@@ -9,6 +9,7 @@ import pytest
 from iotdb_cluster.common import zone_rules
 from iotdb_cluster.common.zone_rules import local_region_name, rules_of
 from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.server import local_zone
 from iotdb_cluster.server.local_zone import checked_machine_zone, zone_of_setting
 
 
@@ -35,7 +36,7 @@ def machine(tmp_path, monkeypatch):
         ("Europe/Berlin", "Europe/Berlin"),
         (":Europe/Berlin", "Europe/Berlin"),
         ("UTC", "UTC"),
-        ("", "Z"),
+        *((setting, "UTC") for setting in ("", ":", "utc", "Etc/gmt", "UTC0", "{}/absent/UTC")),
         ("GMT+5", "-05:00"),
         ("Etc/GMT+5", "Etc/GMT+5"),
         ("UTC-8", "+08:00"),
@@ -77,3 +78,11 @@ def test_a_file_that_is_mounted_over_the_link_counts_by_its_contents(machine, tm
     assert checked_machine_zone() == ("Europe/Berlin", "")
     monkeypatch.delenv("TZ")
     assert checked_machine_zone().name == local_region_name() == "Europe/Berlin"
+
+
+def test_a_missing_localtime_file_means_utc_also_if_tz_names_it(machine, tmp_path, monkeypatch):
+    for module in zone_rules, local_zone:
+        monkeypatch.setattr(module, "LOCALTIME_FILE", tmp_path / "localtime")
+    local_region_name.cache_clear()
+    machine(":{}/localtime")
+    assert checked_machine_zone() == ("UTC", "")

@@ -22,7 +22,8 @@ _ENDS_TRANSACTION = re.compile(r"(?:COMMIT|ROLLBACK|END|ABORT)(?: WORK| TRANSACT
 _PREPARE = re.compile(r"PREPARE (\S+) (?:AS|FROM)\b ?(.*)")
 _EXECUTE = re.compile(r"EXECUTE (\S+)")
 _IMMEDIATE_TEXT = re.compile(r"\bimmediate\s*'((?>[^']++|'')*+)'", re.IGNORECASE)
-_SEPARATOR = re.compile(r"[;\r\n]|--")
+_SEPARATOR = re.compile(r"[;\r\n]|--[^;\r\n]*")
+_BEGIN_OR_USE = re.compile(r"(?:BEGIN|START TRANSACTION|SET AUTOCOMMIT|USE|\\C|\\CONNECT)\b")
 _QUOTED_NAME = '""'
 _CONTINUOUS_QUERY = re.compile(r"CREATE (?:CQ|CONTINUOUS)\b")
 
@@ -57,15 +58,21 @@ class DestructionGuard:
         codes = [self._code(statement)]
         if _ENDS_TRANSACTION.fullmatch(codes[0]):
             self._has_failed_begin = False
+        if is_syntax_error:
+            codes += self._line_codes(statement)
         if is_syntax_error or "SELECT" in codes[0]:  # a query takes such words for names
-            codes += [" ".join(part.upper().split()) for part in _SEPARATOR.split(statement)]
+            # Where a name is expected, only the exact words count: `region` is two slips away from BEGIN.
+            parts = (" ".join(part.upper().split()) for part in _SEPARATOR.split(statement))
+            codes += filter(_BEGIN_OR_USE.match, parts)
         if not _CONTINUOUS_QUERY.match(codes[0]):  # it has a BEGIN of its own
             self._has_failed_begin |= any(map(begins_transaction, codes))
         self._has_failed_use |= any(map(_selects_database, codes))
 
     def _code(self, statement: str) -> str:
-        lines = logical_lines(split_lines(statement), self._dialect, tables=True)
-        return " ".join(line.code for line in lines if line.code)
+        return " ".join(self._line_codes(statement))
+
+    def _line_codes(self, statement: str) -> list[str]:
+        return [line.code for line in logical_lines(split_lines(statement), self._dialect, tables=True) if line.code]
 
     def _is_destructive(self, statement: str) -> bool:
         code = self._code(statement)

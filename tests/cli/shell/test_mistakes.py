@@ -270,6 +270,10 @@ def test_nothing_is_destroyed_after_a_failed_begin_or_use(table: Meters, failure
         "SELEC 1",
         "CREATE TABLE m (meter TAG,\nuser STRING\n)",
         "CREATE CQ c\nBEGIN\nSELECT\nEND",
+        "SELECT time,\nregion\nFROM absent",
+        "SELECT time,\nused_kwh\nFROM\nusers",
+        "SELECT kw --use UTC\nFROM absent",
+        "CREATE TABLE x (meter TAG TAG,\nuser STRING\n)",
     ],
 )
 def test_a_script_deletes_again_after_the_transaction_or_a_use_and_after_other_errors(
