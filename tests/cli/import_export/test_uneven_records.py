@@ -124,6 +124,38 @@ def test_values_that_may_be_out_of_place_are_not_imported(load, content, cause):
         load(content)
 
 
+@pytest.mark.parametrize(
+    ("name", "times"),
+    [
+        ("created_at", [stamp(time // 1000) for time in TIMES]),
+        ("time", [time // 1000 for time in TIMES]),
+        ("date", ["2026-03-15", "2026-03-16"]),
+    ],
+)
+def test_readings_with_two_decimals_are_not_taken_for_times_of_day(load, name, times):
+    loaded = load(f"{name},temp,rh\n{times[0]},20.15,41.25,3.6\n{times[1]},20.35,42.25,3.6\n")
+    assert loaded.values == {"root.f.temp": [20.15, 20.35], "root.f.rh": [41.25, 42.25], "root.f.column_4": [3.6, 3.6]}
+
+
+def test_a_decimal_that_is_taken_for_a_time_of_day_has_a_warning(load):
+    loaded = load("time,temp\n2026-03-15,12.15,3.6\n2026-03-16,12.35,3.7\n")
+    assert "taken to end at the last column" in loaded.warnings[0]
+
+
+def test_a_counter_without_a_name_is_not_skipped_as_row_numbers(load):
+    assert load(two_rows("time,temp,rh", "{t},{v},12{n}")).values["root.f.column_4"] == [121, 122]
+
+
+@pytest.mark.parametrize("name", ["runtime", "cycle_time", "UpTime", "Laufzeit", "hour"])
+def test_a_duration_does_not_name_the_unnamed_times_before_it(load, name):
+    loaded = load(two_rows(f"{name},temp,rh", "{t},7,{v}"))
+    assert (readings(loaded), loaded.values[f"root.f.{name}"]) == (READINGS, [7, 7])
+
+
+def test_a_year_does_not_name_the_unnamed_times_before_it(load):
+    assert readings(load(two_rows("year,month,temp,rh", "{t},2026,3,{v}"))) == READINGS
+
+
 def test_the_existing_table_shows_which_column_lacks_its_name(db):
     db.create("(temp DOUBLE, rh DOUBLE)")
     db.load_table(write_lines("a.csv", "x,temp,rh", "2026-03-15T00:00Z,20.5,41,3.6"))

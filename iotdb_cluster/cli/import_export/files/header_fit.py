@@ -13,6 +13,7 @@ from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classi
 from iotdb_cluster.cli.import_export.files.decisions import Basis, decide
 from iotdb_cluster.cli.import_export.files.headers import (
     date_parts,
+    is_duration_header,
     is_time_of_day_header,
     parse_header,
     suggests_time,
@@ -25,6 +26,7 @@ from iotdb_cluster.tables.catalog import Category, TableColumn
 
 _RECENT_UNIX_TIME = re.compile(r"[12]\d{9}(?:\d{3}){0,3}(?:\.\d*)?")
 _YEAR = re.compile(r"(?:19|20)\d\d")
+_DECIMAL = re.compile(r"\d+\.\d+")
 
 
 def fit_header(layout: FileLayout, options: Options, existing: Mapping[str, TableColumn]) -> FileLayout:
@@ -58,7 +60,15 @@ class _Header:
 
     @cached_property
     def shapes(self) -> list[CellShape]:
-        return list(map(classify_cells, self.cells))
+        """The shape of each column. 20.15 is a reading, unless it follows a date and may be named as a time of day."""
+        shapes = list(map(classify_cells, self.cells))
+        for index, cells in enumerate(self.cells):
+            is_after_date = index > 0 and shapes[index - 1] is CellShape.DATE
+            may_be_clock = is_after_date and any(map(is_time_of_day_header, self.names))
+            is_decimal = 2 * sum(bool(_DECIMAL.fullmatch(cell)) for cell in cells) > len(cells)
+            if shapes[index] is CellShape.TIME_OF_DAY and is_decimal and not may_be_clock:
+                shapes[index] = CellShape.NUMBER
+        return shapes
 
     def with_unnamed_columns(self) -> FileLayout:
         """Return the layout with its unnamed columns first, as R writes row names, or last."""
@@ -71,6 +81,7 @@ class _Header:
         shifts = 0, shift
         is_like_r = shift == 1 and self.layout.quotes_first_fields and self._has_row_names
         has_split_time = shift == 1 and self.shapes[:2] == [CellShape.DATE, CellShape.TIME_OF_DAY]
+        has_clock = has_split_time and not _DECIMAL.fullmatch(self.cells[1][0])
         decision = decide(
             shifts,
             stated=self._best(shifts, self._fit_of_time_names),
@@ -78,7 +89,7 @@ class _Header:
             usual=[shift] if is_like_r or has_split_time else (),
             pattern=self._best(shifts, self._fit_of_hints),
         )
-        last, first = (self._names_option(each, filled) for each in shifts)
+        last, first = (_names_option(self.layout, self._completed_names(each, filled)) for each in shifts)
         counts = f"the header has {len(self.names)} fields but the records have {filled}"
         advice = f"if the names start at the first column, use {last}; if they end at the last, use {first}"
         if decision.is_open:
@@ -91,8 +102,10 @@ class _Header:
         elif decision.reading == 0:
             if cause := self._split_values():
                 raise DataFileError(f"{counts}, perhaps because {cause}: correct the file, or {advice}")
-            return self._shifted(0, self._unnamed_warning(counts, filled))
-        elif shift == 1 and (decision.basis is not Basis.CONVENTION or has_split_time or self._has_row_numbers):
+            # Without a name, a counter among the last columns would be skipped as row numbers.
+            warning = self._unnamed_warning(counts, filled)
+            return replace(self.layout, names=self._completed_names(0, filled), unnamed=0, warning=warning)
+        elif shift == 1 and (decision.basis is not Basis.CONVENTION or has_clock or self._has_row_numbers):
             return self._shifted(shift)
         return self._shifted(shift, f"{counts}, so the names are taken to end at the last column: {advice}")
 
@@ -115,9 +128,9 @@ class _Header:
         names = [""] * shift + self.layout.names[: self.layout.width - shift]
         return replace(self.layout, names=names, unnamed=0, warning=warning)
 
-    def _names_option(self, shift: int, width: int) -> str:
+    def _completed_names(self, shift: int, width: int) -> list[str]:
         last = [f"column_{index + 1}" for index in range(shift + len(self.names), width)]
-        return _names_option(self.layout, [""] * shift + self.names + last + [""] * (self.layout.width - width))
+        return [""] * shift + self.names + last + [""] * (self.layout.width - width)
 
     def _unnamed_warning(self, counts: str, width: int) -> str:
         numbers = [str(index + 1) for index in range(len(self.names), width)]
@@ -155,19 +168,25 @@ class _Header:
         plain = [parse_header(name).text for name in self.names]
         chosen = {text.lower() for text in self.options.time}
         chosen |= {name for name, column in self.existing.items() if column.category is Category.TIME}
-        year = list(parts)[:1] if len(parts := date_parts(plain)) > 1 else []
         return [
             index
             for index, name in enumerate(plain)
-            if name.lower() in chosen or time_rank(name) is not None or index in year
+            if name.lower() in chosen or time_rank(name) is not None or index == self._year_name
         ]
+
+    @cached_property
+    def _year_name(self) -> int | None:
+        """The position of the year's name, if the header names the parts of a date."""
+        parts = list(date_parts(parse_header(name).text for name in self.names))
+        return parts[0] if len(parts) > 1 else None
 
     @cached_property
     def _likely_time_names(self) -> list[int]:
         return [
             index
             for index, name in enumerate(self.names)
-            if index in self._time_names or suggests_time(name) or is_time_of_day_header(name)
+            if index in self._time_names
+            or ((suggests_time(name) or is_time_of_day_header(name)) and not is_duration_header(name))
         ]
 
     def _time_likeness(self, index: int) -> int:
@@ -182,7 +201,11 @@ class _Header:
         return 2 if is_unix_time(self.layout, self.shapes, index) else 1
 
     def _fit_of_time_names(self, shift: int) -> int:
-        return sum(self._time_likeness(index + shift) for index in self._time_names)
+        return sum(
+            self._time_likeness(index + shift)
+            for index in self._time_names
+            if index != self._year_name or self.shapes[index + shift] is CellShape.NUMBER
+        )
 
     def _fit_of_likely_times(self, shift: int) -> int:
         return sum(self._time_likeness(index + shift) > 2 for index in self._likely_time_names)

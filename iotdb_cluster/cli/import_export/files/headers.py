@@ -54,6 +54,10 @@ _TIME_HINT = re.compile(
     r"|received|measured|observed|sampled|seen|fecha|hora|heure|data_?ora|tijd|czas|aika)(?:$|[\W_])"
     r"|._(?:at|on)$|time|date|stamp|zeit|datum|时间|時間|時刻|日期|日時|время|дата"
 )
+_DURATION = re.compile(
+    r"(?:^|_)(?:(?:run|running|up|down|on|off|idle|cycle|lap|lead|dwell|wait|life|elapsed|response|operating|travel)"
+    r"_?time|(?:lauf|takt|zyklus|betriebs|stillstands)zeit)(?:$|_)|^(?:hour|hr|stunde)$"
+)
 
 
 class ColumnHeader(NamedTuple):
@@ -109,6 +113,11 @@ def suggests_time(text: str) -> bool:
     """Return whether a name such as `Messzeit` or `sent_at` would suit a column of times. It may suit others too."""
     words = normalize_header(re.sub(r"(?<=[a-z])(?=[A-Z])", "_", text))
     return _TIME_HINT.search(words) is not None
+
+
+def is_duration_header(text: str) -> bool:
+    """Return whether a name such as `runtime` or `hour` stands for an amount of time rather than a point in time."""
+    return _DURATION.search(normalize_header(text)) is not None
 
 
 def allows_numeric_times(text: str) -> bool:
