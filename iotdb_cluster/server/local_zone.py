@@ -56,6 +56,7 @@ def zone_of_setting(setting: str | None) -> MachineZone:
     readings = _library_readings()
     value = str(LOCALTIME_FILE) if setting is None else setting.removeprefix(":")
     name = _named_zone(value)
+    is_stated = name is not None and (not value.startswith("/") or os.path.realpath(value).endswith(f"/{name}"))
     doubt = ""
     if name is None:
         offsets = {reading.offset_s for reading in readings}
@@ -65,7 +66,9 @@ def zone_of_setting(setting: str | None) -> MachineZone:
             doubt = f"TZ={setting} is not a known time zone, so {name} is assumed"
     if doubt := doubt or _disagreement(name, readings):
         logger.warning("%s: set TZ to a region such as Europe/Berlin, and update the system's package tzdata", doubt)
-    return MachineZone(name, doubt)
+
+    # A zone that was chosen by name is the intended one, even if the system lacks its rules or has outdated ones.
+    return MachineZone(name, "" if is_stated else doubt)
 
 
 def _named_zone(setting: str) -> str | None:

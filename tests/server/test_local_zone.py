@@ -58,7 +58,7 @@ def test_the_zone_has_the_local_times_of_the_c_library(machine, caplog, setting,
 
 @pytest.mark.parametrize(
     "setting",
-    ["Mars/Olympus", "/no/such/file", "+08:00", "Asia/Tokyo", "CET-1CEST,M3.5.0,M10.5.0/5", "AAA-1BBB,M5.1.0,M8.1.0"],
+    ["Mars/Olympus", "/no/such/file", "CET-1CEST,M3.5.0,M10.5.0/5", "AAA-1BBB,M5.1.0,M8.1.0"],
 )
 def test_a_zone_that_the_c_library_does_not_confirm_has_one_warning(machine, caplog, setting):
     machine(setting)
@@ -66,6 +66,13 @@ def test_a_zone_that_the_c_library_does_not_confirm_has_one_warning(machine, cap
     assert doubt
     assert checked_machine_zone().doubt == doubt
     assert [message.startswith(doubt) for message in caplog.messages] == [True]
+
+
+@pytest.mark.parametrize("setting", ["Asia/Tokyo", "+08:00"])
+def test_a_named_zone_that_the_c_library_lacks_has_a_warning_but_no_doubt(machine, caplog, setting):
+    machine(setting)
+    assert checked_machine_zone() == (setting, "")
+    assert ["the operating system has the offset" in message for message in caplog.messages] == [True]
 
 
 def test_a_file_that_is_mounted_over_the_link_counts_by_its_contents(machine, tmp_path, monkeypatch):
