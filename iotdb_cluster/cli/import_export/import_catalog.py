@@ -51,10 +51,12 @@ class ImportCatalog:
             for name, data_type, category in ([cell.decode() for cell in row] for row in rows)
         }
 
-    def earlier_names(self, database: str, table: str) -> Mapping[str, str]:
-        """Return the present name for each earlier name of a table's tags and attributes."""
-        response = send_request(self.table_session, requests.FindNames(database, table.lower()))
-        return {} if response is None or response.names is None else response.names.earlier
+    def written_names(self, database: str, table: str) -> requests.WrittenNames:
+        """Return the stored name of a table, which need not exist, and the other names of its columns."""
+        response = send_request(self.table_session, requests.FindNames(database, table))
+        if response is None or response.names is None:
+            return requests.WrittenNames(table.lower(), {}, {})
+        return response.names
 
     def site_tags(self, database: str, table: str) -> Sequence[str]:
         """Return the names under which the centers of a table's links store the site. The table need not exist."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from iotdb_cluster.cli.import_export.files.column_input import column_inputs
@@ -26,7 +27,9 @@ class ServerTable:
         self._database = database.lower()
         self._quoted_name = f"{quote_name(self._database)}.{quote_name(name.lower())}"
         self.columns: ColumnsByName = catalog.columns(database, name)
-        self.earlier_names = catalog.earlier_names(database, name) if self.columns else {}
+        names = catalog.written_names(database, name)
+        self.earlier_names: Mapping[str, str] = names.earlier
+        self.spelled_names: Mapping[str, str] = names.spelled
         self.rows = StoredTableRows(catalog, self._quoted_name, self.columns)
         self._exists = bool(self.columns)
 
@@ -55,7 +58,7 @@ def plan_inputs(
         if tsfiles := find_tsfiles(names):
             from iotdb_cluster.cli.import_export.tsfile_input import TsFileInput  # slow to load
 
-            return [TsFileInput(tsfiles, Path(names[0]), options, catalog)]
+            return [TsFileInput(tsfiles, Path(names[0]), _with_stored_table(options, catalog), catalog)]
     except TsFileError as error:
         raise DataFileError(str(error)) from None
     has_own_tables = options.database is not None and options.table is None
@@ -67,5 +70,13 @@ def plan_inputs(
         return line_inputs(sources, options, catalog, screen)
     if any(is_lines):
         raise DataFileError(f"{sources[is_lines.index(True)].title} is line protocol: import it separately")
+    options = _with_stored_table(options, catalog)
     table = ServerTable(catalog, options.database, options.table) if options.database and options.table else None
     return column_inputs(sources, options, screen, catalog, table, table.rows if table else StoredTreeRows(catalog))
+
+
+def _with_stored_table(options: Options, catalog: ImportCatalog) -> Options:
+    """Replace a table name with capitals by the stored one, which has a suffix if `MW` was written after `mW`."""
+    if not options.database or not options.table or options.table == options.table.lower():
+        return options
+    return replace(options, table=catalog.written_names(options.database, options.table).table)

@@ -156,7 +156,7 @@ class TsFileInput(PlannedInput):
                     database,
                     table,
                     self._catalog.columns(database, table),
-                    self._catalog.earlier_names(database, table),
+                    self._catalog.written_names(database, table).earlier,
                 )
             schema = self._schemas[database, name]
             self._tables[-1][name] = schema, schema.add(columns)

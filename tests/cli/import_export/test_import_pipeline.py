@@ -348,6 +348,17 @@ def test_earlier_names_are_followed_without_an_option_and_from_options(db: Impor
     assert db.select("v, place, kind") == expected
 
 
+def test_a_spelling_that_was_stored_with_a_suffix_denotes_that_table_or_column(db: ImportDatabase) -> None:
+    db.load(write_lines("a.lp", f"mW value=1 {NS}"))
+    db.load(write_lines("b.lp", f"MW value=2,Value=3 {NS}"))
+    db.load("--table", "MW", write_lines("c.csv", "time,Value", f"{T0 + DAY},4"))
+    db.load("--table", "MW", write_lines("d.csv", "time,Value,value", f"{T0 + 2 * DAY},6,5"))
+    db.load("--table", "MW", write_lines("e.lp", f"x value=7 {(T0 + 3 * DAY) * 10**6}"))
+    db.load("--table", "mW", write_lines("f.csv", "time,Value", f"{T0 + DAY},8"))
+    assert db.select("value", "mw") == [(1,), (8,)]
+    assert db.select("value, value__2", "mw__2") == [(2, 3), (5, 6), (7, None), (None, 4)]
+
+
 def test_import_refuses_only_a_column_that_would_stop_a_link(db: ImportDatabase, port: str) -> None:
     """The node is its own center, which stores the site's name as `origin`."""
     name, url = db.name, f"http://127.0.0.1:{int(port) - 55_560 + 18_080}"

@@ -56,6 +56,7 @@ class ImportTable(Protocol):
 
     columns: ColumnsByName
     earlier_names: Mapping[str, str]  # the present names of renamed tags and attributes
+    spelled_names: Mapping[str, str]  # the stored names of spellings that got a suffix
 
     def create(self, columns: Sequence[TableColumn]) -> None: ...
 
@@ -77,7 +78,7 @@ def column_inputs(
 ) -> list[PlannedInput]:
     """Plan all files of an import together. Without a `table`, they go into the tree."""
     existing = None if table is None else table.columns
-    names = ColumnNames({} if table is None else table.earlier_names)
+    names = ColumnNames({}, {}) if table is None else ColumnNames(table.earlier_names, table.spelled_names)
     plans = _plan_files(sources, options, screen, existing, names)
     if names.has_changed:
         plans = _plan_files([plan.source for plan in plans], options, screen, existing, names)

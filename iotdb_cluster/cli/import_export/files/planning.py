@@ -100,7 +100,7 @@ def plan_file(
     def plan(file: InputFile) -> ImportPlan:
         table = open_table(file)
         table = replace(table, layout=fit_header(table.layout, options, existing or {}))
-        names = shared or ColumnNames({})
+        names = shared or ColumnNames({}, {})
         starts_table = existing is not None and not existing and names.is_empty
         planner = _rewritten_planner(table, options, existing, names)
         if starts_table and (tag := planner.tag_of_first_part(source)):

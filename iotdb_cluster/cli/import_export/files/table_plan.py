@@ -61,11 +61,13 @@ class ColumnNames:
     """Assigns table columns to headers, so that a header gets the same column in all files of an import.
 
     Spellings that differ only in case share a column, unless some file contains more than one of them. `earlier` has
-    the present name for each earlier name of the table's tags and attributes.
+    the present name for each earlier name of the table's tags and attributes, and `spelled` the stored name for each
+    spelling that got a suffix, such as `battery__2` for `Battery`.
     """
 
-    def __init__(self, earlier: Mapping[str, str]) -> None:
+    def __init__(self, earlier: Mapping[str, str], spelled: Mapping[str, str]) -> None:
         self.earlier = earlier
+        self.spelled = spelled
         self._columns: dict[tuple[str, int], str] = {}  # by spelling and occurrence within a file
         self._case_sensitive: set[str] = set()
         self._is_tag: dict[str, bool] = {}
@@ -114,7 +116,7 @@ def column_names(
     # A name from --rename has priority. An excluded column keeps its number, so the other names do not shift.
     indexes = sorted(names, key=lambda index: not renamed.get(index))
     reserved = time_name(existing) if existing else declared_time_name(layout)
-    assigned = shared.assign([names[index] for index in indexes], reserved)
+    assigned = shared.assign([shared.spelled.get(names[index], names[index]) for index in indexes], reserved)
     columns = {index: shared.present_name(name) for index, name in zip(indexes, assigned, strict=True)}
     stored = Counter(name for index, name in columns.items() if renamed.get(index) != "")
     for index, name in zip(indexes, assigned, strict=True):
