@@ -49,6 +49,7 @@ class Features(NamedTuple):
     changes_by_device: bool  # the trackers of materialized views record which devices have changed
     earlier_labels: bool  # a table records the earlier names of its tags and attributes
     counter_ranges: bool  # fragments look for counter readings below 0 or above the rollover
+    window_cuts: bool  # all nodes cut the spans of HOLD at bounds in FILTER and CASE, and within windows
     kept_readings: bool  # a view with counters has a table of last readings, and records the rows that have stalled
     held_records: bool  # a kept MQTT message can have both read and unread records, and marks those that collide
     login_history: bool  # a node remembers logins across restarts, and reports which ones the cluster may lack
@@ -72,6 +73,7 @@ FEATURE_LEVELS: Final = {
     "changes_by_device": 10,
     "earlier_labels": 10,
     "counter_ranges": 11,
+    "window_cuts": 11,
     "kept_readings": 11,
     "held_records": 11,
     "login_history": 11,

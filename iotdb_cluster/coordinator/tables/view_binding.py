@@ -92,6 +92,8 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
         inputs += filter(None, [state.grace.revealed.get(item.id) for item in source_databases(state, source)])
     if (readings := state.tables.readings_of(view)) is not None:  # a new one is filled by computing all windows
         inputs.append(("readings", readings.id))
+    if rollup.lookback and state.features.window_cuts:  # 0.8.0 may have counted whole spans, so compute them again
+        inputs.append("window cuts")
     if has_pending_ttl := storage.id in state.grace.holds:
         view = structs.replace(view, ttl_ms=state.grace.held_policy(storage.id, state.ttl_policy(storage)).ttl_ms)
     return RollupBinding(

@@ -8,6 +8,8 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.coordinator.views.reads import RollupReads
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from tests.coordinator.views.support import (
     HOUR,
     advance_clocks,
@@ -135,6 +137,18 @@ def test_a_filter_cuts_each_window_or_its_creator_is_warned(sql: SqlSession) -> 
     assert by_hour(sql) == {0: 8, 24: 0}
     (warning,) = sql.warnings(create(peak.format("span_end"), "SIZE => 1d, MAX_AGE => 1d"))
     assert "counts as a whole" in warning
+
+
+def test_the_upgrade_corrects_windows_that_counted_whole_spans(sql: SqlSession) -> None:
+    insert(sql, [(0, "a", 6)])
+    first_quarter = "sum(seconds) FILTER (WHERE time < window_start + INTERVAL '15 minutes')"
+    with (
+        patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)),
+        patch("iotdb_cluster.table_sql.bind.hold.ranges._cut_at_bounds"),
+    ):
+        sql(create(first_quarter))
+        assert by_hour(sql)[0] == 3_600
+    assert by_hour(sql)[0] == 900
 
 
 def test_unsuitable_definitions_are_refused_or_warned_about(sql: SqlSession) -> None:
