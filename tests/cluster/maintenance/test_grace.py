@@ -355,7 +355,7 @@ def test_frozen_rows_survive_a_source_that_is_dropped_and_created_again(plant: P
     plant.sql("CREATE DATABASE IF NOT EXISTS other")
     plant.sql("CREATE TABLE other.m (kw DOUBLE)")
     plant.sql(create)
-    assert refreshed(plant.sql, "v") == plant.days()[:11]
+    assert refreshed(plant.sql, "v") == plant.days()  # the TTL froze 11 days, and the replacement the others
 
 
 @pytest.mark.slow

@@ -250,10 +250,11 @@ def test_a_view_that_loses_its_source_removes_nothing(pair: LinkedClusters, loss
         "database": ["DELETE DATABASE root.g"],
     }
     send(pair, *statements[loss], *refreshes)
+    frozen_rows = 2 if loss == "table" else 0  # the edge keeps the past windows of a dropped table
     for view in ("hourly", "chained"):
         assert len(keys(pair, view)) == 3
         assert "repeat the edge's DELETE" in link_status(pair.edge, view)["error"]
-        assert verify(pair)[view] == ("DIFFERENT", 0, 0, 0, 3)
+        assert verify(pair)[view] == ("DIFFERENT", frozen_rows, 0, 0, 3 - frozen_rows)
 
 
 @pytest.mark.parametrize("decision", ["ACCEPT", "REJECT"])
