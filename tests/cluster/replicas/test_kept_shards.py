@@ -84,7 +84,12 @@ def write_noise(cluster: OutageCluster, day: int, rows: int) -> None:
     )
 
 
-def test_changed_damaged_and_rolled_back_shards_are_fetched_and_the_others_are_kept(kept: set[ShardId]) -> None:
+def test_changed_damaged_and_rolled_back_shards_are_fetched_and_the_others_are_kept(
+    kept: set[ShardId], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # The victim must know after its restart that its last entries are committed, whichever node leads by then.
+    for module in "group", "fast_path":
+        monkeypatch.setattr(f"iotdb_cluster.cluster.multiraft.{module}.UNSAVED_COMMITS_MAX", 1)
     untouched, unflushed, overwritten, deleted, flipped, outdated, short, rolled_back = range(8)
     with filled(8) as cluster:
         disk = cluster.disk
