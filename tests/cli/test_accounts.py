@@ -154,7 +154,7 @@ def test_every_port_accepts_a_secret_until_it_is_revoked(operator: Operator, tar
             assert link.exchange(b"\xc0\0") == b"\xd0\0"
             assert postgres.execute("SELECT current_user").fetchall() == [(user,)]
             assert web.call("POST", "/rest/v2/query", '{"sql": "SHOW VERSION"}', f"{user}:{secrets[index]}")[0] == 200
-            assert web.call("POST", f"/write?db=d&u={user}&p={secrets[index]}", "", "")[0] == 204
+            assert web.call("POST", f"/write?db=d&u={user}&p={secrets[index]}", "", "")[0] == 403  # not 401
             assert web.call("POST", LINK_PATH, "", f"{user}:{secrets[index]}")[0] == 415  # checked after the login
 
         check_works(0)

@@ -139,10 +139,10 @@ def test_import_counts_each_value_as_stored_empty_rejected_or_excluded(load: Loa
         f"{MS + 1},n/a,,,\n"  # 4 empty
         f"{MS + 2},1.5,y,7,\n"  # 2 rejected, 1 excluded, 1 empty
         "soon,4,z,,\n"  # 2 rejected, 2 empty
-        f"{MS + 3},5,w\n"  # 2 rejected
+        f"{MS + 3},5,w\n"  # 2 stored, 2 empty
         f"{10**13 + 1},6,,,\n"  # 1 rejected, 3 empty
         ",,,,\n"
     )
     loaded = load(content, rename={"skip": ""}, time_format="ms")
-    assert loaded.counts == ValueCounts(read=22, stored=2, empty=11, rejected=7, excluded=2)
-    assert [reason.split("'")[1] for reason in loaded.reasons] == ["4", "5", "6", "7"]
+    assert loaded.counts == ValueCounts(read=24, stored=4, empty=13, rejected=5, excluded=2)
+    assert [reason.split("'")[1] for reason in loaded.reasons] == ["4", "5", "7"]

@@ -380,7 +380,7 @@ def test_cli_import_statement_loads_csv_and_reports_bad_rows(port: str, tmp_path
     assert [[cell.strip() for cell in row[1:]] for row in rows] == [["5", 'a, "b"', "1.5"], ["null", "c", "null"]]
     bad = tmp_path / "bad.csv"
     bad.write_text(
-        "Time,Device,i(INT32),t(TEXT)\n1,root.imp.e,1,x\n2,root.imp.e,2.5,y\n3,root.imp.f,3,z\n4,root.imp.e,4\n"
+        "Time,Device,i(INT32),t(TEXT)\n1,root.imp.e,1,x\n2,root.imp.e,2.5,y\n3,root.imp.f,3,z\n4,root.imp.e,4,w,5\n"
     )
     code, out = cli("-p", port, "-e", f"import {bad}")
     assert code == 1
@@ -388,7 +388,7 @@ def test_cli_import_statement_loads_csv_and_reports_bad_rows(port: str, tmp_path
     assert "2 of 4 rows were imported" in out
     assert (
         tmp_path / "bad.csv.failed"
-    ).read_text() == "Time,Device,i(INT32),t(TEXT)\n2,root.imp.e,2.5,y\n4,root.imp.e,4\n"
+    ).read_text() == "Time,Device,i(INT32),t(TEXT)\n2,root.imp.e,2.5,y\n4,root.imp.e,4,w,5\n"
     assert cli("-p", port, "-e", "import /no/such.csv") == (1, "/no/such.csv\nFile not found!\n")
 
 
