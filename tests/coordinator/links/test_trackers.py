@@ -164,8 +164,10 @@ def test_buffers_of_all_leaders_have_every_row_or_report_a_gap() -> None:
             sql(f"INSERT INTO meters (time, meter, note) VALUES (1, 'a', '{'x' * 60_000}')")
         trial.until(waiting.done, 1_000)
 
-        led = {group for group in cursors if trial.leader(group) == 2}
-        trial.crash(2)
+        crashed = max(map(trial.leader, cursors))
+        assert crashed != 1  # the link's own node
+        led = {group for group in cursors if trial.leader(group) == crashed}
+        trial.crash(crashed)
         assert {group for group, rows in link.buffered(cursors).items() if rows.is_gap} == led != set()
         trial.simulation.run_until(KEEP_MS + 100)
         assert not any(node.context.link_buffers.buffers for node in trial.built())
