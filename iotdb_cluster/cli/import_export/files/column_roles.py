@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Sequence
 from enum import IntEnum
 
+from iotdb_cluster.cli.import_export.files.decisions import is_majority
 from iotdb_cluster.cli.import_export.files.headers import (
     allows_packed_dates,
     is_time_of_day_header,
@@ -102,7 +103,7 @@ def _classify_column(name: str, cells: Sequence[str]) -> CellShape:
     if shape is CellShape.NUMBER and allows_packed_dates(name) and packed_form(cells, has_clock=False):
         return CellShape.DATE
     may_be_clock = shape is CellShape.OTHER and is_time_of_day_header(name)
-    if may_be_clock and 2 * sum(bool(_IS_CLOCK_WITH_WORDS.fullmatch(cell)) for cell in cells) > len(cells):
+    if may_be_clock and is_majority(map(_IS_CLOCK_WITH_WORDS.fullmatch, cells)):
         return CellShape.TIME_OF_DAY
     return shape
 

@@ -42,6 +42,11 @@ class Decision(Generic[Reading]):
         return self.is_open or self.basis in (Basis.CONVENTION, Basis.PATTERN)
 
 
+def is_majority(results: Iterable[object]) -> bool:
+    """Return whether more than half of the results of a test are true, which is not so if there are none."""
+    return sum(1 if result else -1 for result in results) > 0
+
+
 def decide(
     readings: Iterable[Reading],
     *,

@@ -10,7 +10,7 @@ from functools import cached_property
 from itertools import pairwise
 
 from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classify_cells, is_unix_time, sample_cells
-from iotdb_cluster.cli.import_export.files.decisions import Basis, decide
+from iotdb_cluster.cli.import_export.files.decisions import Basis, decide, is_majority
 from iotdb_cluster.cli.import_export.files.headers import (
     date_parts,
     is_duration_header,
@@ -65,7 +65,7 @@ class _Header:
         for index, cells in enumerate(self.cells):
             is_after_date = index > 0 and shapes[index - 1] is CellShape.DATE
             may_be_clock = is_after_date and any(map(is_time_of_day_header, self.names))
-            is_decimal = 2 * sum(bool(_DECIMAL.fullmatch(cell)) for cell in cells) > len(cells)
+            is_decimal = is_majority(map(_DECIMAL.fullmatch, cells))
             if shapes[index] is CellShape.TIME_OF_DAY and is_decimal and not may_be_clock:
                 shapes[index] = CellShape.NUMBER
         return shapes
@@ -192,11 +192,11 @@ class _Header:
     def _time_likeness(self, index: int) -> int:
         """Rate how much the cells of a column look like times, from 0 to 4."""
         cells = self.cells[index]
-        if self.shapes[index] >= CellShape.TIME_OF_DAY or 2 * sum(":" in cell for cell in cells) > len(cells):
+        if self.shapes[index] >= CellShape.TIME_OF_DAY or is_majority(":" in cell for cell in cells):
             return 4
         if self.shapes[index] is not CellShape.NUMBER:
             return 0
-        if 2 * sum(bool(_RECENT_UNIX_TIME.fullmatch(cell) or _YEAR.fullmatch(cell)) for cell in cells) > len(cells):
+        if is_majority(_RECENT_UNIX_TIME.fullmatch(cell) or _YEAR.fullmatch(cell) for cell in cells):
             return 3
         return 2 if is_unix_time(self.layout, self.shapes, index) else 1
 

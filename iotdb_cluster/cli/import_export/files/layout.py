@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
+from iotdb_cluster.cli.import_export.files.decisions import is_majority
 from iotdb_cluster.cli.import_export.files.headers import date_parts, parse_header, time_rank
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
 from iotdb_cluster.cli.import_export.files.records import CsvDialect, RecordBlock, without_quote_padding
@@ -132,7 +133,7 @@ def _splitting_header(rows: list[SampleRow], options: Options) -> SampleRow | No
     else:
         header = rows[index]
     are_split = [len(row.cells) > 1 for row in rows if row.line > header.line]
-    return header if len(header.cells) > 1 and 2 * sum(are_split) > len(are_split) else None
+    return header if len(header.cells) > 1 and is_majority(are_split) else None
 
 
 def _sample_rows(text: str, dialect: CsvDialect, offset: int) -> list[SampleRow]:

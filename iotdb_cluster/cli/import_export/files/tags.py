@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.column_roles import is_export_header, resolve_column
+from iotdb_cluster.cli.import_export.files.decisions import is_majority
 from iotdb_cluster.cli.import_export.files.formulas import unescape_formulas
 from iotdb_cluster.cli.import_export.files.headers import (
     declared_categories,
@@ -140,12 +141,12 @@ def _holds_tags(table: InputTable, index: int, *, numbers: bool = True) -> bool:
     is_id = _NUMBERED.fullmatch(_normalized_name(table.layout.names[index])) is not None
     number = r"[+-]?\d*[.,]\d+" if is_id or numbers else r"[+-]?[\d.,]+"
     cells = _sample(table, index)
-    return 2 * sum(re.fullmatch(number, cell) is None for cell in cells) > len(cells)
+    return is_majority(re.fullmatch(number, cell) is None for cell in cells)
 
 
 def _holds_types(table: InputTable, index: int) -> bool:
     rows = table.layout.sample
-    return 2 * sum(index < len(row) and row[index].strip() in ClientType.__members__ for row in rows) > len(rows)
+    return is_majority(index < len(row) and row[index].strip() in ClientType.__members__ for row in rows)
 
 
 def suspected_tags(table: InputTable, values: Sequence[int], tags: TagColumns, options: Options) -> dict[int, str]:
