@@ -279,3 +279,4 @@ LONG_TURN_MS = 100  # length of one such time slice
 # --- numbers ----------------------------------------------------------------------------------------------------------
 INT64_MIN = -(1 << 63)
 INT64_MAX = (1 << 63) - 1
+EXACT_DOUBLE_MAX = 1 << 53  # a double holds every integer up to this magnitude

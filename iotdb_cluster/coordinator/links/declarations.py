@@ -6,25 +6,23 @@ import logging
 from collections.abc import Callable, Mapping
 from datetime import UTC
 
-from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.limits import EXACT_DOUBLE_MAX, INT64_MAX
 from iotdb_cluster.common.link_records import ColumnBindings, Site
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.coordinator.access.internal_sessions import administrator_session
 from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.coordinator.read.queries import StatementCall
-from iotdb_cluster.coordinator.table_queries.rounded_values import EXACT_DOUBLE_MAX
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.links.bindings import ColumnMatch
 from iotdb_cluster.links.messages import Declaration, Declare, Declared
 from iotdb_cluster.links.pages import OutdatedColumns
 from iotdb_cluster.links.rows import TableMapping
 from iotdb_cluster.links.schemas import check_declaration, copy_version, needed_change, table_creation
 from iotdb_cluster.meta import commands
-from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables import statements as st
@@ -147,8 +145,7 @@ class Declarations:
             match.check_replaced_tags(await self._store.used_tags(mapping))
 
     def _call(self, site: Site, text: str) -> StatementCall:
-        administrator = self._node.meta.state.auth.administrator
-        session = Session(0, administrator, "Z", f"site {site.name}", CURRENT_DIALECT, tables=True)
+        session = administrator_session(self._node, f"site {site.name}")
         return StatementCall(session, text, UTC, 1, 0, self._services.refreshing.next_query_id())
 
     async def _widen(self, site: Site, table: Table, change: changes.SetColumnType) -> None:

@@ -13,6 +13,7 @@ from iotdb_cluster.common.blocks import Block, Tablet, span_of
 from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.errors import READ_ONLY_MESSAGE, CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, MIB
+from iotdb_cluster.coordinator.access.internal_sessions import administrator_session
 from iotdb_cluster.coordinator.corrections.execution import PART_BYTES, CorrectionParts
 from iotdb_cluster.coordinator.corrections.reads import ComputedRows, divide_step
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
@@ -23,7 +24,6 @@ from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.tables.attributes import AttributeValues
 from iotdb_cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.data.correction_entries import CorrectionSource, encode_row_step
-from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.links import reads
 from iotdb_cluster.links.differences import Differences
@@ -32,7 +32,6 @@ from iotdb_cluster.links.rows import LinkRows, TableMapping, values_of
 from iotdb_cluster.links.slices import Extent, Slice
 from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Steps
-from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.runtime.world import Pool
@@ -106,7 +105,7 @@ class TableRowStore:
             return await runner.run_unbounded(steps())
 
         client = "link" if mapping.site_tag is None else f"site {mapping.site_tag[1]}"
-        session = Session(0, self._node.meta.state.auth.administrator, "Z", client, CURRENT_DIALECT, tables=True)
+        session = administrator_session(self._node, client)
         text = f"read {mapping.table.full_name} for replication"
         call = StatementCall(session, text, zone_info("Z"), 0, 0, services.next_query_id())
         result = await services.executor.compute(call, run)

@@ -25,15 +25,15 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.coordinator.access.internal_sessions import administrator_session
 from iotdb_cluster.coordinator.corrections.device_statements import DeviceStatements
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.write.service import WriteService
-from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
-from iotdb_cluster.rpc.handler import ResultSet, Session
+from iotdb_cluster.rpc.handler import ResultSet
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.runtime.turns import next_turn, paced
 from iotdb_cluster.runtime.world import Pool
@@ -212,8 +212,7 @@ class KeptTable:
         return ParseContext(UTC, self._node.world.clock.wall_ms(), self._node.settings.timestamp_precision)
 
     def _call(self, text: str) -> StatementCall:
-        user = self._node.meta.state.auth.administrator
-        session = Session(0, user, "Z", "kept MQTT messages", CURRENT_DIALECT, tables=True, database=_SCOPE.database)
+        session = administrator_session(self._node, "kept MQTT messages", database=_SCOPE.database)
         return StatementCall(session, text, UTC, FETCH_ROWS, 0, self._next_query_id())
 
 

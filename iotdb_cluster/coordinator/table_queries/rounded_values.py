@@ -8,18 +8,17 @@ from typing import Any
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.limits import EXACT_DOUBLE_MAX
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.coordinator.access.internal_sessions import administrator_session
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.changes import SetColumnType
 from iotdb_cluster.tables.writes.corrections import select_from
 
-EXACT_DOUBLE_MAX = 2**53
 _REMEDY = "The type cannot be changed back, so only an earlier backup has the exact values."
 
 
@@ -66,8 +65,7 @@ class RoundingCheck:
         return int(row[0]) if row else None
 
     async def _first_row(self, call: StatementCall, query: str) -> list[Any]:
-        administrator = self._node.meta.state.auth.administrator
-        session = Session(0, administrator, "Z", call.session.client, CURRENT_DIALECT, tables=True)
+        session = administrator_session(self._node, call.session.client)
         result = await self._queries.execute(replace(call, session=session, text=query, fetch_rows=1, parameters=()))
         try:
             batch = await result.fetch(1)
