@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -44,6 +44,7 @@ from iotdb_cluster.tables.errors import (
     unknown_database,
     unknown_table,
 )
+from iotdb_cluster.tables.spellings import stored_name
 
 DATABASE_NAME_CHARS_MAX = 64
 _DATABASE_NAME = re.compile(rf"[\w\-]{{1,{DATABASE_NAME_CHARS_MAX}}}")
@@ -60,6 +61,8 @@ class TableCatalog:
         self._databases: dict[str, Database] = {}
         # By database and name. That of the kept messages has no definition, so it cannot be listed, linked or dropped.
         self._tables: dict[str, dict[str, Table]] = {KEPT_DATABASE: {}}
+        # By database and spelling; see `_store` and `_remove`. The values are immutable, as query threads read them.
+        self._by_spelling: dict[tuple[str, str], tuple[Table, ...]] = {}
         self._last_id = 0
 
     def __bool__(self) -> bool:
@@ -85,10 +88,13 @@ class TableCatalog:
         tables = self._tables.get(database)
         return None if tables is None else tables.get(name)
 
-    def spelled(self, database: str, spelling: str) -> list[Table]:
-        """Return the tables whose measurement has this name in line protocol."""
-        tables = list(self._tables.get(database, {}).values())  # a query's thread must not iterate over the original
-        return [table for table in tables if table.spelling == spelling]
+    def stored_name(self, database: str, written: str, is_visible: Callable[[Table], bool] | None = None) -> str:
+        """Return the stored name for a table name that may have capitals. The table need not exist.
+
+        With `is_visible`, only the spellings of the tables that it accepts count.
+        """
+        spelled = self._by_spelling.get((database, written), ())
+        return stored_name(written, (table for table in spelled if is_visible is None or is_visible(table)))
 
     def by_id(self, database: str, table_id: int) -> Table | None:
         return next((table for table in self._tables.get(database, {}).values() if table.id == table_id), None)
@@ -193,7 +199,10 @@ class TableCatalog:
             self._databases[name] = structs.replace(self._databases[name], ttl_ms=self._ttl(name, change.ttl_ms, False))
         else:
             del self._databases[name]
-            return [table for _, table in sorted(self._tables.pop(name).items())]
+            dropped = [table for _, table in sorted(self._tables.pop(name).items())]
+            for table in dropped:
+                self._unindex(table)
+            return dropped
         return []
 
     def _check_new_database(self, name: str) -> None:
@@ -247,7 +256,7 @@ class TableCatalog:
         spelling = None if is_shared else source.measurement
         new = structs.replace(new, line_source=source, spelling=spelling, has_truncated_times=is_truncated)
         new = structs.replace(new, imported_from=new.imported_from or change.imported_from)
-        self._tables[new.database][new.name] = new
+        self._store(new)
         return [] if old is None else [old], new
 
     def _create_table(self, change: changes.CreateTable, keeps_backslashes: bool) -> tuple[list[Table], Table | None]:
@@ -270,13 +279,35 @@ class TableCatalog:
         ttl_ms = self._ttl(change.database, change.ttl_ms, change.view is not None)
         empty = Table(change.database, change.table, (), self._last_id + 1, ttl_ms, change.comment, change.view)
         empty = structs.replace(empty, keeps_backslashes=keeps_backslashes)
-        table = self._tables[change.database][change.table] = _with_columns(empty, columns)
+        table = self._store(_with_columns(empty, columns))
         self._last_id = table.id
         return [] if old is None else [old], table
 
     def _store(self, table: Table) -> Table:
+        """Add a table, or replace the one of its name. A spelling that it keeps stays indexed throughout."""
+        old = self.get(table.database, table.name)
         self._tables[table.database][table.name] = table
+        if table.spelling is not None:
+            key = table.database, table.spelling
+            others = (other for other in self._by_spelling.get(key, ()) if other.name != table.name)
+            self._by_spelling[key] = (*others, table)
+        if old is not None and old.spelling != table.spelling:
+            self._unindex(old)
         return table
+
+    def _remove(self, database: str, name: str) -> Table | None:
+        if (table := self._tables[database].pop(name, None)) is not None:
+            self._unindex(table)
+        return table
+
+    def _unindex(self, table: Table) -> None:
+        if table.spelling is None:
+            return
+        key = table.database, table.spelling
+        if others := tuple(other for other in self._by_spelling[key] if other.name != table.name):
+            self._by_spelling[key] = others
+        else:
+            del self._by_spelling[key]
 
     def _define_rollup(self, change: changes.DefineRollup) -> tuple[list[Table], Table | None]:
         old = self.get(change.database, change.table)
@@ -284,7 +315,7 @@ class TableCatalog:
             extended = _with_query_fields(old, change.columns) if change.may_add_fields and old.rollup else old
             view = self._store(rollups.replace_query(extended, change, self.source_of))
             inherits = old.rollup and rollups.inherits_readings(old.rollup, change.rollup, self.source_of(view))
-            if inherits or (readings := self._tables[old.database].pop(old.name + READINGS_SUFFIX, None)) is None:
+            if inherits or (readings := self._remove(old.database, old.name + READINGS_SUFFIX)) is None:
                 return [old], view
             return [old, readings], view
         self._check_view_count(int(old is None))
@@ -302,7 +333,7 @@ class TableCatalog:
         if new is not None:
             self._last_id = max(self._last_id, self._store(new).id)
         elif old is not None:
-            del self._tables[old.database][old.name]
+            self._remove(old.database, old.name)
         return [] if old is None else [old], new
 
     def _define_view(self, change: changes.DefineView) -> tuple[list[Table], Table | None]:
@@ -361,13 +392,13 @@ class TableCatalog:
         if change.only_view and old.has_storage:
             raise semantic_error(f"'{old.full_name}' is a table, not a view")
         new = None if isinstance(change, changes.DropTable) else self._alter_table(old, change)
-        del self._tables[old.database][old.name]
+        self._remove(old.database, old.name)
         if new is not None:
-            self._tables[new.database][new.name] = new
+            self._store(new)
         for field in change.view_fields if isinstance(change, changes.SetColumnType) else ():
             if (view := self.by_id(field.database, field.table_id)) is not None:
                 self._store(with_wider_fields(view, {field.column_id: field.type}))
-        if (readings := self._tables[old.database].pop(old.name + READINGS_SUFFIX, None)) is not None:
+        if (readings := self._remove(old.database, old.name + READINGS_SUFFIX)) is not None:
             if new is None:
                 return [old, readings], None
             self._store(structs.replace(readings, name=new.name + READINGS_SUFFIX))
@@ -445,17 +476,17 @@ class TableCatalog:
         """Add restored tables, and their database if it is missing. Existing tables keep their line sources."""
         self.check_restorable(database.name, tables)
         self._databases.setdefault(database.name, database)
-        by_name = self._tables.setdefault(database.name, {})
+        self._tables.setdefault(database.name, {})
         taken = set(self._sources(database.name))
         for table in tables:
-            by_name[table.name] = structs.replace(table, line_source=None) if table.line_source in taken else table
+            self._store(structs.replace(table, line_source=None) if table.line_source in taken else table)
 
     def update_columns(self, newer: Mapping[int, Table]) -> None:
         """Update the columns from newer versions of the tables, by id. Used on the copy of the catalog in a backup."""
         for old in self.all_tables():
             if old.has_storage and (new := newer.get(old.id)) is not None:
                 named = new if new.name == old.name else old
-                self._tables[old.database][old.name] = structs.replace(
+                updated = structs.replace(
                     new,
                     name=old.name,
                     spelling=named.spelling,
@@ -463,6 +494,7 @@ class TableCatalog:
                     imported_from=named.imported_from,
                     ttl_ms=old.ttl_ms,
                 )
+                self._store(updated)
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -492,7 +524,7 @@ class TableCatalog:
             for database in msgspec.convert(list(databases), list[Database]):
                 catalog._databases[database.name], catalog._tables[database.name] = database, {}
             for table in msgspec.convert(list(tables), list[Table]):
-                catalog._tables[table.database][table.name] = table
+                catalog._store(table)
                 last_id = last_id if table.id == KEPT_TABLE.id else max(last_id, table.id)
         except msgspec.ValidationError as error:
             raise ValueError(str(error)) from None

@@ -62,7 +62,7 @@ RESTORED = {
     "MqttRules": "_by_name",
     "MqttRule": "name topic database table time time_unit time_zone tags fields max_columns created_ms "
     "list_path ignored",
-    "TableCatalog": "_databases _tables",
+    "TableCatalog": "_databases _tables _by_spelling",
     "Database": "name ttl_ms policies",
     "DefaultPolicy": "database name ttl_ms",
     "LineSource": "database policy measurement",

@@ -12,7 +12,10 @@ ROOT = Path(__file__).parents[2]
 PACKAGE = ROOT / "iotdb_cluster"
 SOURCES = sorted(PACKAGE.rglob("*.py"))
 WORLD = "runtime.world"
-DEFINITIONS = {"tables.catalog", "tables.changes", "tables.column_origins", "tables.column_quota", "tables.errors"}
+DEFINITIONS = {
+    *("tables.catalog", "tables.changes", "tables.column_origins", "tables.column_quota", "tables.errors"),
+    "tables.spellings",
+}
 TABLES = {"tables", *DEFINITIONS}
 BELOW_CLUSTER = {
     *("compat", "rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD),
@@ -37,6 +40,7 @@ LAYERS: dict[str, set[str]] = {
     "tables.errors": set(),
     "tables.column_origins": {"tables.catalog"},
     "tables.column_quota": {"tables.catalog", "tables.column_origins"},
+    "tables.spellings": {"tables.catalog"},
     "tables": {*DEFINITIONS, "storage", "schema", "sql", "query", "auth"},
     "table_sql": {*TABLES, "storage", "schema", "sql", "query", "auth"},
     "links": {*TABLES, "storage", "schema", "query"},

@@ -7,6 +7,7 @@ import pytest
 from iotdb_cluster.backup.restore.selective import RestoreSelection
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.operations.status import resolve_path
 from iotdb_cluster.tables.writes.corrections import is_independent
 from tests.support.line_protocol import send
@@ -167,3 +168,23 @@ def test_a_view_needs_stored_names_and_keeps_their_meaning(trial: Trial, sql: Sq
 def test_an_update_that_reads_its_column_by_a_spelling_is_not_repeatable() -> None:
     assert not is_independent('"Volt" + 1', ["volt__2"])
     assert is_independent("volt + 1", ["volt__2"])
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ("ALTER TABLE mw__2 ADD COLUMN amps DOUBLE FIELD", "mw__2"),
+        ("DROP TABLE mw", "mw__2"),
+        ("ALTER TABLE mw__2 RENAME TO mw__3", "mw"),
+        ("DROP TABLE mw__2", "mw"),
+        ("DROP DATABASE plant", "mw"),
+    ],
+)
+def test_a_spelling_lasts_as_long_as_the_name_of_its_table(
+    trial: Trial, sql: SqlSession, change: str, expected: str
+) -> None:
+    sql(change)
+    sql("CREATE DATABASE IF NOT EXISTS plant")
+    catalog = trial.state().tables
+    assert catalog.stored_name("plant", "MW") == expected
+    assert TableCatalog.load(**catalog.dump()).stored_name("plant", "MW") == expected

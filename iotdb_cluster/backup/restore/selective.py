@@ -20,7 +20,6 @@ from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.meta.saved_queries import with_owner
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.tables.catalog import Database, Table
-from iotdb_cluster.tables.spellings import stored_name
 
 NAMES_SHOWN_MAX = 20
 
@@ -50,7 +49,7 @@ class RestoreSelection(NamedTuple):
 
     def table_in(self, backup: MetaState) -> str:
         """Return the name that the table has in a backup, where a sender's spelling may have got a suffix."""
-        return stored_name(self.table, backup.tables.spelled(self.database.lower(), self.table))
+        return backup.tables.stored_name(self.database.lower(), self.table)
 
     def is_in(self, backup: MetaState) -> bool:
         """Return whether a backup has this table or database. For a tree database, the table is ignored."""

@@ -28,7 +28,6 @@ from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables import link_statements as st
 from iotdb_cluster.tables.catalog import TIME_COLUMN
 from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
-from iotdb_cluster.tables.spellings import stored_name
 from iotdb_cluster.tables.writes.deletes import selected_times
 
 AWAIT_TIMEOUT_MS = 30 * DAY_MS  # of FLUSH and VERIFY, unless the client sets one; they may read years of data
@@ -146,7 +145,7 @@ class LinkStatements:
     def _overwrite(self, statement: st.OverwriteTable) -> commands.OverwriteCopy:
         state = self._node.meta.state
         link = state.links.named(statement.name)
-        name = stored_name(statement.table, state.tables.spelled(link.database, statement.table))
+        name = state.tables.stored_name(link.database, statement.table)
         table = next((item for item in linked_tables(state.tables, link) if item.name == name), None)
         if table is None:
             raise semantic_error(

@@ -19,7 +19,6 @@ from iotdb_cluster.tables.granted_devices import ALL_DEVICES, NO_DEVICES, Grante
 from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database_row
 from iotdb_cluster.tables.saved_queries import REPLACE_ADVICE, SESSION_USER, denied_view, expand_view
 from iotdb_cluster.tables.senders import Sender
-from iotdb_cluster.tables.spellings import stored_name
 
 _ONLY_ADMINISTRATOR = "No permissions for this operation: only the administrator may query or delete these messages"
 _NOT_COVERED = (
@@ -182,8 +181,8 @@ class TableAccess:
         """Return the table that a name denotes, which may have capitals. The table need not exist."""
         if written.table == written.table.lower():
             return written
-        candidates = [table for table in self._node.meta.state.tables.spelled(*written) if self.sees(table)]
-        return ObjectName(written.database, stored_name(written.table, candidates))
+        name = self._node.meta.state.tables.stored_name(written.database, written.table, self.sees)
+        return ObjectName(written.database, name)
 
     def spelled_table(self, written: ObjectName) -> Table | None:
         """Return the table for `stored_scope`, or None unless it exists and the user sees it."""
