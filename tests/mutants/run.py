@@ -15,25 +15,19 @@ import json
 import os
 import re
 import shlex
-import shutil
-import signal
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import dataclass
 from pathlib import Path
-from queue import SimpleQueue
+
+from tests.mutants.trees import copy_working_tree, current_commit, failure_line, map_in_copies, python_in, tail
 
 PATCH_DIRECTORY = Path(__file__).parent
-ROOT = PATCH_DIRECTORY.parents[1]
 SUITE_TIMEOUT_S = 600
 BASELINE_TIMEOUT_S = 3_600
-TAIL_LINES = 40  # lines of output shown after an unexpected result
-FAILURE_CHARS_MAX = 200
-TREE_VARIABLE = "IOTDB_MUTANTS_OF"  # identifies the processes of a suite, including those in other sessions
 PYTEST = ("python", "-m", "pytest")
 PYTEST_OPTIONS = ("-q", "-x", "--tb=short", "-p", "no:cacheprovider", f"--timeout={SUITE_TIMEOUT_S // 2}")
 FOUND = "found"
@@ -100,22 +94,6 @@ def git_apply(tree: Path, mutant: Mutant, *options: str) -> str:
     return (process.stderr.strip() or f"git apply exited with {process.returncode}") if process.returncode else ""
 
 
-def copy_working_tree(target: Path) -> None:
-    """Copy the files that git does not ignore and their bytecode, and link the virtual environments."""
-    command = ["git", "ls-files", "-coz", "--exclude-standard"]
-    listing = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout.decode()
-    paths = [Path(name) for name in listing.split("\0") if (ROOT / name).is_file()]
-    for path in paths:
-        (target / path).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy2(ROOT / path, target / path)  # keeps the modification time, so the bytecode stays valid
-    for cache in {path.parent / "__pycache__" for path in paths}:
-        if (ROOT / cache).is_dir():
-            shutil.copytree(ROOT / cache, target / cache)
-    for environment in (".venv", ".venv-client"):
-        if (ROOT / environment).exists():
-            (target / environment).symlink_to((ROOT / environment).resolve())
-
-
 def remove_bytecode(tree: Path, mutant: Mutant) -> None:
     """Remove the bytecode of the patched files: Python misses an edit that keeps a file's size and time in seconds."""
     for name in mutant.files:
@@ -128,58 +106,16 @@ def run_suite(tree: Path, suite: Command, timeout_s: float = SUITE_TIMEOUT_S) ->
     """Run a suite and kill its remaining processes. Return its exit code (None after a timeout) and its output."""
     if suite[: len(PYTEST)] == PYTEST:
         suite = (*PYTEST, *PYTEST_OPTIONS, *suite[len(PYTEST) :])
-    environment = {**os.environ, "PYTHONPATH": str(tree), TREE_VARIABLE: str(tree)}
-    environment.pop("PYTHONDONTWRITEBYTECODE", None)  # later suites reuse the bytecode
+    environment = dict(os.environ)
     environment.pop("CI", None)  # a skipped test would fail, and seem to have found the bug
     with tempfile.TemporaryFile(mode="w+", errors="replace") as output:
-        process = subprocess.Popen(
-            [sys.executable, *suite[1:]],
-            cwd=tree,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=output,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
-        try:
-            exit_code: int | None = process.wait(timeout_s)
-        except subprocess.TimeoutExpired:
-            exit_code = None
-        finally:
-            kill_processes(tree)
-            process.wait()
+        with python_in(tree, suite[1:], environment, output) as process:
+            try:
+                exit_code: int | None = process.wait(timeout_s)
+            except subprocess.TimeoutExpired:
+                exit_code = None
         output.seek(0)
         return exit_code, output.read()
-
-
-def kill_processes(tree: Path) -> None:
-    """Kill every process that a suite started in this tree, repeating until none is left."""
-    marker = f"{TREE_VARIABLE}={tree}".encode()
-    while True:
-        killed = False
-        for entry in Path("/proc").iterdir():
-            if not entry.name.isdecimal() or int(entry.name) == os.getpid():
-                continue
-            try:
-                if marker in (entry / "environ").read_bytes().split(b"\0"):
-                    os.kill(int(entry.name), signal.SIGKILL)
-                    killed = True
-            except OSError:
-                continue  # the process has exited, or belongs to another user
-        if not killed:
-            return
-        time.sleep(0.01)
-
-
-def tail(output: str) -> str:
-    return "\n".join(output.splitlines()[-TAIL_LINES:])
-
-
-def failure_line(output: str) -> str:
-    """Return the line that names the last exception in pytest's output, or else the last line."""
-    exceptions = re.findall(r"^E +(.*)(?:\nE\b.*)*", output, re.MULTILINE)
-    grouped_exceptions = re.findall(r"^ +\| ([\w.]+: .*)", output, re.MULTILINE)
-    return (exceptions or grouped_exceptions or output.strip().split("\n"))[-1][:FAILURE_CHARS_MAX]
 
 
 def merge_suites(suites: Iterable[Command], pytest_options: Command = ()) -> list[Command]:
@@ -238,37 +174,12 @@ def run_mutant(tree: Path, mutant: Mutant) -> MutantResult:
 
 def run_mutants(tree: Path, mutants: Sequence[Mutant], jobs: int) -> dict[str, MutantResult]:
     """Run mutants in parallel, with one copy of the tree per job. Print the results, and return them by name."""
-    trees = [tree, *(shutil.copytree(tree, Path(f"{tree}-{job}"), symlinks=True) for job in range(1, jobs))]
-    idle_trees = SimpleQueue[Path]()
-    for copy in trees:
-        idle_trees.put(copy)
-
-    def run_in_idle_tree(mutant: Mutant) -> MutantResult:
-        copy = idle_trees.get()
-        try:
-            return run_mutant(copy, mutant)
-        finally:
-            idle_trees.put(copy)
-
     results = {}
-    with ThreadPoolExecutor(jobs) as pool:
-        futures = {pool.submit(run_in_idle_tree, mutant): mutant for mutant in mutants}
-        try:
-            for future in as_completed(futures):
-                mutant = futures[future]
-                result = results[mutant.name] = future.result()
-                print(f"{result.outcome}  {result.seconds:5.1f} s  {mutant.name}: {mutant.bug}")
-                print(f"    {result.detail}", flush=True)
-        finally:  # Ctrl-C does not reach the suites, which run in their own sessions
-            pool.shutdown(wait=False, cancel_futures=True)
-            for copy in trees:
-                kill_processes(copy)
+    for mutant, result in map_in_copies(tree, run_mutant, mutants, jobs):
+        results[mutant.name] = result
+        print(f"{result.outcome}  {result.seconds:5.1f} s  {mutant.name}: {mutant.bug}")
+        print(f"    {result.detail}", flush=True)
     return results
-
-
-def current_commit() -> str:
-    command = ["git", "describe", "--always", "--dirty", "--abbrev=12"]
-    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout.strip() or "unknown"
 
 
 def main() -> int:
