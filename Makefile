@@ -206,6 +206,10 @@ compare-releases: env ## the same inputs on releases and the working tree: each 
 mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ...", JOBS=n, SKIP_BASELINE=1
 	$(PY) -m tests.mutants.run --jobs $(JOBS) $(if $(SKIP_BASELINE),--skip-baseline) $(if $(ONLY),--only $(ONLY))
 
+mutations: env   ## how many of COUNT=100 generated one-line bugs the tests of ci find; SEED=n, JOBS=n, ONLY="id ..."; ARGS=--help
+	.ci/with-tools ci $(PY) -m tests.mutations $(ARGS) --seed $(SEED) --jobs $(JOBS) $(if $(COUNT),--count $(COUNT)) \
+		$(if $(ONLY),--only $(ONLY))
+
 bench-catch-up: env ## a follower that was down while MB=2048 MiB were written catches up by snapshots: memory, digests
 	$(PY) -m bench.cluster.catch_up --mb $(MB) --seed $(SEED)
 
