@@ -27,6 +27,13 @@ def unchecked():
     return True
 """
 CONFTEST = """
+import subprocess, sys, pytest
+
+@pytest.fixture(scope="module")
+def output_of_killed_child():
+    code = "import os, iotdb_cluster.data.flags as f; print(f.in_child(0), flush=True); os.kill(os.getpid(), 9)"
+    return subprocess.run([sys.executable, "-c", code], capture_output=True).stdout
+
 def pytest_addoption(parser):
     parser.addoption("--tier")
     parser.addoption("--fork-nodes", action="store_true")
@@ -36,13 +43,8 @@ def pytest_collection_modifyitems(config, items):
         items.clear()
 """
 TESTS = """
-import os, pathlib, subprocess, sys, pytest
+import os, pathlib
 from iotdb_cluster.data import flags
-
-@pytest.fixture(scope="module")
-def output_of_killed_child():
-    code = "import os, iotdb_cluster.data.flags as f; print(f.in_child(0), flush=True); os.kill(os.getpid(), 9)"
-    return subprocess.run([sys.executable, "-c", code], capture_output=True).stdout
 
 def test_first_user(output_of_killed_child): pass
 def test_second_user(output_of_killed_child): assert b"True" in output_of_killed_child

@@ -42,7 +42,7 @@ class BatchRunner:
         phases = (hypothesis.Phase.explicit, hypothesis.Phase.generate, hypothesis.Phase.target)
         hypothesis.settings.register_profile("no shrinking", hypothesis.settings(), phases=phases)
         hypothesis.settings.load_profile("no shrinking")
-        self._children[session] = list(session.perform_collect(["tests"], genitems=False))
+        self._children[session] = [pytest.Package.from_parent(session, path=session.path / "tests")]
         return True
 
     def _collect(self, session: pytest.Session, file: str) -> dict[str, pytest.Item]:
