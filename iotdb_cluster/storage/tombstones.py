@@ -180,11 +180,6 @@ class TimeRangeSet:
         united.highs = np.sort(np.concatenate((self.highs, times)))
         return united
 
-    def overlaps(self, low: int, high: int) -> bool:
-        """Return whether any range overlaps [low, high]."""
-        index = int(np.searchsorted(self.highs, low, "left"))
-        return index < len(self.lows) and int(self.lows[index]) <= high
-
     def contains(self, low: int, high: int) -> bool:
         """Return whether a single range contains all of [low, high]."""
         index = int(np.searchsorted(self.lows, low, "right")) - 1
