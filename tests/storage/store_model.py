@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import re
 import struct
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from hashlib import blake2b
@@ -22,6 +23,7 @@ from iotdb_cluster.storage import ReadInterface, ShardId, ShardRead, ShardReader
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
 from iotdb_cluster.storage.read.point_count import count_points
 from iotdb_cluster.storage.statistics.states import Needs
+from tests.storage.edge_times import EdgeTimes
 from tests.storage.latest_lookup import latest_by_series, latest_of
 from tests.storage.scan_checks import ScanCheck
 from tests.storage.window_statistics import statistics_of
@@ -76,15 +78,17 @@ def random_devices(rng: random.Random, rows: int) -> str | Devices:
 
 
 class Model:
-    """The points of one shard in plain dicts."""
+    """The points of one shard in plain dicts, and the edges that its operations have left."""
 
     def __init__(self) -> None:
         self.points: dict[Series, dict[int, Any]] = {}
+        self.edges = EdgeTimes()
 
     def write(self, blocks: Sequence[Block]) -> None:
         for block in blocks:
             tablet = block.to_tablet() if isinstance(block, RowBlock) else block
             times, devices = tablet.times.tolist(), devices_of_rows(tablet)
+            self.edges.record_write(times)
             for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True):
                 for device, time, cell in zip(devices, times, column.tolist(), strict=True):
                     series = self.points.setdefault((device, name, column.type), {})
@@ -92,6 +96,7 @@ class Model:
                         series[time] = cell
 
     def delete(self, pattern: str | None, low: int, high: int) -> None:
+        self.edges.record_deletion(low, high)
         for (device, name, _), points in self.points.items():
             if pattern is None or re.fullmatch(pattern, f"{device}.{name}"):
                 for time in [time for time in points if low <= time <= high]:
@@ -101,7 +106,7 @@ class Model:
         return sorted(series for series, points in self.points.items() if points)
 
 
-def random_blocks(rng: random.Random, spread: int) -> list[Block]:
+def random_blocks(rng: random.Random, edges: EdgeTimes) -> list[Block]:
     blocks: list[Block] = []
     for _ in range(rng.choice([1, 1, 2])):
         names = rng.sample(["a", "b", "c", "d", "e", "f"], rng.randint(1, 4))
@@ -110,9 +115,9 @@ def random_blocks(rng: random.Random, spread: int) -> list[Block]:
         # each name has its own type nearly always, so that devices have columns of every type
         kinds = [KINDS["abcdef".index(name)] if rng.random() < 0.9 else rng.choice(KINDS) for name in names]
         count = rng.choice([1, 1, 3, 10, 30])
-        times = [rng.randrange(spread) for _ in range(count)]
+        times = [edges.time(rng) for _ in range(count)]
         if rng.random() < 0.4:
-            times = list(range(rng.randrange(spread), 10 * spread, 1 + rng.randrange(3)))[:count]
+            times = list(range(edges.time(rng), MAX + 1, 1 + rng.randrange(3))[:count])
         if rng.random() < 0.05:
             times[0] = rng.choice([MIN, MAX, MIN + 1, MAX - 1])
         count = len(times)
@@ -137,8 +142,8 @@ def random_blocks(rng: random.Random, spread: int) -> list[Block]:
     return blocks
 
 
-def expected_statistics(kind: DataType, points: dict[int, Any], low: int, high: int) -> dict[str, Any] | None:
-    inside = sorted(time for time in points if low <= time <= high)
+def expected_statistics(kind: DataType, points: dict[int, Any], inside: list[int]) -> dict[str, Any] | None:
+    """Return the statistics of the points at these ascending times, or None if there are none."""
     if not inside:
         return None
     values = [points[time] for time in inside]
@@ -162,11 +167,11 @@ def check_reader(reader: ShardReader, model: Model, rng: random.Random) -> None:
     """Check every read method of a shard reader against the model."""
     assert reader.series() == model.series()
     assert count_points(reader) == sum(map(len, model.points.values()))
-    check_devices([reader], model.points, rng)
+    check_devices([reader], model.points, rng, model.edges)
     for (device, name, kind), points in model.points.items():
         if device in DEVICES[2:] and rng.random() < 0.7:  # `check_devices` has compared their points
             continue
-        low, high = rng.choice([(MIN, MAX), tuple(sorted((rng.randrange(60), rng.randrange(60))))])
+        low, high = rng.choice([(MIN, MAX), model.edges.bounds(rng)])
         expected = [(time, bits(kind, points[time])) for time in sorted(points) if low <= time <= high]
         for ascending in (True, False):
             rows = rng.choice([1, 3, 1000])
@@ -180,32 +185,47 @@ def check_reader(reader: ShardReader, model: Model, rng: random.Random) -> None:
                 actual += zip(times.tolist(), [bits(kind, value) for value in values.tolist()], strict=True)
             # The NaN values used here keep their payload as Python floats.
             assert actual == (expected if ascending else expected[::-1])
-        check_points(reader, (device, name, kind), points, rng)
-        check_windows(reader, (device, name, kind), points, rng)
+        check_points(reader, (device, name, kind), model, rng)
+        check_windows(reader, (device, name, kind), model, rng)
     check_rows(reader, model, rng)
 
 
-def check_points(reader: ReadInterface, series: Series, points: dict[int, Any], rng: random.Random) -> None:
+def check_time(reader: ShardReader, model: Model, time: int, rng: random.Random) -> None:
+    """Check the digest, and the reads that have this time as both bounds. This costs far less than `check_reader`."""
+    assert reader.digest() == expected_digest(model.points)
+    keys = sorted({series[1:] for series in model.points})
+    check_scan([reader], model.points, DEVICES, keys, (time, time), rng)
+    for series, points in model.points.items():
+        actual = [bits(series[2], value) for _, values in reader.read(*series, time, time) for value in values.tolist()]
+        assert actual == ([bits(series[2], points[time])] if time in points else [])
+
+
+def check_points(reader: ReadInterface, series: Series, model: Model, rng: random.Random) -> None:
     kind = series[2]
-    low = rng.choice([MIN, rng.randrange(60)])
+    points = model.points[series]
+    low = rng.choice([MIN, model.edges.time(rng)])
     last = latest_of(reader, series, low)
     wanted = max((time for time in points if time >= low), default=None)
     assert (last and (last[0], bits(kind, last[1]))) == (
         None if wanted is None else (wanted, bits(kind, points[wanted]))
     )
-    center, reach = rng.randrange(60), rng.randrange(10)
+    center, reach = model.edges.time(rng), rng.randrange(10)
+    low, high = max(MIN, center - reach), min(MAX, center + reach)
     before, after = (
-        latest_of(reader, series, center - reach, center),
-        latest_of(reader, series, center, center + reach, earliest=True),
+        latest_of(reader, series, low, center),
+        latest_of(reader, series, center, high, earliest=True),
     )
-    assert (before and before[0]) == max((time for time in points if center - reach <= time <= center), default=None)
-    assert (after and after[0]) == min((time for time in points if center <= time <= center + reach), default=None)
+    assert (before and before[0]) == max((time for time in points if low <= time <= center), default=None)
+    assert (after and after[0]) == min((time for time in points if center <= time <= high), default=None)
 
 
-def check_windows(reader: ReadInterface, series: Series, points: dict[int, Any], rng: random.Random) -> None:
+def check_windows(reader: ReadInterface, series: Series, model: Model, rng: random.Random) -> None:
     kind = series[2]
+    points = model.points[series]
     step = rng.choice([1, 3, 7, 50])
-    edges = list(range(rng.randrange(-5, 20), 200, step))
+    origin = rng.randrange(-5, 20)
+    origin -= (origin - model.edges.time(rng)) % step  # aligns the windows with the drawn time
+    edges = list(range(origin, 200, step))
     starts = [MIN, *edges[1:]]
     ends = [edges[1] - 1 - rng.randrange(2), *[edge + rng.randrange(step) for edge in edges[1:-1]], MAX]
     if rng.random() < 0.3:
@@ -215,8 +235,9 @@ def check_windows(reader: ReadInterface, series: Series, points: dict[int, Any],
     actual = statistics_of(
         [reader], [series], np.array(starts, np.int64), np.array(ends, np.int64), needs if with_values else Needs.COUNT
     )
+    times = sorted(points)
     for index, (low, high) in enumerate(zip(starts, ends, strict=True)):
-        expected = expected_statistics(kind, points, low, high)
+        expected = expected_statistics(kind, points, times[bisect_left(times, low) : bisect_right(times, high)])
         assert int(actual.count[index]) == (expected["count"] if expected else 0)
         if expected is None:
             continue
@@ -243,7 +264,8 @@ def check_rows(reader: ReadInterface, model: Model, rng: random.Random) -> None:
             continue
         wanted = rng.sample(keys, rng.randint(1, len(keys)))
         maps = [model.points[(device, *key)] for key in wanted]
-        times = sorted(set().union(*maps))
+        low, high = rng.choice([(MIN, MAX), model.edges.bounds(rng)])
+        times = sorted(time for time in set().union(*maps) if low <= time <= high)
         expected = [
             (
                 time,
@@ -256,7 +278,7 @@ def check_rows(reader: ReadInterface, model: Model, rng: random.Random) -> None:
         ]
         ascending = rng.random() < 0.5
         actual = []
-        for batch in reader.read_device(device, wanted, MIN, MAX, ascending, rng.choice([2, 1000])):
+        for batch in reader.read_device(device, wanted, low, high, ascending, rng.choice([2, 1000])):
             cells = [
                 [None if cell is None else bits(kind, cell) for cell in column.tolist()]
                 for (_, kind), column in zip(wanted, batch.columns, strict=True)
@@ -267,7 +289,12 @@ def check_rows(reader: ReadInterface, model: Model, rng: random.Random) -> None:
         assert actual == (expected if ascending else expected[::-1])
 
 
-def check_devices(readers: Sequence[ShardReader], points: dict[Series, dict[int, Any]], rng: random.Random) -> None:
+def check_devices(
+    readers: Sequence[ShardReader],
+    points: dict[Series, dict[int, Any]],
+    rng: random.Random,
+    edges: EdgeTimes | None = None,
+) -> None:
     """Check the digest and the multi-device reads of some shards against their expected points."""
     assert digest_of(readers) == expected_digest(points)
     keys = sorted({series[1:] for series in points}) or [("a", DataType.BOOLEAN)]
@@ -277,7 +304,7 @@ def check_devices(readers: Sequence[ShardReader], points: dict[Series, dict[int,
         devices = rng.sample(names, rng.randint(1, len(names)))
         devices = sorted(devices) if rng.random() < 0.7 else devices
         wanted = rng.sample(keys, rng.randint(1, len(keys)))
-        low, high = rng.choice([(MIN, MAX), sorted(rng.choices(times, k=2))])
+        low, high = rng.choice([(MIN, MAX), (edges or EdgeTimes()).bounds(rng, times)])
         check_scan(readers, points, devices, wanted, (low, high), rng)
         if rng.random() < 0.2:
             ScanCheck(readers, devices, wanted, low, high, rng).run(points)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import re
 from contextlib import nullcontext
+from dataclasses import replace
 from itertools import product
 from typing import Any
 
@@ -17,8 +18,11 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.columns import factorize
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import PinnedShard, RowKeys, ShardId, Store, StoreOptions
+from iotdb_cluster.storage import PinnedShard, RowKeys, ShardId, ShardReader, Store, StoreOptions
+from iotdb_cluster.storage.maintenance.standalone import standalone_files
+from iotdb_cluster.storage.tombstones import ALL_SERIES
 from tests.storage import store_model
+from tests.storage.edge_times import PARTITION, EdgeTimes, around
 from tests.storage.old_files import OldFormat, old_files
 from tests.support.packed_names import pack_all_names
 
@@ -81,6 +85,8 @@ def apply_to_model(model: store_model.Model, entry: tuple[int, int, str, Any]) -
         for (measurement, rows), ((device, name, _), points) in product(content, model.points.items()):
             for time in [time for time in points if measurement in (None, name) and (device, time) in rows]:
                 del points[time]
+        for _, rows in content:
+            model.edges.record_deletion(min(time for _, time in rows), max(time for _, time in rows))
     elif kind == "expire":
         model.delete(None, -(1 << 63), content - 1)
 
@@ -103,6 +109,12 @@ def copied_digest(disk: SimulatedDisk, copied: PinnedShard, directory: str, log:
     return other.digest(SHARD)
 
 
+def restored_digest(disk: SimulatedDisk, reader: ShardReader, directory: str) -> int:
+    """Return the digest of the files without tombstones that a restore would make of a flushed shard."""
+    with standalone_files(Store.open(disk, directory, FAULT_OPTIONS), reader.snapshot) as files:
+        return ShardReader.unpinned(replace(reader.snapshot, files=tuple(files), memtables=(), tombstones=())).digest()
+
+
 def corrupt_and_repair(
     disk: SimulatedDisk, store: Store, log: Log, model: store_model.Model, rng: random.Random
 ) -> Store:
@@ -123,7 +135,7 @@ def corrupt_and_repair(
         return store
 
     def write() -> None:
-        entry = make_entry(log, rng.choice(["write", "delete", "expire"]), rng)
+        entry = make_entry(log, model.edges, rng.choice(["write", "delete", "expire"]), rng)
         apply(store, entry)
         apply_to_model(model, entry)
 
@@ -139,7 +151,7 @@ def corrupt_and_repair(
     if rng.random() < 0.5:
         applied = other.position(SHARD)
         for _ in range(rng.randint(1, 3)):
-            ahead.append(make_entry(log, rng.choice(["write", "delete", "expire"]), rng))
+            ahead.append(make_entry(log, model.edges, rng.choice(["write", "delete", "expire"]), rng))
             apply_to_model(model, ahead[-1])
         for entry in log.entries:
             if (entry[0], entry[1]) > applied:
@@ -172,12 +184,14 @@ def _devices_of(blocks: list[Any]) -> list[str]:
     return [name for block in blocks for name in block.devices.names]
 
 
-def make_entry(log: Log, op: str, rng: random.Random) -> tuple[int, int, str, Any]:
+def make_entry(log: Log, edges: EdgeTimes, op: str, rng: random.Random) -> tuple[int, int, str, Any]:
     if op == "write":
-        return log.add("write", store_model.random_blocks(rng, 60), rng)
+        return log.add("write", store_model.random_blocks(rng, edges), rng)
     if op == "rows":  # one entry can delete other rows in each of several measurements
         devices = {device for *_, kind, blocks in log.entries if kind == "write" for device in _devices_of(blocks)}
-        rows = list(product(sorted({*devices, "root.sg.none"}), [store_model.MIN, *range(60), store_model.MAX]))
+        near_edges = [time for _ in range(len(PARTITION) // 6) for time in around(edges.edge(rng))]
+        times = [store_model.MIN, *PARTITION, *near_edges, store_model.MAX]
+        rows = list(product(sorted({*devices, "root.sg.none"}), times))
         measurements = rng.choice([[None], rng.sample("abcdef", 2)])
         sizes = rng.choices([1, len(rows) // 10, len(rows) // 2], k=len(measurements))
         content = [
@@ -185,14 +199,18 @@ def make_entry(log: Log, op: str, rng: random.Random) -> tuple[int, int, str, An
         ]
         return log.add("rows", content, rng)
     if op == "expire":
-        return log.add("expire", rng.choice([rng.randrange(40), store_model.MIN, store_model.MIN + 1]), rng)
-    low, high = sorted((rng.randrange(-5, 70), rng.randrange(-5, 70)))
+        before = edges.time(rng, range(40)) if rng.random() < 0.5 else rng.choice(around(store_model.MIN))
+        return log.add("expire", before, rng)
+    low, high = edges.bounds(rng, range(-5, 70))
     if rng.random() < 0.3:
         low, high = store_model.MIN, store_model.MAX
+    return log.add("delete", (random_pattern(rng), low, high), rng)
+
+
+def random_pattern(rng: random.Random) -> str:
     series = re.escape(f"root.sg.d0.{rng.choice('abcdef')}")
     either = rf"(?s:{series})|(?s:root\.sg\.d10(?:\..+)?)"
-    pattern = rng.choice([series, either, r"root\.sg\.d1\..*", r"root\.sg\.d10?\.b", r".*\.[ace]", "none"])
-    return log.add("delete", (pattern, low, high), rng)
+    return rng.choice([series, either, r"root\.sg\.d1\..*", r"root\.sg\.d10?\.b", r".*\.[ace]", "none"])
 
 
 def unshare_files(store: Store) -> None:
@@ -214,7 +232,7 @@ def run_history(script: list[tuple[str, int]], seed: int) -> None:
         for op, argument in script:
             rng = random.Random(argument)
             if op in ("write", "delete", "expire", "rows"):
-                entry = make_entry(log, op, rng)
+                entry = make_entry(log, model.edges, op, rng)
                 apply(store, entry)
                 apply_to_model(model, entry)
             elif op == "flush":
@@ -308,6 +326,62 @@ def test_store_matches_the_model_after_deleting_scattered_rows(seed: int) -> Non
     run_history([(rng.choice([*OPS, *["rows"] * 5]), rng.getrandbits(32)) for _ in range(STEPS_MAX)], seed)
 
 
+def deletions_across_an_edge(form: str, edge: int, rng: random.Random) -> list[tuple[int, str, Any]]:
+    """Return (time to check, kind, content) of deletions whose bound is next to an edge, or on it."""
+    pattern = ALL_SERIES if rng.random() < 0.7 else random_pattern(rng)
+    if form == "at":  # the neighbors come first, and leave a gap of one tick
+        return [(edge, "delete", (pattern, time, time)) for time in sorted(around(edge), key=lambda time: time == edge)]
+
+    # The last deletion falls one tick short of the one before it, which it must therefore not supersede.
+    times = sorted(around(edge), reverse=form == "from")
+    times.append(times[-2])
+    if form == "expire":
+        return [(time, "expire", time) for time in times]
+    end = store_model.MAX if form == "from" else store_model.MIN
+    return [(time, "delete", (pattern, *sorted((time, end)))) for time in times]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(20))
+def test_store_matches_the_model_while_deletions_cross_an_edge(seed: int) -> None:
+    """In a long history, later operations hide most errors of one tick. These are short, and each step is checked."""
+    rng = random.Random(f"edges {seed}")
+    with store_model.tiny_pages():
+        for case in product(["expire", "until", "from", "at"], ["first", "last"], ["memory", "files", "compacting"]):
+            run_edge_history(*case, rng)
+
+
+def run_edge_history(form: str, end: str, state: str, rng: random.Random) -> None:
+    """Write a few rows, and move the bound of deletions across their first or last time."""
+    disk = SimulatedDisk(random.Random(0))
+    store = open_store(disk, rng.random() < 0.3, FAULT_OPTIONS)
+    log = Log()
+    model = store_model.Model()
+    apply(store, log.entries[0])
+    for _ in range(rng.choice([1, 1, 2])):
+        apply(store, entry := make_entry(log, model.edges, "write", rng))
+        apply_to_model(model, entry)
+        if state != "memory":
+            store_model.flush(store)
+
+    first, last = model.edges.written_span(rng)
+    for time, kind, content in deletions_across_an_edge(form, first if end == "first" else last, rng):
+        apply(store, entry := log.add(kind, content, rng))
+        apply_to_model(model, entry)
+        if state == "compacting":
+            store_model.compact(store)
+        with store.reader(SHARD) as reader:
+            store_model.check_time(reader, model, time, rng)
+            if state == "files":
+                expected = store_model.expected_digest(model.points)
+                assert restored_digest(disk, reader, f"/data/restored{len(log.entries)}") == expected
+
+    for maintain in (store_model.flush, store_model.compact):
+        maintain(store)
+        with store.reader(SHARD) as reader:
+            store_model.check_time(reader, model, rng.choice(model.edges.written_span(rng)), rng)
+
+
 def _run_until_cut(disk: SimulatedDisk, log: Log, rng: random.Random, model: store_model.Model) -> None:
     """Recover the store from the log, check it, and run random operations that a power cut may interrupt."""
     store = open_store(disk, rng.random() < 0.5, FAULT_OPTIONS)
@@ -323,7 +397,7 @@ def _run_until_cut(disk: SimulatedDisk, log: Log, rng: random.Random, model: sto
         elif op == "compact":
             store_model.compact(store)
         else:
-            entry = make_entry(log, op, rng)
+            entry = make_entry(log, model.edges, op, rng)
             apply_to_model(model, entry)
             apply(store, entry)
 
@@ -381,7 +455,7 @@ def test_disk_errors_during_flush_and_compaction_lose_no_data(seed: int) -> None
         apply(store, log.entries[0])
         for round_ in range(10):
             for _ in range(3):
-                entry = make_entry(log, rng.choice(["write", "write", "delete"]), rng)
+                entry = make_entry(log, model.edges, rng.choice(["write", "write", "delete"]), rng)
                 apply_to_model(model, entry)
                 apply(store, entry)
             operation = rng.choice(["write", "sync", "open", "rename", "sync_directory"])
@@ -416,7 +490,7 @@ def test_expiry_during_a_shard_repair_applies_to_the_repaired_copy() -> None:
     disk = SimulatedDisk(random.Random(1))
     log = Log()
     rng = random.Random(1)
-    written = log.add("write", store_model.random_blocks(rng, 60), rng)
+    written = log.add("write", store_model.random_blocks(rng, EdgeTimes()), rng)
     stores = {name: Store.open(disk, f"/data/{name}", OPTIONS) for name in ("store", "other")}
     for store in stores.values():
         for entry in (log.entries[0], written):
@@ -443,7 +517,7 @@ def test_recreated_shard_is_unaffected_by_repairs_and_readers_of_its_dropped_pre
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/data/store", OPTIONS)
     store.open_shard(SHARD, (1, 1))
-    store.write(SHARD, 1, 2, store_model.random_blocks(random.Random(1), 60))
+    store.write(SHARD, 1, 2, store_model.random_blocks(random.Random(1), EdgeTimes()))
     store_model.flush(store)
     pinned, reader = store.pin_files(SHARD), store.reader(SHARD)
     store.mark_corrupt(SHARD, "planted")
@@ -478,7 +552,7 @@ def test_stale_repair_does_not_replace_a_newly_adopted_shard(when: str) -> None:
     store, other = (Store.open(disk, f"/data/{name}", OPTIONS) for name in ("store", "other"))
     for replica in (store, other):
         replica.open_shard(SHARD, (1, 1))
-        replica.write(SHARD, 1, 2, store_model.random_blocks(random.Random(1), 60))
+        replica.write(SHARD, 1, 2, store_model.random_blocks(random.Random(1), EdgeTimes()))
         store_model.flush(replica)
     pinned = other.pin_files(SHARD)
     store.mark_corrupt(SHARD, "planted")
@@ -490,7 +564,7 @@ def test_stale_repair_does_not_replace_a_newly_adopted_shard(when: str) -> None:
     def away_and_back() -> str:
         store.drop_shard(SHARD, (2, 5))
         store.adopt_shard(SHARD, 3, 7, None, "its files are not here")
-        store.write(SHARD, 3, 8, store_model.random_blocks(random.Random(2), 60))
+        store.write(SHARD, 3, 8, store_model.random_blocks(random.Random(2), EdgeTimes()))
         return str(store.corrupt[SHARD])
 
     if when == "before it is opened":
