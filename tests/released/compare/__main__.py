@@ -17,7 +17,7 @@ from tests.released.compare.files import compare_files
 from tests.released.compare.outcomes import Outcome, outcome_differences
 from tests.released.compare.statements import generated_scripts, lenient_scripts, observe_statements
 from tests.released.compare.versions import RELEASES, WORKING_TREE, Version
-from tests.released.compare.writes import generated_writes, observe_writes
+from tests.released.compare.writes import observe_writes, selected_writes
 from tests.support.processes import ROOT
 
 # For each part other than the files: the function that returns its inputs, and the one that runs them.
@@ -25,7 +25,7 @@ OBSERVED_PARTS = {
     "commands": (lambda _: COMMANDS, observe_commands),
     "lenient": (lambda _: lenient_scripts(), observe_statements),
     "statements": (lambda options: generated_scripts(options.seed, options.statements), observe_statements),
-    "writes": (lambda options: generated_writes(options.seed, options.writes), observe_writes),
+    "writes": (lambda options: selected_writes(options.seed, options.writes), observe_writes),
 }
 PARTS = [*OBSERVED_PARTS, "files"]
 
@@ -60,7 +60,7 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=PARTS)
     parser.add_argument("--statements", type=int, default=1_000, help="rounded up to whole rounds")
-    parser.add_argument("--writes", type=int, default=600)
+    parser.add_argument("--writes", type=int, help="a random sample of this size instead of all writes")
     parser.add_argument("--files", type=int, default=2_000)
     parser.add_argument("--only-files", type=int, nargs="+", metavar="NUMBER", help="import only these files")
     parser.add_argument("--print-file", type=int, metavar="NUMBER", help="print a generated file and exit")

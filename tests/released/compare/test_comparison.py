@@ -3,6 +3,7 @@
 import math
 from dataclasses import replace
 from datetime import date
+from itertools import product
 
 import pytest
 
@@ -15,7 +16,9 @@ from tests.released.compare.file_values import ValueColumn
 from tests.released.compare.files import Imported, Verdict, file_differences, judge
 from tests.released.compare.outcomes import Outcome, outcome_differences
 from tests.released.compare.versions import RELEASES, WORKING_TREE, Version
+from tests.released.compare.writes import COMPARED_INTERFACES, VALUES, all_writes, selected_writes, stored_by
 from tests.released.test_rolling_upgrade import PREVIOUS_RELEASE
+from tests.support.write_interfaces import Point
 
 FILE = GeneratedFile(0, "", [1, 2, 3], [ValueColumn("LNG pump", ["750W", "760W", "n/a"], [750.0, 760.0, None])])
 RIGHT = Imported(0, "", [1, 2], {"pump INT32": [750, 760]})
@@ -131,3 +134,21 @@ def test_only_the_outcomes_of_releases_are_cached(tmp_path):
     first, second = list(RELEASES)[:2]
     calls = [(first, "a"), (first, "a"), (first, "b"), (second, "a"), (WORKING_TREE, "a"), (WORKING_TREE, "a")]
     assert [Version(name, tmp_path).cached(inputs, lambda: next(runs)) for name, inputs in calls] == [0, 0, 1, 2, 3, 4]
+
+
+def test_a_value_goes_through_every_interface_into_every_type() -> None:
+    writes = all_writes()
+    combinations = {(write.interface, write.column_type) for write in writes if write.point.value == 2**53 + 1}
+    assert combinations == set(product(COMPARED_INTERFACES, [None, *VALUES]))
+    assert len(set(map(str, writes))) == len({write.point.path for write in writes}) == len(writes)
+    assert len(selected_writes(1, 50)) == 50
+
+
+def test_the_outcome_of_a_write_omits_only_what_the_other_writes_stored() -> None:
+    points = [Point("root.tables.w", 1, 1.5, "into_float"), Point("root.tables.w", 2, 1.5, "into_text")]
+    header = "rows(time:TIMESTAMP, into_float:FLOAT, into_text:TEXT, into_text__2:DOUBLE)"
+    stored = Outcome(header, [[1, 1.5, None, None], [2, None, None, 1.5], [9, None, None, None]])
+    assert [str(stored_by(point, points, stored)) for point in points] == [
+        "rows(time:TIMESTAMP, v:FLOAT) [1, 1.5] [9, None]",
+        "rows(time:TIMESTAMP, v:TEXT, v__2:DOUBLE) [2, None, 1.5] [9, None, None]",
+    ]
