@@ -92,7 +92,9 @@ class LineCatalog:
         scope, source, shares_claim = self._choose_table(database_name, source, default_policy)
         if table_named(scope.table) is None:
             self._access.require(TablePrivilege.INSERT, scope, by_tag=True)
-            table, ttl_ms = None, database.ttl_of_policy(source.database, source.policy)
+            table = None
+            # A table that someone else creates or restores can have any TTL, so no line has expired for it yet.
+            ttl_ms = database.ttl_of_policy(source.database, source.policy) if self._may_create(scope) else None
         else:
             table = self._access.stored_table(scope, TablePrivilege.INSERT, by_tag=True)
             ttl_ms = table.ttl_ms

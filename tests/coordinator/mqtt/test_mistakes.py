@@ -6,6 +6,7 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
+from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.coordinator.write.service import WriteService
 from tests.coordinator.mqtt.fleet import T0, TABLE_FORMATS, Fleet
@@ -128,3 +129,17 @@ def test_drop_user_warns_about_the_messages_of_that_account(trial: Trial, form: 
     assert f"2 kept MQTT messages of {fleet.name} can no longer" in fleet.sql.message(f"DROP USER {fleet.name}")
     fleet.add_user(fleet.name)
     assert "MQTT" not in fleet.sql.message(f"DROP USER {fleet.name}")
+
+
+@pytest.mark.parametrize("form", TABLE_FORMATS)
+def test_the_default_ttl_does_not_drop_readings_for_a_missing_table(trial: Trial, form: str) -> None:
+    fleet = Fleet(trial, form)
+    fleet.sql(f"ALTER DATABASE {fleet.name} SET PROPERTIES TTL=1h")
+    fleet.sql(f"DROP TABLE {fleet.table}")
+    late = -2 * HOUR_MS
+    assert fleet.publish({"t": late, "a": 0.5}) == ["kept"]
+    assert fleet.replay() == (0, 1, 0)
+
+    fleet.sql(f"CREATE TABLE {fleet.table} (site TAG, unit TAG, a DOUBLE) WITH (TTL='INF')")
+    assert fleet.replay() == (1, 0, 0)
+    assert fleet.rows("time, a") == [(T0 + late, 0.5)]
