@@ -230,8 +230,9 @@ def test_a_node_whose_disk_is_85_percent_full_catches_up_while_writes_continue()
         cluster.flush(NAMES)
         cluster.stop_victim()
         disk = cluster.disk
-        disk.capacity = int(disk.used_bytes / 0.85)
         sizes = [sum(map(data.store.shard_bytes, data.store.shards())) for data in cluster.replicas("node1").values()]
+        # How much of the log is still on disk depends on the order of events.
+        disk.capacity = int(min(disk.used_bytes / 0.85, disk.used_bytes + 0.9 * max(sizes)))
         assert max(sizes) > disk.free_bytes(DATA), "a second copy of a group must not fit"
         write_noise(cluster, -1, 600)
         cluster.outrun_log()
