@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from random import Random
 
-from tests.installation.checks import Reader
-from tests.installation.installation import FIRST_NAMES, Installation, SideRows
+from tests.installation.installation import Installation
 from tests.installation.model import ABSENT, Row, States, Violation, check_rows
-from tests.installation.queries import MATERIALIZED_VIEWS, VIEW_COLUMNS
+from tests.installation.readers import Reader
+from tests.installation.state import FIRST_NAMES, SideRows
 
 
 async def check_center(installation: Installation, rng: Random) -> None:
     model = installation.at_center
     defined = installation.defined
-    reader = Reader("the center", installation.center, rng)
+    reader = Reader("the center", installation.center)
 
     async def check_copy(name: str, live: list[Row], expired: list[Row], loaded: States) -> list[Row]:
         rows = await reader.rows(FIRST_NAMES | {"table": f"fleet.{name}"})
@@ -24,16 +24,16 @@ async def check_center(installation: Installation, rng: Random) -> None:
     await installation.edge.execute("FLUSH LINK up")
     await _check_attributes(installation)
     rows = await check_copy("rooms", installation.rows, defined.expired, _loaded_states(installation))
-    await reader.check_queries(FIRST_NAMES | {"table": "fleet.rooms"}, rows, 1)
+    await reader.check_query(rng, installation.times, FIRST_NAMES | {"table": "fleet.rooms"}, rows)
     for name in sorted(model.copies.keys() - {"rooms"}):
         side = defined.side_tables.get(name, SideRows(0))
         await check_copy(name, list(side.live.values()), side.expired, {})
 
     if not model.has_view_break:
-        for name, query in MATERIALIZED_VIEWS.items():
-            windows = query.result(installation.rows + defined.expired)
+        for name, view in defined.views.items():
+            windows = [(*group, *results) for group, results in view.groups.items()]
             loaded = model.own_view_rows if name == "hourly" else []
-            await reader.expect(f"SELECT {VIEW_COLUMNS[name]} FROM fleet.{name}", windows + loaded)
+            await reader.expect(f"SELECT {view.form.columns} FROM fleet.{name}", windows + loaded)
 
 
 def _loaded_states(installation: Installation) -> States:

@@ -4,27 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from random import Random
 
 from tests.installation.cluster import Cluster
+from tests.installation.definition_checks import check_definitions
 from tests.installation.growth import CREATE_GROWTH_VIEW, expected_growth
-from tests.installation.installation import FIRST_NAMES, Definitions, Installation
+from tests.installation.installation import Installation
 from tests.installation.lasting import hourly_areas
 from tests.installation.model import EXAMPLES_MAX, Row, Violation
-from tests.installation.queries import (
-    ALL_ROWS,
-    HOUR,
-    HOURLY,
-    MATERIALIZED_VIEWS,
-    MINUTE,
-    VIEW_COLUMNS,
-    Result,
-    draw_query,
-)
+from tests.installation.queries import ALL_ROWS, HOURLY
+from tests.installation.readers import Reader
 from tests.installation.sessions import Sessions, retry, until
 from tests.installation.side_tables import SideTable
+from tests.installation.state import FIRST_NAMES, Definitions
+from tests.installation.times import HOUR, MINUTE
+from tests.installation.view_checks import accept_thawed_windows, check_customers_views, check_gaps, check_views
+from tests.installation.views import HOURLY_VIEW
 from tests.installation.wire import RequestFailed
 
 REMOVALS = ("DELETE FROM {table}", "DROP TABLE IF EXISTS {table}", "DROP DATABASE IF EXISTS cold")
@@ -34,61 +30,8 @@ OVERDUE_MS = 4_000
 # Findings of `doctor`, by the cause that justifies them.
 DAMAGE = re.compile(r"corrupt|damage|repaired|replicas differ|salvaged")
 REJECTIONS = re.compile(r"rejected|refused|failed login")
-VIEW_GAPS = re.compile(r"have gaps in their history")
 KEPT_ROWS = re.compile(r"keeps|kept|edge lacks")
 TEST_MACHINE = re.compile(r"other machines can connect|synced write|open file limit|memory are avail")
-
-
-class Reader:
-    """One user's view of a cluster."""
-
-    def __init__(self, name: str, sessions: Sessions, rng: Random, user: str = "root") -> None:
-        self._name = name
-        self._sessions = sessions
-        self._random = rng
-        self._user = user
-
-    async def rows(self, names: Mapping[str, str] | None = None) -> list[Row]:
-        query = ALL_ROWS.sql.format_map(names) if names else ALL_ROWS.sql
-        return sorted(
-            (Row(*cells) for cells in await self._sessions.select(query, self._user)), key=lambda row: row.key
-        )
-
-    async def expect(self, query: str, result: Result) -> None:
-        actual = Counter(await self._sessions.select(query, self._user))
-        expected = Counter(result)
-        if actual != expected:
-            extra = list(actual - expected)[:EXAMPLES_MAX]
-            missing = list(expected - actual)[:EXAMPLES_MAX]
-            raise Violation(f"{self._name} gets a wrong result", f"{query} has {extra} and lacks {missing}")
-
-    async def check_queries(self, names: Mapping[str, str], rows: Sequence[Row], count: int) -> None:
-        for _ in range(count):
-            query = draw_query(self._random, rows)
-            await self.expect(query.sql.format_map(names), query.result(rows))
-
-    async def check_views(self, database: str, rows: Sequence[Row]) -> None:
-        for name, query in MATERIALIZED_VIEWS.items():
-            await self.expect(f"SELECT {VIEW_COLUMNS[name]} FROM {database}.{name}", query.result(rows))
-
-    async def check_database(self, database: str, defined: Definitions, rows: Sequence[Row]) -> None:
-        """Check the table and all its views, given the rows of all customers."""
-
-        def visible(rows: Sequence[Row]) -> list[Row]:
-            return [row for row in rows if self._user == "root" or row.site in defined.customer_sites]
-
-        await self.check_queries(names_in(database, defined), visible(rows), 3 if self._user == "root" else 1)
-        await self.check_queries(FIRST_NAMES | {"table": f"{database}.saved"}, visible(rows), 1)
-        await self.check_views(database, visible([*rows, *defined.expired]))
-
-
-def names_in(database: str, defined: Definitions) -> dict[str, str]:
-    return defined.names | {"table": defined.names["table"].replace("cold", database)}
-
-
-async def refresh_views(edge: Sessions, database: str) -> None:
-    for name in MATERIALIZED_VIEWS:
-        await edge.execute(f"REFRESH MATERIALIZED VIEW {database}.{name}")
 
 
 async def check_catch_up(cluster: Cluster) -> None:
@@ -101,21 +44,45 @@ async def check_catch_up(cluster: Cluster) -> None:
         )
 
 
+async def check_database(
+    installation: Installation, rng: Random, reader: Reader, database: str, defined: Definitions, rows: Sequence[Row]
+) -> None:
+    """Check generated queries of the table and the saved query, and the attributes."""
+    names = defined.names_in(database)
+    for source in (names, names, FIRST_NAMES | {"table": f"{database}.saved"}):
+        await reader.check_query(rng, installation.times, source, rows)
+    models = {(row.unit, defined.models.get(row.unit)) for row in rows}
+    await reader.expect("SELECT DISTINCT {unit}, model FROM {table}".format_map(names), list(models))
+
+
 async def check_edge(installation: Installation, rng: Random) -> None:
+    edge = installation.edge
     defined = installation.defined
-    operator = Reader("the operator", installation.edge, rng)
+    operator = Reader("the operator", edge, rng.choice(("root", "clerk")))
     rows = installation.rows = await operator.rows()
     installation.table.settle(rows)
-    await refresh_views(installation.edge, "cold")
-    await operator.check_database("cold", defined, rows)
-    await Reader("the customer", installation.edge, rng, "acme").check_database("cold", defined, rows)
-    models = {(row.unit, defined.models.get(row.unit)) for row in rows}
-    await operator.expect("SELECT DISTINCT {unit}, model FROM {table}", list(models))
+    await accept_thawed_windows(installation, operator)
+    await check_views(operator, edge, "cold", defined, rows, installation.round.states)
+    await check_database(installation, rng, operator, "cold", defined, rows)
+
+    customer = Reader("the customer", edge, "acme")
+    visible = [row for row in rows if row.site in defined.customer_sites]
+    await check_database(installation, rng, customer, "cold", defined, visible)
+    await check_customers_views(installation, customer)
+
+    await _check_side_tables(installation, rng)
+    await check_gaps(installation)
+    await check_definitions(installation)
+
+
+async def _check_side_tables(installation: Installation, rng: Random) -> None:
+    defined = installation.defined
+    operator = Reader("the operator", installation.edge)
     for name, side in defined.side_tables.items():
         await operator.expect(ALL_ROWS.sql.format_map(FIRST_NAMES | {"table": f"cold.{name}"}), [*side.live.values()])
         await installation.edge.execute(f"REFRESH MATERIALIZED VIEW cold.{name}_hourly")
         windows = HOURLY.result([*side.live.values(), *side.expired])
-        await operator.expect(f"SELECT {VIEW_COLUMNS['hourly']} FROM cold.{name}_hourly", windows)
+        await operator.expect(f"SELECT {HOURLY_VIEW.columns} FROM cold.{name}_hourly", windows)
 
         if side.held_from is None:
             await SideTable(installation, name, rng).define_held_view()
@@ -129,21 +96,19 @@ async def check_edge(installation: Installation, rng: Random) -> None:
         await operator.expect(*expected_growth(name, side.live.values()))
 
 
-async def check_archive(installation: Installation, rng: Random) -> None:
-    reader = Reader("the archive", installation.edge, rng)
+async def check_archive(installation: Installation) -> None:
+    reader = Reader("the archive", installation.edge)
     await reader.expect("SELECT time, content FROM archive.documents", installation.defined.documents)
 
 
 async def check_doctor(installation: Installation, sessions: Sessions) -> None:
     """Check that `doctor` reports no damage that did not happen, and that all problems without a cause end."""
     justified = [TEST_MACHINE]
-    if installation.refusals or installation.at_center.has_lost or installation.counts["forged"]:
+    has_bad_input = installation.counts["forged"] or installation.forms.json.odd_record is not None
+    if installation.edge.refusals.begun or installation.at_center.has_lost or has_bad_input:
         justified.append(REJECTIONS)
     if installation.at_center.has_lost or installation.at_center.has_view_break or installation.at_center.own_rows:
         justified.append(KEPT_ROWS)
-    # After a restart in the past, the correction looks like a long outage. Its gaps stay in the catalog and in backups.
-    if installation.counts["clocks_set_back"]:
-        justified.append(VIEW_GAPS)
 
     def is_damaged(address: str) -> bool:
         node = installation.damaged_node
@@ -194,7 +159,7 @@ async def check_space_is_freed(installation: Installation, rng: Random) -> None:
     await edge.execute("DROP DATABASE IF EXISTS archive")
     await edge.execute("DROP MQTT RULE rooms")
     await installation.center.execute("DROP SITE IF EXISTS depot")
-    for name in reversed(MATERIALIZED_VIEWS):
+    for name in reversed(installation.defined.views):
         await edge.execute(f"DROP MATERIALIZED VIEW IF EXISTS cold.{name}")
     await edge.execute(rng.choice(REMOVALS))
 

@@ -6,7 +6,8 @@ from collections import defaultdict
 from collections.abc import Collection
 
 from tests.installation.model import Row
-from tests.installation.queries import HOUR, Result
+from tests.installation.queries import Result
+from tests.installation.times import HOUR
 from tests.support.counter_model import tolerant_steps
 
 TOLERANCE = 200

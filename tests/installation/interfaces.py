@@ -1,125 +1,181 @@
-"""Writes the rows of one device through each interface. A writer raises RequestFailed unless all are acknowledged."""
+"""Writes rows through each interface. A writer raises RequestFailed unless all are acknowledged."""
 
 from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from datetime import UTC, datetime, timedelta
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
+import numpy as np
+
+from iotdb_cluster.cli.import_export.import_command import import_command
+from iotdb_cluster.server.exit_codes import UNREACHABLE
+from tests.installation.clients import (
+    check_printed_status,
+    check_status,
+    execute_in,
+    execute_in_session,
+    execute_in_shell,
+    in_units,
+    post_to_rest,
+    thrift_session,
+)
 from tests.installation.cluster import Port
+from tests.installation.commands import run_command
+from tests.installation.firmware import JsonForm, iso_time
 from tests.installation.model import Row
-from tests.installation.sessions import check_status, execute_in, in_units, thrift_session
 from tests.installation.wire import Login, RequestFailed, execute_on_postgres_port, post, publish
 
-Names = Mapping[str, str]
-COLUMNS = "(time, {site}, {unit}, {temp}, {door})"
 INT32, STRING = 1, 11  # in tablets
 
 
-def insert_statement(rows: Sequence[Row]) -> str:
-    return f"INSERT INTO {{table}} {COLUMNS} VALUES " + ", ".join(str(tuple(row)) for row in rows).replace(
-        "None", "NULL"
-    )
+class Batch(NamedTuple):
+    """Rows with at least one value each, and the names that their sender knows."""
+
+    names: Mapping[str, str]
+    rows: Sequence[Row]
+    json: JsonForm
+
+    @property
+    def table(self) -> str:
+        return self.names["table"].removeprefix("cold.")
+
+    @property
+    def columns(self) -> list[str]:
+        return [self.names[column] for column in Row._fields[1:]]
+
+    @property
+    def target(self) -> str:
+        return f"{self.table} (time, {', '.join(self.columns)})"
+
+    def values(self, spell_time: Callable[[int], object]) -> str:
+        return ", ".join(str((spell_time(row.time), *row[1:])) for row in self.rows).replace("None", "NULL")
+
+    def delimited(self, separator: str, null: str) -> str:
+        lines = [separator.join(map(str, (iso_time(row.time), *row[1:]))) + "\n" for row in self.rows]
+        return "".join(lines).replace("None", null)
+
+    def lines(self) -> list[str]:
+        site, unit, temp, door = self.columns
+
+        def line(row: Row) -> str:
+            fields = [f"{temp}={row.temp}i"] * (row.temp is not None) + [f'{door}="{row.door}"'] * bool(row.door)
+            return f"{self.table},{site}={row.site},{unit}={row.unit} {','.join(fields)} {row.time}"
+
+        return list(map(line, self.rows))
 
 
-def _table(names: Names) -> str:
-    return names["table"].removeprefix("cold.")
+def _insert_statement(login: Login, batch: Batch) -> str:
+    return in_units(f"INSERT INTO cold.{batch.target} VALUES {batch.values(int)}", login.per_ms)
 
 
-def _columns(names: Names) -> list[str]:
-    return [names[column] for column in Row._fields[1:]]
+async def write_sql(login: Login, batch: Batch) -> None:
+    await execute_in_session(login, _insert_statement(login, batch))
 
 
-def _lines(names: Names, rows: Sequence[Row]) -> list[str]:
-    site, unit, temp, door = _columns(names)
-    return [
-        f'{_table(names)},{site}={row.site},{unit}={row.unit} {temp}={row.temp}i,{door}="{row.door}" {row.time}'
-        for row in rows
-    ]
+async def write_in_shell(login: Login, batch: Batch) -> None:
+    await execute_in_shell(login, _insert_statement(login, batch))
 
 
-async def write_sql(login: Login, names: Names, rows: Sequence[Row]) -> None:
-    with thrift_session(login) as client:
-        await execute_in(client, in_units(insert_statement(rows).format_map(names), login.per_ms))
+async def write_tablet(login: Login, batch: Batch) -> None:
+    def packed(cell: int | str | None) -> bytes:
+        return struct.pack(">i", len(cell)) + cell.encode() if isinstance(cell, str) else struct.pack(">i", cell or 0)
 
+    def bitmap(column: Sequence[object]) -> bytes:
+        nulls = np.packbits([*(cell is None for cell in column), False], bitorder="little")
+        return b"\1" + nulls.tobytes() if nulls.any() else b"\0"
 
-async def write_tablet(login: Login, names: Names, rows: Sequence[Row]) -> None:
-    def packed(cell: int | str) -> bytes:
-        return struct.pack(">i", len(cell)) + cell.encode() if isinstance(cell, str) else struct.pack(">i", cell)
-
-    times, *columns = zip(*rows, strict=True)
+    times, *columns = zip(*batch.rows, strict=True)
     with thrift_session(login) as client:
         await execute_in(client, "USE cold")
         status = await client.call(
             "insertTablet",
-            deviceId=_table(names),
-            measurements=_columns(names),
-            values=b"".join(packed(cell) for column in columns for cell in column),
-            timestamps=struct.pack(f">{len(rows)}q", *(time * login.per_ms for time in times)),
+            deviceId=batch.table,
+            measurements=batch.columns,
+            values=b"".join([*(packed(cell) for column in columns for cell in column), *map(bitmap, columns)]),
+            timestamps=struct.pack(f">{len(times)}q", *(time * login.per_ms for time in times)),
             types=[STRING, STRING, INT32, STRING],
-            size=len(rows),
+            size=len(times),
             writeToTable=True,
             columnCategories=[0, 0, 1, 1],
         )
     check_status(status.code, status.message)
 
 
-async def write_rest(login: Login, names: Names, rows: Sequence[Row]) -> None:
+async def write_rest(login: Login, batch: Batch) -> None:
     tablet = {
         "database": "cold",
-        "table": _table(names),
-        "column_names": _columns(names),
+        "table": batch.table,
+        "column_names": batch.columns,
         "column_categories": ["TAG", "TAG", "FIELD", "FIELD"],
         "data_types": ["STRING", "STRING", "INT32", "STRING"],
-        "timestamps": [row.time * login.per_ms for row in rows],
-        "values": [row[1:] for row in rows],
+        "timestamps": [row.time * login.per_ms for row in batch.rows],
+        "values": [row[1:] for row in batch.rows],
     }
-    status, body = await post(login, "/rest/table/v1/insertTablet", json.dumps(tablet).encode())
-    if status in (401, 429, 503):
-        raise RequestFailed(f"{status}: {body.decode()}")
-    response = json.loads(body)
-    check_status(response["code"], response["message"])
+    await post_to_rest(login, "insertTablet", tablet)
 
 
-async def write_lines(login: Login, names: Names, rows: Sequence[Row]) -> None:
-    status, body = await post(login, "/write?db=cold&precision=ms", "\n".join(_lines(names, rows)).encode())
+async def write_lines(login: Login, batch: Batch) -> None:
+    status, body = await post(login, "/write?db=cold&precision=ms", "\n".join(batch.lines()).encode())
     if status != 204:
-        raise RequestFailed(f"{status}: {body.decode()}", is_final=status < 500 and status not in (401, 429))
+        raise RequestFailed(f"{status}: {body.decode()}", is_final=status < 500 and status != 429)
 
 
-async def publish_lines(login: Login, names: Names, rows: Sequence[Row]) -> None:
-    await publish(login, f"cold/{login.user}", _lines(names, rows))
+async def publish_lines(login: Login, batch: Batch) -> None:
+    await publish(login, f"cold/{login.user}", batch.lines())
 
 
-async def publish_json(login: Login, names: Names, rows: Sequence[Row]) -> None:
-    payloads = [json.dumps({"t": row.time, names["temp"]: row.temp, names["door"]: row.door}) for row in rows]
-    await publish(login, f"json/{rows[0].site}/{rows[0].unit}", payloads)
+async def publish_json(login: Login, batch: Batch) -> None:
+    first = batch.rows[0]
+    await publish(login, batch.json.topic(first.site, first.unit), batch.json.payloads(batch.names, batch.rows))
 
 
-async def write_postgres(login: Login, names: Names, rows: Sequence[Row]) -> None:
-    values = ", ".join(str((_timestamp(row), *row[1:])) for row in rows)
-    await execute_on_postgres_port(
-        login, "cold", f"INSERT INTO {_table(names)} {COLUMNS} VALUES {values}".format_map(names)
-    )
+async def write_postgres(login: Login, batch: Batch) -> None:
+    await execute_on_postgres_port(login, "cold", f"INSERT INTO {batch.target} VALUES {batch.values(iso_time)}")
 
 
-async def copy_postgres(login: Login, names: Names, rows: Sequence[Row]) -> None:
-    data = "".join("\t".join(map(str, (_timestamp(row), *row[1:]))) + "\n" for row in rows)
-    await execute_on_postgres_port(login, "cold", f"COPY {_table(names)} {COLUMNS} FROM STDIN".format_map(names), data)
+async def copy_postgres(login: Login, batch: Batch) -> None:
+    await execute_on_postgres_port(login, "cold", f"COPY {batch.target} FROM STDIN", batch.delimited("\t", "\\N"))
 
 
-def _timestamp(row: Row) -> str:
-    return (datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=row.time)).isoformat()
+@contextmanager
+def _temporary_file(name: str, content: str) -> Iterator[Path]:
+    with TemporaryDirectory() as directory:
+        path = Path(directory, name)
+        path.write_text(content)
+        yield path
+
+
+async def _import_file(login: Login, batch: Batch, name: str, content: str, *options: str) -> None:
+    target = ("--database=cold", f"--table={batch.table}", "--replace", "--retry-seconds=0")
+    with _temporary_file(name, content) as path:
+        exit_code, output = await run_command(login, import_command, str(path), *target, *options)
+    if exit_code:
+        output = output.replace(str(path.parent), "")
+        check_printed_status(output)
+        raise RequestFailed(output, is_final=exit_code != UNREACHABLE)
+
+
+async def import_csv(login: Login, batch: Batch) -> None:
+    content = ";".join(["time", *batch.columns]) + "\n" + batch.delimited(";", "")
+    await _import_file(login, batch, "rooms.csv", content, *(f"--tag={tag}" for tag in batch.columns[:2]))
+
+
+async def import_json(login: Login, batch: Batch) -> None:
+    records = (dict(zip(["time", *batch.columns], row, strict=True)) for row in batch.rows)
+    await _import_file(login, batch, "rooms.jsonl", "".join(json.dumps(record) + "\n" for record in records))
 
 
 class Interface(NamedTuple):
     port: Port
-    write: Callable[[Login, Names, Sequence[Row]], Awaitable[None]]
+    write: Callable[[Login, Batch], Awaitable[None]]
 
 
-INTERFACES = {
+INTERFACES = {  # each has a device of its name
     "session": Interface("client", write_sql),
     "tablet": Interface("client", write_tablet),
     "rest": Interface("web", write_rest),
@@ -129,3 +185,7 @@ INTERFACES = {
     "postgres": Interface("postgres", write_postgres),
     "postgres_copy": Interface("postgres", copy_postgres),
 }
+LOADERS = (  # with which people load the rows of several devices
+    *(interface for interface in INTERFACES.values() if interface.port != "mqtt"),
+    *(Interface("client", write) for write in (write_in_shell, import_csv, import_json)),
+)

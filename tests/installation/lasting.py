@@ -6,7 +6,8 @@ from collections import Counter
 from collections.abc import Iterable
 
 from tests.installation.model import Row
-from tests.installation.queries import HOUR, MINUTE, Result
+from tests.installation.queries import Result
+from tests.installation.times import HOUR, MINUTE
 
 MAX_AGE = 150 * MINUTE
 QUERY = (

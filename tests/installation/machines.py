@@ -10,6 +10,7 @@ from typing import NamedTuple
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.file_loss import DiskImage, put_back, take_image
@@ -32,6 +33,9 @@ class Machines:
     def __init__(self, simulation: Simulation) -> None:
         self.nodes: dict[int, ClusterNode] = {}  # as of their last start
         self.leaving: set[int] = set()  # the nodes whose removal has been requested
+        # Partitions, by database id and number.
+        self.older_than_backup: set[tuple[int, int]] = set()
+        self.unknown_layouts: set[tuple[int, int]] = set()  # in the restores of the latest backup
         self._simulation = simulation
 
     def is_running(self, node: int) -> bool:
@@ -69,6 +73,21 @@ class Machines:
         """Return the group and the applied log index of each data replica of some serving nodes."""
         replicas = [item for node in nodes for item in self.nodes[node].context.machines.items()]
         return [(group, replica.data.applied) for group, replica in replicas]
+
+    def _shards(self, nodes: Sequence[int]) -> set[tuple[int, int, int]]:
+        """Return the database id, key and generation of each shard, from the most advanced replica of its group."""
+        serving = [self.nodes[node] for node in nodes if node in self.nodes and self.nodes[node].serving]
+        replicas = [item for node in serving for item in node.context.machines.items()]
+        newest = dict(sorted(replicas, key=lambda item: item[1].data.applied)).values()
+        return {(*key, shard.generation) for replica in newest for key, shard in replica.data.shards().items()}
+
+    @contextmanager
+    def backing_up(self, nodes: Sequence[int]) -> Iterator[None]:
+        """Record the partitions that exist throughout a backup."""
+        earlier = self._shards(nodes)
+        yield
+        self.older_than_backup = {(database, key_partition(key)) for database, key, _ in earlier & self._shards(nodes)}
+        self.unknown_layouts.clear()
 
     @contextmanager
     def expecting_rejection(self, node: int) -> Iterator[None]:

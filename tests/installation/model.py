@@ -12,6 +12,9 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 FIELDS = ("temp", "door")
+SITES = ("north", "south", "east")
+TEMPS = range(1_000)  # integers, so that sums are exact in any order
+DOORS = ("open", "shut", "ajar")
 EXAMPLES_MAX = 3
 
 
@@ -162,3 +165,8 @@ def check_rows(reader: str, rows: Collection[Row], states: States) -> None:
         examples = [f"{found.get(key)} instead of {sorted(map(str, states.get(key, ABSENT)))}" for key in wrong]
         problem = "has wrong rows" if wrong[0] in found else "lacks rows"
         raise Violation(f"{reader} {problem}", f"{len(wrong)}, such as {'; '.join(examples[:EXAMPLES_MAX])}")
+
+
+def merged(one: States, other: States) -> States:
+    """Return the states that rows have in either."""
+    return {key: one.get(key, ABSENT) | other.get(key, ABSENT) for key in one | other}

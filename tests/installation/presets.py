@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from tests.installation.queries import HOUR
+from tests.installation.times import HOUR, WEEK
 
 Choices = Mapping[str, Sequence[Any]]  # a repeated value is more likely
-WEEK = 168 * HOUR
+CENTER_PARTITION_MS = 5 * HOUR
 
 # Many small shards, flushes and scrubs are what makes a run costly, so few seeds have all of them.
 EDGE_SETTINGS: Choices = {
@@ -69,12 +69,13 @@ PRESETS = {
     ),
     "views": Preset(
         "overwrite backfill update delete_range delete_by_value delete_device set_attribute restore_cluster",
-        "recompute_view replace_views shorten_ttl widen crash move_slot resize back_up",
+        "recompute_view replace_views redraw_view purge mistype_ttl shorten_ttl widen crash move_slot resize back_up",
         {"has_tiny_views": (True,), "center_nodes": (1,)},
     ),
     "definitions": Preset(
-        "rename_column rename_table widen replace_account grant_late send_new_field",
-        "add_and_drop_column change_grant replace_views rotate_secrets update forge read crash merge",
+        "rename_column rename_table widen replace_account grant_late mistype_rule send_new_field",
+        """add_and_drop_column change_defaults change_grant grant_visitor replace_views rotate_secrets update forge read
+        crash merge""",
         {"center_nodes": (1,)},
     ),
     "restores": Preset(

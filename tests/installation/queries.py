@@ -11,12 +11,10 @@ from operator import attrgetter
 from random import Random
 from typing import Any, NamedTuple
 
-from tests.installation.model import Row
+from tests.installation.expressions import draw_expression
+from tests.installation.model import DOORS, TEMPS, Row
+from tests.installation.times import DAY, HOUR, MINUTE, Times
 
-MINUTE = 60_000
-HOUR = 60 * MINUTE
-TEMPS = range(1_000)  # integers, so that sums are exact in any order
-DOORS = ("open", "shut", "ajar")
 Result = list[tuple[Any, ...]]
 
 
@@ -41,17 +39,29 @@ def of_unit(unit: str) -> Condition:
     return Condition(f"{{unit}} = '{unit}'", lambda row: row.unit == unit)
 
 
-def draw_range(rng: Random, example: Row) -> Condition:
-    """Return a condition on times and tags that selects the example."""
-    low = example.time - rng.choice((0, 1, MINUTE))
-    high = example.time + rng.choice((0, MINUTE, 5 * MINUTE, HOUR))
-    times = Condition(f"time >= {low} AND time <= {high}", lambda row: low <= row.time <= high)
+def draw_range(rng: Random, times: Times, example: Row) -> Condition:
+    """Return a condition on times and tags that selects the example, or rows near it."""
+    low = times.bound(rng, example.time - rng.choice((0, 1, MINUTE)))
+    high = times.bound(rng, example.time + rng.choice((0, MINUTE, 5 * MINUTE, HOUR)))
+    low, high = sorted((low, high))
+    period = rng.choice(
+        (
+            Condition(f"time >= {low} AND time <= {high}", lambda row: low <= row.time <= high),
+            Condition(f"time BETWEEN {low} AND {high}", lambda row: low <= row.time <= high),
+            Condition(f"time >= {low} AND time < {high}", lambda row: low <= row.time < high),
+            Condition(f"{low} < time AND {high} >= time", lambda row: low < row.time <= high),
+            Condition(f"(time = {low} OR time = {high})", lambda row: row.time in (low, high)),
+        )
+    )
     site = Condition(f"{{site}} = '{example.site}'", lambda row: row.site == example.site)
-    return rng.choice((times, times & site, times & of_unit(example.unit)))
+    other_units = Condition(f"{{unit}} <> '{example.unit}'", lambda row: row.unit != example.unit)
+    return rng.choice((period, period & site, period & of_unit(example.unit), period & site & other_units))
 
 
-def draw_value_test(rng: Random, example: Row) -> Condition:
+def draw_value_test(rng: Random, times: Times, example: Row) -> Condition:
     """Return a condition on fields that selects a small part of the rows."""
+    if rng.random() < 0.3:
+        return Condition(*draw_expression(rng, "BOOLEAN")) & draw_range(rng, times, example)
     limit = rng.choice(TEMPS[-100:])
     door = rng.choice(DOORS)
     listed = [example.temp or 0, *rng.sample(TEMPS, rng.choice((1, 5, 70)))]
@@ -60,13 +70,13 @@ def draw_value_test(rng: Random, example: Row) -> Condition:
             Condition(f"{{temp}} > {limit}", lambda row: row.temp is not None and row.temp > limit),
             Condition(f"{{temp}} IN {tuple(listed)}", lambda row: row.temp in listed),
             Condition("{temp} IS NULL", lambda row: row.temp is None) & of_unit(example.unit),
-            Condition(f"{{door}} = '{door}'", lambda row: row.door == door) & draw_range(rng, example),
+            Condition(f"{{door}} = '{door}'", lambda row: row.door == door) & draw_range(rng, times, example),
         )
     )
 
 
-def draw_condition(rng: Random, example: Row) -> Condition:
-    return rng.choice((draw_range, draw_value_test))(rng, example)
+def draw_condition(rng: Random, times: Times, example: Row) -> Condition:
+    return rng.choice((draw_range, draw_value_test))(rng, times, example)
 
 
 def _of_temps(function: Callable[[list[float]], float]) -> Callable[[Sequence[Row]], float | None]:
@@ -75,7 +85,7 @@ def _of_temps(function: Callable[[list[float]], float]) -> Callable[[Sequence[Ro
 
 KEYS: dict[str, tuple[str, Callable[[Row], Any]]] = {
     "time": ("date_bin(1h, time)", lambda row: row.time - row.time % HOUR),
-    "day": ("date_bin(1d, time)", lambda row: row.time - row.time % (24 * HOUR)),
+    "day": ("date_bin(1d, time)", lambda row: row.time - row.time % DAY),
     "site": ("{site}", attrgetter("site")),
     "unit": ("{unit}", attrgetter("unit")),
     "door": ("{door}", attrgetter("door")),
@@ -110,18 +120,11 @@ NEWEST_ROWS = Query(
     f"{ALL_ROWS.sql} ORDER BY 1 DESC, 3 LIMIT 5", lambda rows: sorted(rows, key=lambda row: (-row.time, row.unit))[:5]
 )
 HOURLY = aggregation(("time", "site", "unit"), ("readings", "total", "warmest", "latest"))
-DAILY = Query(
-    "SELECT date_bin(1d, time) AS time, site, sum(readings) AS readings, sum(total) AS total "
-    "FROM cold.hourly GROUP BY 1, 2",
-    aggregation(("day", "site"), ("readings", "total")).result,
-)
-MATERIALIZED_VIEWS = {"hourly": HOURLY, "daily": DAILY}
-VIEW_COLUMNS = {"hourly": "time, site, unit, readings, total, warmest, latest", "daily": "time, site, readings, total"}
 
 
-def draw_query(rng: Random, rows: Sequence[Row]) -> Query:
+def draw_query(rng: Random, times: Times, rows: Sequence[Row]) -> Query:
     keys = rng.sample(list(KEYS), rng.randrange(3))
     aggregates = [name for name in AGGREGATES if "unit" in keys or name not in PER_UNIT]
     grouped = aggregation(keys, rng.sample(aggregates, rng.randint(1, 4)))
     query = rng.choice((grouped, grouped, grouped, aggregation(["unit"], ["latest"]), ALL_ROWS, NEWEST_ROWS))
-    return query.where(draw_condition(rng, rng.choice(rows))) if rows and rng.random() < 0.5 else query
+    return query.where(draw_condition(rng, times, rng.choice(rows))) if rows and rng.random() < 0.5 else query

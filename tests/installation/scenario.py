@@ -8,20 +8,23 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from itertools import chain
+from functools import reduce
+from operator import or_
 from random import Random
 
 from tests.installation import center_checks, checks
 from tests.installation.cluster import Cluster
 from tests.installation.devices import Device
 from tests.installation.installation import Installation
-from tests.installation.interfaces import INTERFACES
 from tests.installation.line import Line
 from tests.installation.model import Violation
 from tests.installation.pairs import Pairs
 from tests.installation.plan import Plan, PlannedStep
+from tests.installation.presets import CENTER_PARTITION_MS
+from tests.installation.set_up import set_up_center, set_up_edge
 from tests.installation.steps import STEPS
 from tests.installation.steps.kept_messages import repair_and_replay
+from tests.installation.times import Windows
 from tests.installation.wire import RequestFailed
 
 START_DELAYS_S = (0.05, 0.3, 2.0)
@@ -54,14 +57,16 @@ class Outcome:
 class Scenario:
     def __init__(self, plan: Plan, edge: Cluster, center: Cluster, line: Line | None = None) -> None:
         self._plan = plan
-        self._installation = Installation(edge, center, plan.seed, list(INTERFACES), line)
+        partitions = [Windows(plan.choice("partition_interval_ms")), Windows(CENTER_PARTITION_MS)]
+        self._installation = Installation(edge, center, plan.seed, partitions, line)
         self._devices = {unit: Device(self._installation, unit) for unit in plan.devices}
         self._pairs = Pairs()
 
     async def run(self) -> None:
         rng = Random(f"installation:{self._plan.seed}")
         holds_deletes = self._plan.choice("holds_deletes")
-        await self._installation.set_up(rng, holds_deletes=holds_deletes)
+        await set_up_center(self._installation, holds_deletes=holds_deletes)
+        await set_up_edge(self._installation, rng)
         has_ended = asyncio.Event()
 
         async def run_rounds() -> None:
@@ -83,17 +88,17 @@ class Scenario:
     async def _run_rounds(self, rng: Random) -> None:
         installation = self._installation
         await self._check(rng)
-        installation.history.clear()  # the set-up is the same in all runs
         for number, steps in enumerate(self._plan.rounds, 1):
             installation.note(f"-- round {number}")
-            with installation.table.watch() as states:
+            changes = reduce(or_, (STEPS[step.name].changes for step in steps))
+            needs = reduce(or_, (STEPS[step.name].needs for step in steps))
+            with installation.in_round(changes, needs):
                 await self._run_round(steps)
-            installation.at_center.copies["rooms"].record(chain.from_iterable(states.values()))
             await self._check(Random(f"check:{self._plan.seed}:{steps[:1]}"))
 
         installation.note("-- final checks")
         await center_checks.check_link_is_complete(installation, rng)
-        await checks.check_archive(installation, rng)
+        await checks.check_archive(installation)
         await checks.check_replicas(installation.edge)
         await checks.check_maintenance(installation)
         await checks.check_doctor(installation, installation.center)
@@ -102,7 +107,6 @@ class Scenario:
     async def _run_round(self, steps: Sequence[PlannedStep]) -> None:
         stop = asyncio.Event()
         self._pairs.begin_round()
-        refusals = len(self._installation.refusals)
 
         async def run_steps() -> None:
             await asyncio.sleep(LEAD_S)
@@ -113,8 +117,7 @@ class Scenario:
             device.run(Random(f"{unit}:{self._plan.seed}:{steps[:1]}"), stop) for unit, device in self._devices.items()
         ]
         await asyncio.gather(run_steps(), *writers)
-        if len(self._installation.refusals) > refusals:
-            await repair_and_replay(self._installation)
+        await repair_and_replay(self._installation)
 
     async def _run_step(self, step: PlannedStep) -> None:
         rng = Random(f"{step.name}:{step.seed}")

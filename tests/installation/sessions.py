@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from fractions import Fraction
 from random import Random
 from typing import Any, TypeVar
@@ -16,10 +15,19 @@ from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import LocatedFinding
 from iotdb_cluster.server.findings import findings
-from iotdb_cluster.simulation.client import SimulatedClient, send_admin_request
+from iotdb_cluster.simulation.client import send_admin_request
+from tests.installation.clients import (
+    execute_in,
+    execute_in_session,
+    execute_in_shell,
+    execute_over_rest,
+    in_units,
+    thrift_session,
+)
 from tests.installation.cluster import Cluster, Port
 from tests.installation.model import Violation
 from tests.installation.queries import Result
+from tests.installation.refusals import Refusals
 from tests.installation.wire import TIMEOUT_S, Login, RequestFailed
 
 T = TypeVar("T")
@@ -28,11 +36,11 @@ PATIENCE_S = 150  # for any work, including the faults that overlap it
 RETRY_S = 0.3
 RETRY_GROWTH = 0.3  # a pause also lasts this share of the time since the first attempt
 POLL_S = 0.3
-SUCCESS_CODES = (200, 400)  # the second suggests another node
-INTERNAL_ERROR = 305
-TRANSIENT_CODES = (301, 508, 606, 720, 802)  # from docs/status-codes.md
-# Steps and the model use milliseconds. No other number of theirs is as large as a timestamp.
-TIMESTAMP = re.compile(r"\b\d{13}\b")
+CLIENTS = {
+    "session": ("client", execute_in_session),
+    "shell": ("client", execute_in_shell),
+    "rest": ("web", execute_over_rest),
+}
 TIMESTAMP_MIN = 10**12
 JOB_BUGS = re.compile(r"internal error|differs from the backup")  # repeating the job would hide these
 
@@ -41,49 +49,10 @@ def password_of(user: str) -> str:
     return "root" if user == "root" else f"secret-of-{user}"
 
 
-def in_units(statement: str, per_ms: int) -> str:
-    """Convert the timestamps in a statement from milliseconds."""
-    return TIMESTAMP.sub(lambda match: str(int(match[0]) * per_ms), statement)
-
-
 def _model_value(cell: Any, per_ms: int) -> Any:
     if isinstance(cell, int) and cell >= TIMESTAMP_MIN * per_ms:
         return Fraction(cell, per_ms) if cell % per_ms else cell // per_ms
     return cell.decode() if isinstance(cell, bytes) else cell
-
-
-def check_status(code: int, message: str | None) -> None:
-    if code == INTERNAL_ERROR:
-        raise Violation("a request has failed with an internal error", message)
-    if code not in SUCCESS_CODES:
-        is_transient = code in TRANSIENT_CODES or "system mode is read-only" in str(message)
-        raise RequestFailed(f"{code}: {message}", is_final=not is_transient)
-
-
-@contextmanager
-def thrift_session(login: Login, *, tables: bool = True, version: str | None = None) -> Iterator[SimulatedClient]:
-    client = SimulatedClient(
-        login.world,
-        *login.address,
-        TIMEOUT_S * 1000,
-        user=login.user,
-        password=login.password,
-        tables=tables,
-        version=version,
-    )
-    try:
-        yield client
-    except CallerError as error:
-        if error.message.startswith(f"{INTERNAL_ERROR}: "):
-            check_status(INTERNAL_ERROR, error.message)
-        raise RequestFailed(error.message) from None
-    finally:
-        client.disconnect()
-
-
-async def execute_in(client: SimulatedClient, statement: str) -> None:
-    status = await client.status_of(statement)
-    check_status(status.code, status.message)
 
 
 async def retry(work: str, attempt: Callable[[], Awaitable[T]]) -> T:
@@ -120,6 +89,7 @@ class Sessions:
         self, cluster: Cluster, rng: Random, names: Callable[[], dict[str, str]], note: Callable[[str], None]
     ) -> None:
         self.cluster = cluster
+        self.refusals = Refusals()
         self.statements: set[tuple[str, bool]] = set()  # each with whether a table session has sent it
         self.commands: set[str] = set()
         self.password_of: Callable[[str], str] = password_of
@@ -138,17 +108,23 @@ class Sessions:
         self.statements.add((statement, tables))
         return statement
 
-    async def execute_once(self, template: str, user: str = "root", *, tables: bool = True) -> None:
+    async def execute_once(
+        self, template: str, user: str = "root", *, tables: bool = True, client: str = "session"
+    ) -> None:
         """Raise RequestFailed unless a statement succeeds. Tree statements without a path are those of 0.12."""
         statement = self._render(template, tables=tables)
+        port, execute = CLIENTS[client]
+        login = self.login(port, user)
+        if tables:
+            await execute(login, statement)
+            return
         version = "V_1_0" if "root." in statement else None
-        with thrift_session(self.login("client", user), tables=tables, version=version) as client:
-            if tables or version:
-                await execute_in(client, statement)
-            else:
-                await client.execute(statement)
+        with thrift_session(login, tables=False, version=version) as session:
+            await (execute_in(session, statement) if version else session.execute(statement))
 
-    async def execute(self, template: str, user: str = "root", *, repeated: str = "", tables: bool = True) -> bool:
+    async def execute(
+        self, template: str, user: str = "root", *, repeated: str = "", tables: bool = True, client: str = "session"
+    ) -> bool:
         """Execute a statement, and return whether it had to be resent.
 
         An error that contains `repeated` shows that an earlier attempt has taken effect.
@@ -157,7 +133,8 @@ class Sessions:
 
         async def attempt() -> None:
             try:
-                await self.execute_once(template, user, tables=tables)
+                with self.refusals.checking(user, template, repeated if errors else ""):
+                    await self.execute_once(template, user, tables=tables, client=client)
             except RequestFailed as error:
                 if errors and repeated and repeated in str(error):
                     return
@@ -166,7 +143,7 @@ class Sessions:
                 errors.append(str(error))
                 raise
 
-        self._note(f"{user}: {template.format_map(self._names())}")
+        self._note(f"{user} ({client}): {template.format_map(self._names())}")
         await retry(" ".join(template.split()[:2]), attempt)
         return bool(errors)
 
@@ -178,7 +155,28 @@ class Sessions:
 
     async def records(self, template: str, user: str = "root", node: int = 0) -> list[dict[str, Any]]:
         """Return the rows of a query, with their cells by column name."""
-        return await retry("a query", lambda: self.query_once(template, user, node))
+
+        async def attempt() -> list[dict[str, Any]]:
+            with self.refusals.checking(user, template):
+                return await self.query_once(template, user, node)
+
+        return await retry("a query", attempt)
+
+    async def expect_refusal(self, template: str, user: str, error_pattern: str) -> None:
+        """Send a statement until it gets a final error, which must be the given one."""
+
+        async def attempt() -> None:
+            try:
+                with self.refusals.checking(user, template, error_pattern):
+                    is_query = template.startswith(("SELECT", "SHOW", "LIST", "REPLAY"))
+                    await (self.query_once if is_query else self.execute_once)(template, user)
+            except RequestFailed as error:
+                if re.search(error_pattern, str(error)):
+                    return
+                raise
+            raise Violation("a statement that must be refused succeeds", f"{user}: {template}")
+
+        await retry("the wait for a refusal", attempt)
 
     async def select(self, template: str, user: str = "root") -> Result:
         return [tuple(record.values()) for record in await self.records(template, user)]

@@ -10,9 +10,11 @@ from random import Random
 
 from tests.installation import lasting
 from tests.installation.copies import CopyModel
-from tests.installation.installation import FIRST_NAMES, SITES, Installation, SideRows
-from tests.installation.model import Row
-from tests.installation.queries import HOUR, HOURLY
+from tests.installation.installation import Installation
+from tests.installation.model import SITES, Row
+from tests.installation.queries import HOURLY
+from tests.installation.state import FIRST_NAMES, SideRows
+from tests.installation.times import HOUR
 
 NAMES = ("grid", "pumps")
 UNITS = ("a", "b")
@@ -54,7 +56,8 @@ class SideTable:
         )
         if self.is_in_tree:
             await edge.execute(
-                f"CREATE VIEW cold.grid ({columns}, door TEXT FIELD) AS root.grid.**", repeated="already"
+                f"CREATE VIEW cold.grid ({columns}, door TEXT FIELD) WITH (TTL='INF') AS root.grid.**",
+                repeated="already",
             )
         await edge.execute("FLUSH LINK up")
         copies = installation.at_center.copies
@@ -103,9 +106,14 @@ class SideTable:
         rows.expired += [rows.live.pop(key) for key in list(rows.live) if key[0] < cutoff]
         await self.set_ttl(self.ttl_ms)
 
+    def time_of_age(self, age: int) -> int:
+        time = self._installation.now_ms() - age * AGE_MS
+        return self._installation.times.bound(self._random, time, AGE_MS // 2 - 6 * HOUR)
+
     async def insert(self, unit: str, ages: Iterable[int]) -> None:
         now_ms = self._installation.now_ms()
-        await self.write([self._installation.new_row(self._random, unit, now_ms - age * AGE_MS) for age in ages])
+        times = [self.time_of_age(age) if age else now_ms for age in ages]
+        await self.write([self._installation.new_row(self._random, unit, time) for time in times])
 
     async def write(self, rows: list[Row]) -> None:
         """Insert or overwrite rows of one unit."""

@@ -17,6 +17,8 @@ from typing import Any
 from unittest.mock import patch
 
 from iotdb_cluster.backup import capture
+from iotdb_cluster.backup.restore.installation import FileInstallation
+from iotdb_cluster.backup.restore.reasons import InsertReason
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved, NotAMember
 from iotdb_cluster.cluster.replicas import CopyFailures
 from iotdb_cluster.common.precision import PER_MS
@@ -38,7 +40,7 @@ from tests.installation.line import Line, LineChannel
 from tests.installation.machines import DISK_RESERVE_BYTES, GRACE_S, DiskCopy, Machines
 from tests.installation.model import Violation
 from tests.installation.plan import Plan
-from tests.installation.queries import HOUR
+from tests.installation.presets import CENTER_PARTITION_MS
 from tests.installation.scenario import LIMIT_MS, Outcome, Scenario
 
 PORTS = {"meta": nodes.META_PORT, "client": nodes.CLIENT_PORT, "web": 18080, "mqtt": 1883, "postgres": 5432}
@@ -189,6 +191,20 @@ def _failing_on_ignored_damage(simulation: Simulation) -> AbstractContextManager
     return patch.object(CopyFailures, "record", count_and_record)
 
 
+def _recording_unknown_layouts(*clusters: Machines) -> AbstractContextManager[object]:
+    """Record the partitions whose layout a restore has not found. Its result only counts their points."""
+    run = FileInstallation.run
+
+    async def run_and_record(files: FileInstallation, *arguments: Any) -> None:
+        await run(files, *arguments)
+        unknown = [partition for partition, reason in files.reasons.items() if reason is InsertReason.UNKNOWN_BUCKETS]
+        for machines in clusters:
+            if any(node.settings is files._node.settings for node in machines.nodes.values()):
+                machines.unknown_layouts.update((files._source.id, partition) for partition in unknown)
+
+    return patch.object(FileInstallation, "run", run_and_record)
+
+
 @contextmanager
 def _rare_collections() -> Iterator[None]:
     """Collect garbage as rarely as a real node, and once more at the end."""
@@ -213,14 +229,15 @@ def simulate(plan: Plan) -> Outcome:
         _failing_on_logged_bugs(simulation),
         _failing_on_ignored_damage(simulation),
     ):
-        center_settings = plan.center_settings | {"partition_interval_ms": 5 * HOUR}
+        center_settings = plan.center_settings | {"partition_interval_ms": CENTER_PARTITION_MS}
         center = SimulatedNodes(simulation, CENTER_NODE, plan.choice("center_nodes"), center_settings)
         line = Line(simulation, center, plan.choice("round_trip_ms"))
         edge = SimulatedNodes(simulation, 1, plan.nodes, plan.settings, line)
         simulation.expected = lambda name, error: edge.has_left(name, error) or center.has_left(name, error)
         scenario = Scenario(plan, edge, center, line)
         try:
-            simulation.run(scenario.run(), LIMIT_MS)
+            with _recording_unknown_layouts(edge.machines, center.machines):
+                simulation.run(scenario.run(), LIMIT_MS)
         except Exception as error:
             return scenario.outcome(error, simulation.digest())
         return scenario.outcome(None, simulation.digest())

@@ -14,6 +14,8 @@ from iotdb_cluster.runtime.world import World
 from tests.installation.cluster import Address
 from tests.support import mqtt_packets
 
+MQTT_UNAVAILABLE = 3
+WRONG_LOGIN = 801  # the status of the client port, which stands for those of all ports
 TIMEOUT_S = 40  # longer than the server's timeouts, so that a request rarely outlives its client
 
 
@@ -25,6 +27,10 @@ class RequestFailed(Exception):
         self.is_final = is_final
 
 
+def _wrong_login(message: str) -> RequestFailed:
+    return RequestFailed(f"{WRONG_LOGIN}: {message}", is_final=True)
+
+
 class Login(NamedTuple):
     world: World
     address: Address
@@ -33,7 +39,7 @@ class Login(NamedTuple):
     per_ms: int = 1  # units of the cluster's timestamps
 
 
-class _Receiver(asyncio.Protocol):
+class Receiver(asyncio.Protocol):
     def __init__(self, reader: asyncio.StreamReader) -> None:
         self._reader = reader
 
@@ -55,7 +61,7 @@ async def _connect(login: Login) -> AsyncIterator[tuple[asyncio.StreamReader, Ca
 
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            transport, _ = await login.world.network.connect(*login.address, lambda: _Receiver(reader), 5_000)
+            transport, _ = await login.world.network.connect(*login.address, lambda: Receiver(reader), 5_000)
             yield reader, write
     except (OSError, EOFError) as error:
         raise RequestFailed(f"no response ({type(error).__name__})") from None
@@ -72,7 +78,10 @@ async def post(login: Login, path: str, body: bytes, content_type: str = "applic
         write(f"POST {path} HTTP/1.1\r\nHost: {login.address[0]}\r\n{headers}\r\n\r\n".encode() + body)
         head = await reader.readuntil(b"\r\n\r\n")
         length = re.search(rb"(?i)content-length: (\d+)", head)
-        return int(head.split()[1]), await reader.readexactly(int(length[1]) if length else 0)
+        response = await reader.readexactly(int(length[1]) if length else 0)
+    if (status := int(head.split()[1])) == 401:
+        raise _wrong_login(response.decode())
+    return status, response
 
 
 async def publish(login: Login, topic: str, payloads: list[str]) -> None:
@@ -80,7 +89,8 @@ async def publish(login: Login, topic: str, payloads: list[str]) -> None:
     async with _connect(login) as (reader, write):
         write(mqtt_packets.connect(user=login.user, client_id=login.user, password=login.password))
         if code := (await reader.readexactly(4))[3]:
-            raise RequestFailed(f"the MQTT login was refused with code {code}")
+            message = f"the MQTT login was refused with code {code}"
+            raise RequestFailed(message) if code == MQTT_UNAVAILABLE else _wrong_login(message)
         for number, payload in enumerate(payloads, 1):
             write(mqtt_packets.publish(number, payload.encode(), topic=topic))
         expected = b"".join(mqtt_packets.ack(0x40, number + 1) for number in range(len(payloads)))
@@ -102,6 +112,8 @@ async def execute_on_postgres_port(login: Login, database: str, statement: str, 
                 body = await reader.readexactly(length - 4)
                 if kind == b"E":
                     fields = {part[:1]: part[1:] for part in body.decode().split("\0")}
+                    if fields["C"] == "28P01":
+                        raise _wrong_login(fields["M"])
                     is_final = fields["C"].startswith(("0A", "22", "23", "42", "54"))
                     raise RequestFailed(f"{fields['C']}: {fields['M']}", is_final=is_final)
                 if kind == b"R" and any(body):

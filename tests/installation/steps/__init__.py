@@ -1,6 +1,7 @@
 """Everything that can happen to an installation while its devices write."""
 
 from tests.installation.steps import (
+    access,
     backups,
     definitions,
     disks,
@@ -11,15 +12,17 @@ from tests.installation.steps import (
     members,
     mistakes,
     neighbors,
+    partial_restores,
     rows,
-    secrets,
     side_tables,
     upkeep,
+    views,
 )
 from tests.installation.steps.registry import STEPS
 
 __all__ = [
     "STEPS",
+    "access",
     "backups",
     "definitions",
     "disks",
@@ -30,8 +33,9 @@ __all__ = [
     "members",
     "mistakes",
     "neighbors",
+    "partial_restores",
     "rows",
-    "secrets",
     "side_tables",
     "upkeep",
+    "views",
 ]

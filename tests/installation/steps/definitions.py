@@ -1,129 +1,105 @@
-"""Steps that change columns, TTLs, views, accounts and grants."""
+"""Steps that rename the table and its columns, and change types, comments and defaults."""
 
 from __future__ import annotations
 
 import asyncio
 from random import Random
 
+from tests.installation.accounts import Accounts
+from tests.installation.definition_checks import check_privileges, check_rule
+from tests.installation.forms import DEFAULT_TTLS_MS
 from tests.installation.installation import Installation
 from tests.installation.model import FIELDS, Row
-from tests.installation.queries import (
-    HOUR,
-    draw_range,
-)
-from tests.installation.steps.registry import Subject, step
+from tests.installation.queries import draw_range, of_unit
+from tests.installation.readers import check_changing_rows
+from tests.installation.refusals import NO_COLUMN, NO_PRIVILEGE, NO_TABLE
+from tests.installation.set_up import define_rule
+from tests.installation.steps.registry import step
+from tests.installation.subjects import Subject
 
-WIDER_TYPES = {"INT32": "INT64", "INT64": "DOUBLE", "DOUBLE": "DOUBLE"}
+WIDER_TYPES = {"INT32": ("INT64", "DOUBLE"), "INT64": ("DOUBLE",), "DOUBLE": ("DOUBLE",)}
 REACTION_S_MAX = 3.0  # between two statements that an operator types
-LIVE_HOURS_MIN = 2
+PEOPLE = ("root", "engineer", "clerk", "acme")
 
 
 @step(2, changes=Subject.COLUMNS, needs=Subject.TABLE | Subject.ACCOUNTS, needs_upgrade=True)
 async def rename_column(installation: Installation, rng: Random) -> None:
+    """Rename a column, and repair nothing: views, grants and the link follow, and after a tag's rename all writers."""
     names = installation.defined.names
     column = rng.choice(Row._fields[1:])
     new_name = f"{names[column]}x"
-    with installation.refusing():
+    is_field = column in FIELDS
+    with installation.edge.refusals.predicting(NO_COLUMN, users=() if is_field else PEOPLE, keeps_messages=is_field):
         statement = f"ALTER TABLE {{table}} RENAME COLUMN IF EXISTS {names[column]} TO {new_name}"
-        await installation.edge.execute(statement)
-        if column in FIELDS:  # writers follow a tag
+        await installation.alter(rng, statement)
+        installation.defined.access.rename_tag(names["table"], names[column], new_name)
+        if is_field:
             undo = f"ALTER TABLE {{table}} RENAME COLUMN IF EXISTS {new_name} TO {names[column]}"
-            installation.renames.append((undo, statement))
+            installation.round.renames.append((undo, statement))
         await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
         names[column] = new_name
-        await installation.admit_devices()
 
 
-@step(changes=Subject.COLUMNS, needs=Subject.TABLE | Subject.ACCOUNTS, needs_upgrade=True)
+@step(changes=Subject.COLUMNS, needs=Subject.TABLE | Subject.ACCOUNTS)
 async def rename_table(installation: Installation, rng: Random) -> None:
+    """Rename the table. Views and grants on the database follow, but the rule and grants on the table do not."""
+    edge = installation.edge
     names = installation.defined.names
     new_name = f"{names['table']}x"
-    with installation.refusing():
+    are_devices_covered = installation.forms.grants_devices_the_database
+    with edge.refusals.predicting(NO_TABLE, keeps_messages=True):
         statement = f"ALTER TABLE IF EXISTS {names['table']} RENAME TO {new_name.removeprefix('cold.')}"
         undo = f"ALTER TABLE IF EXISTS {new_name} RENAME TO {names['table'].removeprefix('cold.')}"
-        await installation.edge.execute(statement)
-        installation.renames.append((undo, statement))
+        await installation.alter(rng, statement)
+        installation.round.renames.append((undo, statement))
         await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
         names["table"] = new_name
-        await installation.admit_devices()
+
+    errors = [] if are_devices_covered else [NO_PRIVILEGE]
+    units = ["mqtt_rule"] if are_devices_covered else installation.sites
+    with edge.refusals.predicting(*errors, users=units, keeps_messages=True):
+        await check_changing_rows(installation, "acme", "cold.saved")
+        await check_privileges(installation, [rng.choice(list(installation.sites))])
+        await check_rule(installation)
+        if not are_devices_covered:
+            await Accounts(installation).admit(installation.sites)
+        await define_rule(installation)
 
 
 @step(changes=Subject.COLUMNS, needs=Subject.TABLE)
-async def widen(installation: Installation, _: Random) -> None:
-    wider = installation.defined.temp_type = WIDER_TYPES[installation.defined.temp_type]
-    await installation.edge.execute(f"ALTER TABLE {{table}} ALTER COLUMN {{temp}} SET DATA TYPE {wider}")
+async def widen(installation: Installation, rng: Random) -> None:
+    wider = installation.defined.temp_type = rng.choice(WIDER_TYPES[installation.defined.temp_type])
+    await installation.alter(rng, f"ALTER TABLE {{table}} ALTER COLUMN {{temp}} SET DATA TYPE {wider}")
 
 
 @step(needs=Subject.TABLE)
 async def add_and_drop_column(installation: Installation, rng: Random) -> None:
-    """Fill a new field and drop it. Purging its values must leave those of the others."""
+    """Fill a new column and drop it. Purging its values must leave those of the others."""
+    edge = installation.edge
     column = f"extra{rng.randrange(1_000_000)}"
-    condition = draw_range(rng, installation.example(rng))
+    installation.round.trial_columns.add(column)
+    example = installation.example(rng)
+    kind, value = rng.choice((("DOUBLE", 1.5), ("BOOLEAN", "true"), ("TEXT", "'new'"), ("ATTRIBUTE", "'new'")))
+    condition = of_unit(example.unit) if kind == "ATTRIBUTE" else draw_range(rng, installation.times, example)
+    add = f"ALTER TABLE {{table}} ADD COLUMN IF NOT EXISTS {column} {kind}"
+    drop = f"ALTER TABLE {{table}} DROP COLUMN IF EXISTS {column}"
     for statement in (
-        f"ALTER TABLE {{table}} ADD COLUMN IF NOT EXISTS {column} DOUBLE",
+        add,
         f"COMMENT ON COLUMN {{table}}.{column} IS 'on trial'",
-        f"UPDATE {{table}} SET {column} = 1.5 WHERE {condition.sql}",
-        f"ALTER TABLE {{table}} DROP COLUMN IF EXISTS {column}",
+        f"UPDATE {{table}} SET {column} = {value} WHERE {condition.sql}",
+        drop,
     ):
-        await installation.edge.execute(statement)
+        await edge.execute(statement)
         await asyncio.sleep(rng.uniform(0, 1))
 
 
-@step(2, changes=Subject.TTL, needs=Subject.TABLE)
-async def shorten_ttl(installation: Installation, _: Random) -> None:
-    """Let the oldest hour expire. The nodes erase it during the following steps."""
+@step(changes=Subject.DEFAULTS, needs=Subject.TABLE)
+async def change_defaults(installation: Installation, rng: Random) -> None:
+    """Change the TTL of the database and some comments, which must affect no row."""
     defined = installation.defined
-    defined.oldest_hour = min(defined.oldest_hour + HOUR, installation.current_hour - LIVE_HOURS_MIN * HOUR)
-    defined.expired += installation.table.expire(defined.oldest_hour)
-    await installation.keep_from(defined.oldest_hour)
-    await installation.edge.nodetool("erase-expired")
-
-
-@step(changes=Subject.TTL, needs=Subject.TABLE)
-async def mistype_ttl(installation: Installation, rng: Random) -> None:
-    """Hide the oldest hour, and bring it back within the grace period."""
-    await installation.keep_from(installation.defined.oldest_hour + HOUR)
-    await asyncio.sleep(rng.uniform(0, 8))
-    await installation.keep_from(installation.defined.oldest_hour)
-
-
-@step(needs=Subject.TABLE)
-async def recompute_view(installation: Installation, _: Random) -> None:
-    start = installation.defined.oldest_hour + HOUR
-    await installation.edge.execute(f"REFRESH MATERIALIZED VIEW cold.hourly WHERE time >= {start}")
-
-
-@step(needs=Subject.TABLE | Subject.TTL)
-async def replace_views(installation: Installation, _: Random) -> None:
-    installation.at_center.has_view_break = True
-    await installation.define_views()
-
-
-@step(changes=Subject.CUSTOMER, needs=Subject.TABLE | Subject.COLUMNS)
-async def change_grant(installation: Installation, _: Random) -> None:
-    """Give the customer a second site, or take it away."""
-    defined = installation.defined
-    sites = defined.customer_sites
-    if "east" not in sites:  # a new grant needs the table's present name of the tag, and the views' earlier one
-        defined.second_site_tag = defined.names["site"]
-    for tag in sorted({*defined.granted_tags, defined.second_site_tag}):
-        scope = f"ALL ON DATABASE cold WHERE {tag} = 'east'"
-        if "east" in sites:
-            await installation.edge.execute(f"REVOKE {scope} FROM USER acme", repeated="does not have")
-        else:
-            await installation.edge.execute(f"GRANT {scope} TO USER acme")
-    sites ^= {"east"}
-
-
-@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER, needs_upgrade=True)
-async def replace_account(installation: Installation, rng: Random) -> None:
-    """Create the accounts of some devices again, while those keep trying to connect."""
-
-    async def replace(unit: str) -> None:
-        with installation.refusing(unit):
-            await installation.edge.execute(f"DROP USER {unit}", repeated="not exist")
-            await installation.create_user(unit)
-            await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
-            await installation.edge.execute(f"GRANT ROLE devices TO {unit}", repeated="already")
-
-    await asyncio.gather(*map(replace, rng.sample(list(installation.sites), 3)))
+    ttl_ms = defined.default_ttls_ms["cold"] = rng.choice(DEFAULT_TTLS_MS)
+    await installation.alter(rng, f"ALTER DATABASE cold SET PROPERTIES TTL={ttl_ms or repr('INF')}")
+    for subject in rng.sample(list(defined.names), 3):
+        text = defined.comments[subject] = rng.choice((None, f"note {rng.randrange(100)}", "°C; checked"))
+        target = "TABLE {table}" if subject == "table" else f"COLUMN {{table}}.{{{subject}}}"
+        await installation.alter(rng, f"COMMENT ON {target} IS {repr(text) if text else 'NULL'}")

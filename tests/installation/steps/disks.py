@@ -10,7 +10,8 @@ from tests.installation.installation import Installation
 from tests.installation.machines import DISK_RESERVE_BYTES
 from tests.installation.sessions import until
 from tests.installation.steps.faults import STATEMENT_S
-from tests.installation.steps.registry import Subject, step
+from tests.installation.steps.registry import step
+from tests.installation.subjects import Subject
 
 DATA = "/data/data"
 

@@ -7,7 +7,8 @@ from random import Random
 
 from tests.installation.installation import Installation
 from tests.installation.sessions import Sessions
-from tests.installation.steps.registry import Subject, step
+from tests.installation.steps.registry import step
+from tests.installation.subjects import Subject
 
 STATEMENT_S = 0.03  # a fault waits up to this long, so that it strikes within the statements that start with it
 POWER_CUT_WAIT_S = 3

@@ -6,42 +6,99 @@ import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 
-from tests.installation.checks import Reader
+from tests.installation.accounts import Accounts
 from tests.installation.installation import Installation
+from tests.installation.readers import Reader, check_changing_rows
+from tests.installation.refusals import NO_PRIVILEGE
 from tests.installation.sessions import retry
+from tests.installation.set_up import define_rule
 from tests.installation.steps.backups import DEFINITIONS, restore_cluster
 from tests.installation.steps.definitions import REACTION_S_MAX
-from tests.installation.steps.registry import Subject, step
+from tests.installation.steps.registry import step
+from tests.installation.subjects import Subject
 from tests.installation.wire import publish
 
-FIRMWARE_READINGS = 3
+PILOT_TIMES = 4  # few, so that messages correct each other
+PILOT_UNITS = ("mqtt_lines", "mqtt_rule")
+Cells = dict[tuple[int, str], tuple[float, float]]  # both fields of the pilot's table, by time and unit
 
 
 async def repair_and_replay(installation: Installation) -> None:
     """Store all waiting readings at the end of a round. Messages with an old name need that name for a moment."""
-    await installation.replay()
-    while installation.renames:
-        undo, repeat = installation.renames.pop()
-        await installation.edge.execute(undo)
+    this_round = installation.round
+    if this_round.waiting:
+        await check_changing_rows(installation, "root")  # no other reading may need the replay
         await installation.replay()
-        await installation.edge.execute(repeat)
-    await installation.edge.execute("DISCARD MQTT MESSAGES")  # forged ones; the model would miss any other
-    while installation.waiting:
-        installation.table.replay(installation.waiting.pop())
+        for undo, repeat in this_round.renames:
+            await installation.edge.execute(undo)
+            await installation.replay()
+            await installation.edge.execute(repeat)
+    await installation.edge.execute("DISCARD MQTT MESSAGES")  # forged or without a time; the model would miss any other
+    for insert in reversed(this_round.waiting):
+        installation.table.replay(insert)
 
 
-@step(changes=Subject.ACCOUNTS, needs=Subject.TABLE | Subject.COLUMNS, needs_upgrade=True)
+@step(1.5, changes=Subject.ACCOUNTS, needs=Subject.TABLE | Subject.COLUMNS, needs_upgrade=True)
 async def grant_late(installation: Installation, rng: Random) -> None:
-    """Leave the devices only a grant on the wrong table for a while."""
-    edge = installation.edge
-    with installation.refusing():
-        await edge.execute("GRANT INSERT ON TABLE cold.mistyped TO ROLE devices")
-        await edge.execute("REVOKE INSERT ON TABLE {table} FROM ROLE devices")
-        await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
-        await installation.admit_devices()
-    await installation.replay()
+    """Leave the devices only a wrong grant for a while."""
+    accounts = Accounts(installation)
+    scope = accounts.device_scope
+    own_rows = "{unit} = current_user".format_map(installation.defined.names)
+    other_site = "{site} = 'west'".format_map(installation.defined.names)
+    wrong_grant = rng.choice(
+        (
+            (["INSERT"], "cold.mistyped"),
+            (["SELECT"], scope, own_rows),
+            (["INSERT"], scope, other_site),
+            (["INSERT"], scope, f"{other_site} AND {own_rows}"),
+        )
+    )
+    holders = sorted({installation.forms.holders[unit] for unit in installation.sites})
+    with installation.edge.refusals.predicting(NO_PRIVILEGE, users=installation.sites, keeps_messages=True):
+        for holder in holders:
+            await accounts.revoke(holder, ["INSERT"], scope)
+            await accounts.grant(holder, *wrong_grant)
+        await asyncio.sleep(rng.uniform(1, REACTION_S_MAX))
+        await accounts.admit(installation.sites)
+    for holder in holders:
+        await accounts.revoke(holder, *wrong_grant)
+    await installation.replay(rng.choice(("", "FOR USER mqtt_rule", "TOPIC 'cold/+'")))
+
+
+@step(1.5, changes=Subject.ACCOUNTS, needs=Subject.TABLE | Subject.COLUMNS, needs_upgrade=True)
+async def mistype_rule(installation: Installation, rng: Random) -> None:
+    """Leave the rule wrong or missing for a while. A replay that comes too early must lose nothing."""
+    slips = [rule.statement for rule in installation.forms.json.wrong_rules(installation.defined.rule)]
+    with installation.edge.refusals.predicting(users=["mqtt_rule"], keeps_messages=True):
+        await installation.edge.execute(rng.choice([*slips, "DROP MQTT RULE IF EXISTS rooms"]))
+        await asyncio.sleep(rng.uniform(1, REACTION_S_MAX))
+        if rng.random() < 0.5:
+            await installation.replay()
+        await define_rule(installation)
+
+
+async def _publish_to_pilot(installation: Installation, rng: Random, count: int) -> Cells:
+    """Publish some readings of both devices, and return the last for each time."""
+    cells: Cells = {}
+
+    async def attempt(unit: str, topic: str, payloads: list[str]) -> None:
+        await publish(installation.edge.login("mqtt", unit), topic, payloads)
+
+    for unit in PILOT_UNITS:
+        times = [installation.start_ms + rng.randrange(PILOT_TIMES) for _ in range(count)]
+        readings = [(time, rng.random(), rng.random()) for time in times]
+        cells |= {(time, unit): (temp, co2) for time, temp, co2 in readings}
+        if unit == "mqtt_rule":
+            topic = f"air/{unit}"
+            payloads = [json.dumps({"t": time, "temp": temp, "co2": co2}) for time, temp, co2 in readings]
+        else:
+            topic = f"pilot/{unit}"
+            payloads = [f"air,unit={unit} temp={temp},co2={co2} {time}" for time, temp, co2 in readings]
+        await retry("a new field", partial(attempt, unit, topic, payloads))
+    return cells
 
 
 @asynccontextmanager
@@ -51,32 +108,36 @@ async def _new_field(installation: Installation, rng: Random) -> AsyncIterator[N
     for statement in (
         "CREATE DATABASE IF NOT EXISTS pilot",
         "CREATE TABLE IF NOT EXISTS pilot.air (unit TAG, temp DOUBLE)",
-        "GRANT INSERT ON TABLE pilot.air WHERE unit = current_user TO ROLE devices",
         "CREATE OR REPLACE MQTT RULE air TOPIC 'air/{{unit}}' INTO pilot.air WITH (time='t')",
     ):
         await edge.execute(statement)
-    readings = [(installation.start_ms + offset, rng.random(), rng.random()) for offset in range(FIRMWARE_READINGS)]
-    objects = [json.dumps({"t": time, "temp": temp, "co2": co2}) for time, temp, co2 in readings]
-    lines = [f"air,unit=mqtt_lines temp={temp},co2={co2} {time}" for time, temp, co2 in readings]
-    await retry("a new field", lambda: publish(edge.login("mqtt", "mqtt_rule"), "air/mqtt_rule", objects))
-    await retry("a new field", lambda: publish(edge.login("mqtt", "mqtt_lines"), "pilot/mqtt_lines", lines))
+    await Accounts(installation).grant("ROLE devices", ["INSERT"], "pilot.air", "unit = current_user")
+    installation.counts["forged"] += 1  # `doctor` reports the rejections
+    cells = await _publish_to_pilot(installation, rng, rng.randint(3, 7))
+    yield
 
-    with installation.refusing("pilot"):
-        yield
+    if rng.random() < 0.5:
+        await installation.replay("TOPIC '+/mqtt_rule'")  # too early
+    if discarded := rng.choice(("", "", *PILOT_UNITS)):
+        topic = rng.choice(("air/#", "air/+")) if discarded == "mqtt_rule" else "pilot/#"
+        await edge.execute(f"DISCARD MQTT MESSAGES FOR USER {discarded} TOPIC '{topic}'")
+        cells |= {key: (temp, None) for key, (temp, _) in cells.items() if key[1] == discarded}
     await edge.execute("ALTER TABLE pilot.air ADD COLUMN IF NOT EXISTS co2 DOUBLE")
+    cells |= await _publish_to_pilot(installation, rng, 1)  # the replay must not overwrite these
     await installation.replay()
-    await Reader("the table with a new field", edge, rng).expect("SELECT time, temp, co2 FROM pilot.air", readings * 2)
+    rows = [(*key, *values) for key, values in cells.items()]
+    await Reader("the table with a new field", edge).expect("SELECT time, unit, temp, co2 FROM pilot.air", rows)
     await edge.execute("DROP MQTT RULE IF EXISTS air")
     await edge.execute("DROP DATABASE IF EXISTS pilot")
 
 
-@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER, needs_upgrade=True)
+@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER)
 async def send_new_field(installation: Installation, rng: Random) -> None:
     async with _new_field(installation, rng):
         await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
 
 
-@step(0.5, changes=Subject.BACKUP | Subject.TABLE | Subject.CLUSTER, needs=DEFINITIONS, needs_upgrade=True)
+@step(0.5, changes=Subject.BACKUP | Subject.TABLE | Subject.CLUSTER, needs=DEFINITIONS)
 async def restore_waiting_messages(installation: Installation, rng: Random) -> None:
     async with _new_field(installation, rng):
         installation.backup = None

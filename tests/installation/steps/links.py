@@ -6,8 +6,11 @@ import asyncio
 from random import Random
 
 from tests.installation.installation import Installation
-from tests.installation.queries import DOORS, HOURLY, TEMPS, VIEW_COLUMNS
-from tests.installation.steps.registry import Subject, step
+from tests.installation.model import DOORS, TEMPS
+from tests.installation.queries import HOURLY
+from tests.installation.steps.registry import step
+from tests.installation.subjects import Subject
+from tests.installation.views import HOURLY_VIEW
 from tests.support.simulated_wan import Fate
 
 
@@ -49,7 +52,7 @@ async def load_at_center(installation: Installation, rng: Random) -> None:
         # The rows are those of the edge's devices at other times, and those of another device at the same times.
         retired = f"{origin}{len(loaded)}"
         samples = {row.time: row for row in (installation.example(rng) for _ in range(40))}
-        rows = [installation.new_row(rng, unit, installation.late_time(rng)) for unit in installation.sites]
+        rows = [installation.late_row(rng, unit) for unit in installation.sites]
         rows += [row._replace(unit=retired, temp=rng.choice(TEMPS), door=rng.choice(DOORS)) for row in samples.values()]
         loaded.extend(rows)
         values = ", ".join(str((origin, *row)) for row in rows)
@@ -59,4 +62,4 @@ async def load_at_center(installation: Installation, rng: Random) -> None:
     windows = HOURLY.result([row._replace(unit=unit) for row in rows])
     model.own_view_rows += windows
     values = ", ".join(str(("depot", *window)) for window in windows)
-    await center.execute(f"INSERT INTO fleet.hourly (origin, {VIEW_COLUMNS['hourly']}) VALUES {values}")
+    await center.execute(f"INSERT INTO fleet.hourly (origin, {HOURLY_VIEW.columns}) VALUES {values}")

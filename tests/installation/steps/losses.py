@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from copy import deepcopy
 from random import Random
 
 from tests.installation.cluster import Cluster
-from tests.installation.installation import Backup, Definitions, Installation
+from tests.installation.installation import Installation
 from tests.installation.machines import DiskCopy
-from tests.installation.steps.backups import DEFINITIONS, finish_recovery, go_back_to, lose_all_nodes, restore_latest
-from tests.installation.steps.registry import Subject, step
+from tests.installation.refusals import LOST_CLUSTER
+from tests.installation.set_up import set_up_edge
+from tests.installation.state import Backup, Definitions
+from tests.installation.steps.backups import (
+    DEFINITIONS,
+    finish_recovery,
+    go_back_to,
+    lose_all_nodes,
+    restore_latest,
+    run_backup,
+)
+from tests.installation.steps.registry import step
+from tests.installation.subjects import Subject
 
 RENEWALS = 2  # of the link's connection; an earlier rollback is not noticed
 
@@ -46,7 +56,7 @@ async def _refill_center(installation: Installation) -> None:
 @step(changes=Subject.TABLE | Subject.CLUSTER | Subject.LINK, needs=DEFINITIONS | Subject.CENTER, is_simulated=True)
 async def roll_back_edge(installation: Installation, _: Random) -> None:
     edge = installation.edge
-    earlier = Backup(dict(installation.table.states), deepcopy(installation.defined))
+    earlier = installation.snapshot(dict(installation.table.states))
     _roll_back(installation, edge.cluster, await _copy_disks(installation, edge.cluster))
     go_back_to(installation, earlier)
     await edge.until_reported("paused")
@@ -62,15 +72,15 @@ async def replace_edge(installation: Installation, rng: Random) -> None:
     installation.damaged_node = 0
     installation.backup = None
     go_back_to(installation, Backup({}, Definitions(installation.defined.oldest_hour)))
-    with installation.refusing():
-        await installation.set_up_edge(rng)
+    with installation.edge.refusals.predicting(*LOST_CLUSTER):
+        await set_up_edge(installation, rng)
     await finish_recovery(installation)
 
 
 @step(changes=Subject.CENTER)
 async def restore_center(installation: Installation, rng: Random) -> None:
     center = installation.center
-    await center.job("backup")
+    await run_backup(center)
     await asyncio.sleep(rng.uniform(0, 2))
     await installation.edge.execute("FLUSH LINK up")
     installation.note("the center is lost")

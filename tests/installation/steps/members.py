@@ -12,7 +12,8 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.node import ClusterNode
 from tests.installation.installation import Installation
 from tests.installation.sessions import Sessions, retry, until
-from tests.installation.steps.registry import Subject, step
+from tests.installation.steps.registry import step
+from tests.installation.subjects import Subject
 from tests.installation.wire import RequestFailed
 
 

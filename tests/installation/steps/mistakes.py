@@ -9,13 +9,13 @@ from random import Random
 from tests.installation.installation import Installation
 from tests.installation.machines import GRACE_S
 from tests.installation.model import Violation
-from tests.installation.queries import HOUR
 from tests.installation.sessions import until
 from tests.installation.side_tables import AGE_MS, UNITS, device_path, pick_side_table
-from tests.installation.steps.registry import Subject, step
+from tests.installation.steps.registry import step
 from tests.installation.steps.side_tables import BOTH_ENDS, ERASURE_S
+from tests.installation.subjects import Subject
+from tests.installation.times import DAY, HOUR
 
-DAY = 24 * HOUR
 CLOCK_STEPS_MS = (1_826 * DAY, 25 * DAY, 2 * HOUR, -1_826 * DAY, -2 * HOUR)
 CLOCK_ERROR_MS_MAX = 5_000
 UNCOUNTED_S_MAX = 60  # of a grace period: it advances every 20 s, and not while the cluster is down
@@ -76,7 +76,7 @@ async def step_all_clocks(installation: Installation, rng: Random) -> None:
     cluster = installation.edge.cluster
     step_ms = rng.choice(CLOCK_STEPS_MS)
     installation.note(f"all clocks step by {step_ms // HOUR} h")
-    installation.counts["clocks_set_back"] += step_ms < 0
+    installation.round.clock_step_ms = step_ms
     with cluster.machines.wrong_clocks(cluster.members, step_ms):
         await _let_expiry_run(installation)
     installation.note("the clocks are corrected")

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from random import Random
 
+from tests.installation.accounts import Accounts
 from tests.installation.installation import Installation
 from tests.installation.model import Violation
 from tests.installation.sessions import retry
-from tests.installation.steps.registry import Subject, step
+from tests.installation.steps.registry import step
+from tests.installation.subjects import Subject
 from tests.installation.wire import RequestFailed, post
 
 # The parameters of a request, and the beginning of its line.
@@ -31,14 +33,14 @@ async def _send(installation: Installation, user: str, parameters: str, lines: l
     await retry(f"the wait for status {expected} for {user}", attempt)
 
 
-@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER, needs_upgrade=True)
+@step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER)
 async def misconfigure_device(installation: Installation, rng: Random) -> None:
     """Let the first sender of a new table use a wrong tag, spelling and type, and changing keys."""
     edge = installation.edge
     await edge.execute("CREATE DATABASE IF NOT EXISTS pilot")
     await edge.execute("CREATE TABLE IF NOT EXISTS pilot.rooms (unit TAG, temp DOUBLE)")
     for user in ("stray", "sound"):
-        await installation.create_user(user)
+        await Accounts(installation).create_user(user)
         await edge.execute(f"GRANT CREATE ON pilot.rooms TO USER {user}")
         await edge.execute(f"GRANT INSERT ON pilot.rooms WHERE unit = current_user TO USER {user}")
 
@@ -58,4 +60,4 @@ async def misconfigure_device(installation: Installation, rng: Random) -> None:
 
     await edge.execute("DROP DATABASE IF EXISTS pilot")
     for user in ("stray", "sound"):
-        await edge.execute(f"DROP USER {user}", repeated="does not exist")
+        await Accounts(installation).drop(f"USER {user}")

@@ -6,24 +6,25 @@ import asyncio
 from random import Random
 
 from tests.installation.installation import Installation
-from tests.installation.queries import TEMPS
+from tests.installation.model import TEMPS
 from tests.installation.side_tables import AGE_MS, UNITS, SideTable, pick_side_table
-from tests.installation.steps.registry import Subject, step
+from tests.installation.steps.registry import step
+from tests.installation.subjects import Subject
 
 ERASURE_S = 7  # more than a round of expiry
 BOTH_ENDS = Subject.CLUSTER | Subject.CENTER
 
 
-async def _delete(installation: Installation, table: SideTable, rng: Random) -> None:
-    high = installation.now_ms() - rng.randint(-1, table.rows.oldest_age) * AGE_MS
-    await table.delete(rng.choice(UNITS), rng.choice((0, high - AGE_MS // 2, high - AGE_MS // 2)), high)
+async def _delete(table: SideTable, rng: Random) -> None:
+    high = table.time_of_age(rng.randint(-1, table.rows.oldest_age))
+    await table.delete(rng.choice(UNITS), rng.choice((0, high, high - AGE_MS // 2, high - AGE_MS // 2)), high)
 
 
 @step(2, changes=Subject.SIDE_TABLES, needs=BOTH_ENDS | Subject.TTL)
 async def change_side_table(installation: Installation, rng: Random) -> None:
     table = await pick_side_table(installation, rng)
     for _ in range(rng.randint(1, 3)):
-        await _delete(installation, table, rng)
+        await _delete(table, rng)
         await table.insert(rng.choice(UNITS), [rng.randint(-1, table.rows.oldest_age)])
         await table.write([rng.choice(list(table.rows.live.values()))._replace(temp=rng.choice(TEMPS))])
         await asyncio.sleep(rng.uniform(0, 1))
@@ -43,7 +44,7 @@ async def expire_side_table(installation: Installation, rng: Random) -> None:
     await asyncio.sleep(ERASURE_S)
     await edge.execute("ALTER LINK up RESUME")
     await edge.execute("FLUSH LINK up")  # the delete may select the expired rows
-    await _delete(installation, table, rng)
+    await _delete(table, rng)
 
 
 @step(changes=Subject.SIDE_TABLES, needs=BOTH_ENDS | Subject.TTL)

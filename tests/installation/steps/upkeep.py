@@ -9,7 +9,8 @@ from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.storage import MergeRequest
 from tests.installation.installation import Installation
 from tests.installation.sessions import until
-from tests.installation.steps.registry import Subject, step
+from tests.installation.steps.registry import step
+from tests.installation.subjects import Subject
 
 LISTINGS = (
     "SHOW DATABASES",
@@ -62,7 +63,7 @@ async def read_only(installation: Installation, rng: Random) -> None:
 
 @step()
 async def inspect(installation: Installation, _: Random) -> None:
-    """Check that listings and reports respond. The model does not know their contents."""
+    """Check that listings and reports respond. Their contents are compared after the round."""
     for statement in LISTINGS:
         await installation.edge.select(statement)
     await installation.center.select("SHOW SITES")
