@@ -75,6 +75,7 @@ async def check_changing_rows(installation: Installation, user: str, view: str =
 
     def is_compared(time: int, unit: str) -> bool:
         may_expire = Subject.TTL in changes and time < installation.round.writable_from
+        may_expire |= installation.round.clock_step_ms > 0
         return not may_expire and not (Subject.CUSTOMER in changes and installation.sites.get(unit) == "east")
 
     sites = installation.defined.customer_sites if user == "acme" else SITES

@@ -16,7 +16,7 @@ NO_PRIVILEGE = r"^(803|403|42501): "
 _NOT_CREATED = r"^(803|403|400|507): .*(CREATE|ALTER)"  # by a sender that may not
 NO_TABLE = rf"^(500|550|42P01): |{_NOT_CREATED}"
 NO_COLUMN = rf"^(616|42703): |{_NOT_CREATED}"
-LOST_CLUSTER = (NO_LOGIN, NO_TABLE, "No such user")
+LOST_CLUSTER = (NO_LOGIN, NO_TABLE, "No such user", "the link 'up' does not exist")
 
 
 @dataclass(eq=False)
