@@ -1,4 +1,4 @@
-# One node in a container; see docs/deployment.md. From the top of the source tree:
+# One node in a container; see docs/containers.md. From the top of the source tree:
 #   docker build -t iotdb-cluster -f deploy/Dockerfile .
 #   docker run -d --name iotdb -p 127.0.0.1:55560:55560 -p 127.0.0.1:18080:18080 -v iotdb:/var/lib/iotdb iotdb-cluster
 #   docker exec -it iotdb iotdb sql

@@ -1,4 +1,4 @@
-# Three containers, each with its own volume; see docs/deployment.md.
+# Three containers, each with its own volume; see docs/containers.md.
 #   docker compose -f deploy/compose.yaml up -d --build
 #   docker compose -f deploy/compose.yaml exec node1 iotdb nodetool status
 # All ports are published on the host's loopback interface only. Read docs/security.md before you change that.

@@ -196,7 +196,7 @@ def _difference_findings(reports: _Reports) -> Iterator[Finding]:
     """Report releases, time zone rules and settings that differ between nodes."""
     versions = _nodes_by_value({row.node: _release(row, report.version) for row, report in reports})
     if len(versions) > 1:
-        action = "upgrade the other nodes one at a time: docs/operations.md, Upgrading"
+        action = "upgrade the other nodes one at a time: docs/upgrading.md"
         yield Finding.advice(f"releases differ: {_format_values(versions)}", action)
     rules = _nodes_by_value({row.node: report.zone_rules for row, report in reports if report.zone_rules})
     if len(rules) > 1:

@@ -1,4 +1,4 @@
-"""Replays docs/deployment.md and docs/operations.md as written, with nodes that run as unprivileged users."""
+"""Replays the pages on deployment, operations and upgrades as written, with nodes that run as unprivileged users."""
 
 import os
 import re
@@ -24,7 +24,7 @@ pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="namespaces need root"),
 ]
 
-DEPLOYMENT = (ROOT / "docs/deployment.md").read_text()
+DEPLOYMENT = "".join((ROOT / f"docs/{name}.md").read_text() for name in ("deployment", "containers", "upgrading"))
 POD_USER = "5556"
 SYSTEMCTL = """#!/bin/bash -e
 unit() { sed -n "s/^$1=//p" /etc/systemd/system/iotdb.service; }
@@ -44,9 +44,17 @@ esac
 
 
 def block_with(text: str) -> str:
-    """Return the only code block of the deployment guide that contains a text."""
+    """Return the only code block of the deployment pages that contains a text."""
     (block,) = (block.partition("\n")[2] for block in DEPLOYMENT.split("```")[1::2] if text in block)
     return block
+
+
+def operations_blocks() -> list[str]:
+    """Return the commands of the operations guide, with a full copy and an upgrade before it stops its cluster."""
+    *routine, stop = BLOCK.findall((ROOT / "docs/operations.md").read_text())
+    full_copy = (ROOT / "docs/backup.md").read_text().partition("## A full copy")[2].partition("\n## ")[0]
+    (upgrade,) = BLOCK.findall((ROOT / "docs/upgrading.md").read_text())
+    return [*routine, *BLOCK.findall(full_copy), upgrade, stop]
 
 
 def replay(machine: Machine, block: str, source: Path) -> None:
@@ -98,7 +106,7 @@ def assert_sum(machine: Machine, expected: int) -> None:
 def test_operations_guide_runs_as_the_service_user(subnet: Subnet, image: Path) -> None:
     machine = subnet.add(1, image)
     machine.run("install -d -o iotdb -m 700 /var/lib/iotdb")
-    blocks = BLOCK.findall((ROOT / "docs/operations.md").read_text())
+    blocks = operations_blocks()
     output = "\n".join(machine.run(f"cd /var/lib/iotdb\n{block}", user="iotdb") for block in blocks)
     assert len(blocks) >= 10
     assert output.count("has joined and received its data") == 1
