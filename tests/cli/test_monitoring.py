@@ -86,7 +86,7 @@ def check_expression(text: str, metrics: dict[str, set[str]]) -> None:
 def test_alert_rules_use_existing_metrics(metrics: dict[str, set[str]]) -> None:
     assert yaml.safe_load((ROOT / "deploy/prometheus.yml").read_text())["rule_files"] == ["alerts.yml"]
     (group,) = yaml.safe_load((ROOT / "deploy/alerts.yml").read_text())["groups"]
-    manual = (ROOT / "docs/monitoring.md").read_text()
+    manual = (ROOT / "docs/metrics.md").read_text()
     for rule in group["rules"]:
         assert rule.keys() == {"alert", "expr", "for", "labels", "annotations"}
         assert rule["annotations"].keys() == {"summary", "description"}
@@ -106,7 +106,7 @@ def test_the_manual_lists_all_metrics(families: list[Any]) -> None:
     reported = {
         f"{item.name}{'_total' * (item.type == 'counter')}" for item in families if item.name.startswith("iotdb_")
     }
-    listed = re.findall(r"^\| `(iotdb_\w+)", (ROOT / "docs/monitoring.md").read_text(), re.MULTILINE)
+    listed = re.findall(r"^\| `(iotdb_\w+)", (ROOT / "docs/metrics.md").read_text(), re.MULTILINE)
     assert sorted(listed) == sorted(reported)
 
 

@@ -113,7 +113,8 @@ def _metrics(installation: Installation) -> Iterator[tuple[str, Outcome]]:
     """Yield the metrics that the node serves, and those of its manual, which include the ones that need a cluster."""
     for name, kind in re.findall(r"(?m)^# TYPE (\w+) (\w+)", installation.target.http("GET", "/metrics")):
         yield f"metric {name}", Outcome(kind)
-    manual = installation.run("docs", "monitoring").stdout
+    # Releases before 0.9.0 have no page "metrics".
+    manual = installation.run("docs", "metrics").stdout or installation.run("docs", "monitoring").stdout
     for name, labels in re.findall(r"(?m)^\| `(\w+_\w+)`(?: `\{(.*?)\}`)?", manual):
         yield f"documented metric {name}", Outcome(f"labels({labels})")
 
