@@ -6,14 +6,19 @@ from pathlib import Path
 from typing import Any
 
 
+def _menu(section: str) -> dict[str, list[Any]]:
+    """Return the pages of a section of the index under its title, followed by its subsections."""
+    text, *subsections = section.split("\n### ")
+    title, _, links = text.partition("\n")
+    pages = [posixpath.normpath(f"docs/{page}") for page in re.findall(r"\]\((?!design/)([^)#]+)\)", links)]
+    return {title: [*pages, *map(_menu, subsections)]}
+
+
 def on_config(config: Any) -> None:
     root = Path(config.docs_dir)
     sections = (root / "docs/README.md").read_text(encoding="utf-8").split("\n## ")[1:]
     config.nav = [{"Overview": "README.md"}, {"Index": "docs/README.md"}]
-    for section in sections:
-        topic, _, links = section.partition("\n")
-        pages = re.findall(r"\]\((?!design/)([^)#]+)\)", links)
-        config.nav.append({topic: [posixpath.normpath(f"docs/{page}") for page in pages]})
+    config.nav += map(_menu, sections)
     config.nav.append({"Design": sorted(str(page.relative_to(root)) for page in root.glob("docs/design/*.md"))})
 
 

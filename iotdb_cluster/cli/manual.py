@@ -26,7 +26,9 @@ def _list_by_topic(index: str) -> str:
     lines = []
     for line in index.splitlines():
         if line.startswith("## "):
-            lines += ["", line.removeprefix("## ")]
+            lines += ["", line.removeprefix("## ").upper()]
+        elif line.startswith("### "):
+            lines += ["", line.removeprefix("### ")]
         elif entry := _INDEX_ENTRY.fullmatch(line):
             lines.append(f"  {entry['page']:22} {entry['title']}{entry['note']}")
     return "\n".join(lines).lstrip()

@@ -35,7 +35,7 @@ def test_a_guessed_name_leads_to_the_page_or_command() -> None:
 
 def test_the_list_has_every_page_and_starts_with_the_tutorial() -> None:
     listing = run_iotdb("docs").stdout
-    assert listing.startswith("Getting started\n  tutorial ")
+    assert listing.startswith("GUIDE\n\nGetting started\n  tutorial ")
     pages = {path.stem for path in (ROOT / "docs").glob("*.md")} - {"README"} | {"design/README"}
     assert sorted(re.findall(r"^  (\S+)", listing, re.MULTILINE)) == sorted(pages)
 

@@ -18,6 +18,7 @@ DOCUMENTS = [
 ]
 LINK = re.compile(r"\]\(([^)#\s]+)(?:#[^)]*)?\)")
 ANCHOR_LINK = re.compile(r"\]\(([^)#\s]*)#([^)\s]+)\)")
+NAMED_SECTION = re.compile(r'(docs/[\w/-]+\.md)(?:#([\w-]+)|, "?([A-Z](?:[\w ]|\.\d)+))')  # an anchor or a title
 CODE_BLOCK = re.compile(r"^ *```.*?^ *```", re.MULTILINE | re.DOTALL)
 HEADING = re.compile(r"^#{1,6} +(.+?) *$", re.MULTILINE)
 SCRIPT = re.compile(r"\bsbin/[\w.-]+\.sh\b")
@@ -94,6 +95,18 @@ def test_link_anchors_exist() -> None:
         for path in DOCUMENTS
         for target, anchor in ANCHOR_LINK.findall(path.read_text())
         if "://" not in target and anchor not in anchors_of((path.parent / (target or path.name)).read_text())
+    ]
+    assert not missing, "\n".join(missing)
+
+
+def test_sections_that_messages_name_exist() -> None:
+    sources = [*(ROOT / "iotdb_cluster").rglob("*.py"), *(ROOT / "iotdb_cluster").rglob("*.js"), *ROOT.glob("deploy/*")]
+    references = {reference for path in sources for reference in NAMED_SECTION.findall(path.read_text())}
+    assert len(references) > 20
+    missing = [
+        f"{page}: {anchor or title}"
+        for page, anchor, title in sorted(references)
+        if not anchors_of(f"# {anchor or title}") <= anchors_of((ROOT / page).read_text())
     ]
     assert not missing, "\n".join(missing)
 
