@@ -17,7 +17,7 @@ from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
 OVERDUE_MS = 2_000
-PAGE = Path(__file__).parents[2] / "docs/design/maintenance.md"
+MANUAL = Path(__file__).parents[2] / "docs/metrics.md"
 
 
 @pytest.fixture(autouse=True)
@@ -58,7 +58,7 @@ def test_each_blocked_job_is_named() -> None:
         jobs = trial.nodes[1].context.runner.jobs
         assert {"checkpoints", "compaction", "expiry", "cleanup", "scrubbing", "dropped_columns"} < jobs.keys()
         for name, job in jobs.items():
-            assert f"`{name}`" in PAGE.read_text().partition("## Jobs")[2]
+            assert f"`{name}`" in MANUAL.read_text().partition("## Maintenance jobs")[2]
             released = asyncio.Event()
             with patch.object(job, "run_round", released.wait):
                 assert f"job {name} is overdue: it has made no progress" in wait_for_problem(trial)
