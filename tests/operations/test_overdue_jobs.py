@@ -17,7 +17,7 @@ from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
 OVERDUE_MS = 2_000
-MANUAL = Path(__file__).parents[2] / "docs/monitoring.md"
+MANUAL = Path(__file__).parents[2] / "docs/metrics.md"
 
 
 @pytest.fixture(autouse=True)
