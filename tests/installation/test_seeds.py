@@ -16,7 +16,8 @@ pytestmark = pytest.mark.slow
 
 @pytest.mark.parametrize("preset", PRESETS)
 def test_a_short_seed_keeps_all_promises(preset: str) -> None:
-    outcome = simulate(draw_plan(2, rounds=1, preset=preset))
+    seed = 1 + list(PRESETS).index(preset)  # each has other forms
+    outcome = simulate(draw_plan(seed, rounds=1, preset=preset))
     assert not outcome.failure, outcome.report
     assert outcome.counts["readings"] > 20
 
