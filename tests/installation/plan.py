@@ -11,8 +11,10 @@ from iotdb_cluster.common.precision import PER_MS
 from tests.installation.interfaces import INTERFACES
 from tests.installation.presets import CHOICES, EDGE_SETTINGS, PRESETS
 from tests.installation.steps import STEPS
+from tests.installation.subjects import Subject
 
 ROUNDS = 4
+TOUR_PARTS = 4  # each has its own forms
 STEPS_PER_ROUND = (3, 5)
 SERIES_SEEDS = 300  # seeds 1 to 300 have all pairs of steps, and so have 301 to 600
 NEW_PAIR_FACTOR = 12  # makes a step more likely for each pair that it adds to its series
@@ -158,6 +160,26 @@ def draw_plan(
 ) -> Plan:
     plan = _series(seed - (seed - 1) % SERIES_SEEDS, rounds, nodes, preset, on_processes).plan(seed)
     return _with_upgrade(plan) if on_processes else plan
+
+
+def draw_tour(seed: int) -> list[Plan]:
+    """Return plans for a single node that have each possible step once, in as few rounds as their conflicts allow."""
+    rng = Random(f"tour:{seed}")
+    names = [name for name in sorted(STEPS) if STEPS[name].nodes_min == 1]
+    rng.shuffle(names)
+    names.sort(key=lambda name: sum(not STEPS[name].conflict(other) for other in STEPS.values()))
+    rounds: list[list[PlannedStep]] = []
+    for name in names:
+        fitting = [steps for steps in rounds if not any(STEPS[name].conflict(STEPS[each.name]) for each in steps)]
+        if not fitting:
+            rounds.append([])
+        min(fitting or rounds[-1:], key=len).append(PlannedStep(name, rng.randrange(1_000)))
+    rng.shuffle(rounds)
+
+    # A restore comes last, so that it has something to bring back.
+    rounds.sort(key=lambda steps: any(STEPS[each.name].changes & (Subject.TABLE | Subject.BACKUP) for each in steps))
+    plans = [draw_plan(seed + part, rounds=0, nodes=1) for part in range(TOUR_PARTS)]
+    return [replace(plan, rounds=tuple(map(tuple, rounds[part::TOUR_PARTS]))) for part, plan in enumerate(plans)]
 
 
 def _with_upgrade(plan: Plan) -> Plan:

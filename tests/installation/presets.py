@@ -73,8 +73,8 @@ PRESETS = {
         {"has_tiny_views": (True,), "center_nodes": (1,)},
     ),
     "definitions": Preset(
-        "rename_column rename_table widen replace_account grant_late mistype_rule send_new_field",
-        """add_and_drop_column change_defaults change_grant grant_visitor replace_views rotate_secrets update forge read
+        "rename_column rename_table widen replace_account grant_late grant_visitor mistype_rule send_new_field",
+        """add_and_drop_column change_defaults change_grant replace_views rotate_secrets update forge read
         crash merge""",
         {"center_nodes": (1,)},
     ),

@@ -8,7 +8,7 @@ from itertools import pairwise, permutations, product
 import pytest
 
 from tests.installation.pairs import Pairs
-from tests.installation.plan import SERIES_SEEDS, Plan, draw_plan, parse_rounds
+from tests.installation.plan import SERIES_SEEDS, Plan, draw_plan, draw_tour, parse_rounds
 from tests.installation.presets import PRESETS
 from tests.installation.reduction import reduce_failure
 from tests.installation.scenario import Outcome
@@ -31,6 +31,14 @@ def test_a_series_of_seeds_has_all_possible_pairs_and_no_others() -> None:
 def test_a_preset_draws_exactly_its_steps(preset: str) -> None:
     rounds = [steps for seed in range(1, 40) for steps in draw_plan(seed, preset=preset).rounds]
     assert {step.name for steps in rounds for step in steps} == set(PRESETS[preset].steps)
+
+
+def test_a_tour_has_each_step_of_a_single_node_once_and_no_conflicts() -> None:
+    rounds = [steps for plan in draw_tour(1) for steps in plan.rounds]
+    names = sorted(step.name for steps in rounds for step in steps)
+    assert names == sorted(name for name, step in STEPS.items() if step.nodes_min == 1)
+    pairs = [pair for steps in rounds for pair in permutations(steps, 2)]
+    assert not any(STEPS[one.name].conflict(STEPS[other.name]) for one, other in pairs)
 
 
 def test_printed_options_give_the_same_rounds() -> None:

@@ -6,12 +6,18 @@ import sys
 import pytest
 
 from bench.harness.processes import ROOT
-from tests.installation.plan import draw_plan
+from tests.installation.plan import TOUR_PARTS, draw_plan, draw_tour
 from tests.installation.presets import PRESETS
 from tests.installation.processes import run_on_processes
 from tests.installation.simulated import simulate
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("part", range(TOUR_PARTS))
+def test_a_tour_of_all_steps_keeps_all_promises(part: int) -> None:
+    outcome = simulate(draw_tour(1)[part])
+    assert not outcome.failure, outcome.report
 
 
 @pytest.mark.parametrize("preset", PRESETS)
