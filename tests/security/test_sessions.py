@@ -36,6 +36,12 @@ def recreate(target: Target, user: str, password: str = PASSWORD) -> None:
     target.run(f"DROP USER {user}", f"CREATE USER {user} '{password}'", f"GRANT ALL ON root.** TO USER {user}")
 
 
+def allow_tables(target: Target, user: str) -> None:
+    """Grant what even an empty write of line protocol needs."""
+    grant = {"sql": f"GRANT CREATE, INSERT ON DATABASE d TO USER {user}"}
+    assert target.http("POST", "/rest/table/v1/nonQuery", grant)[0] == 200
+
+
 @pytest.mark.parametrize(("path", "body", "success"), ROUTES)
 def test_an_open_http_connection_needs_the_current_password(target: Target, path: str, body: str, success: int) -> None:
     user = target.user()
@@ -44,10 +50,12 @@ def test_an_open_http_connection_needs_the_current_password(target: Target, path
         def statuses(*passwords: str) -> list[int]:
             return [web.call("POST", path, body, f"{user}:{password}")[0] for password in passwords]
 
+        allow_tables(target, user)
         assert statuses(PASSWORD) == [success]
         target.run(f"ALTER USER {user} SET PASSWORD 'second'")
         assert statuses(PASSWORD, "second") == [401, success]
         recreate(target, user, "third")
+        allow_tables(target, user)
         assert statuses("second", "third") == [401, success]
 
 
