@@ -193,16 +193,16 @@ def _failing_on_ignored_damage(simulation: Simulation) -> AbstractContextManager
 
 def _recording_unknown_layouts(*clusters: Machines) -> AbstractContextManager[object]:
     """Record the partitions whose layout a restore has not found. Its result only counts their points."""
-    run = FileInstallation.run
 
-    async def run_and_record(files: FileInstallation, *arguments: Any) -> None:
-        await run(files, *arguments)
-        unknown = [partition for partition, reason in files.reasons.items() if reason is InsertReason.UNKNOWN_BUCKETS]
-        for machines in clusters:
-            if any(node.settings is files._node.settings for node in machines.nodes.values()):
-                machines.unknown_layouts.update((files._source.id, partition) for partition in unknown)
+    class RecordingInstallation(FileInstallation):
+        async def run(self, *arguments: Any) -> None:
+            await super().run(*arguments)
+            unknown = [number for number, reason in self.reasons.items() if reason is InsertReason.UNKNOWN_BUCKETS]
+            for machines in clusters:
+                if any(node.built and node.context is self._node for node in machines.nodes.values()):
+                    machines.unknown_layouts.update((self._source.id, number) for number in unknown)
 
-    return patch.object(FileInstallation, "run", run_and_record)
+    return patch("iotdb_cluster.backup.restore.data.FileInstallation", RecordingInstallation)
 
 
 @contextmanager
