@@ -39,7 +39,7 @@ def recreate(target: Target, user: str, password: str = PASSWORD) -> None:
 def allow_tables(target: Target, user: str) -> None:
     """Grant what even an empty write of line protocol needs."""
     grant = {"sql": f"GRANT CREATE, INSERT ON DATABASE d TO USER {user}"}
-    assert target.http("POST", "/rest/table/v1/nonQuery", grant)[0] == 200
+    assert "SUCCESS" in target.http("POST", "/rest/table/v1/nonQuery", grant)
 
 
 @pytest.mark.parametrize(("path", "body", "success"), ROUTES)
