@@ -55,6 +55,16 @@ def sql(trial: Trial) -> SqlSession:
     return session
 
 
+@pytest.fixture(scope="module")
+def shared(trial: Trial) -> SqlSession:
+    """Return a session in a database whose table `m` no test changes."""
+    session = SqlSession(trial)
+    session("CREATE DATABASE shared")
+    session("USE shared")
+    fill(session)
+    return session
+
+
 def stored(sql: SqlSession, table: str = "m") -> list[Row]:
     return sql(f"SELECT time, k, t, n FROM {table} ORDER BY time, k")
 
@@ -171,14 +181,15 @@ def test_values_of_every_type_can_be_set_and_cleared(sql: SqlSession) -> None:
 )
 @pytest.mark.parametrize("writes", [("INSERT", "UPDATE", "INSERT"), ("UPDATE", "INSERT", "UPDATE")], ids="-".join)
 def test_update_and_insert_alternate_on_a_type_that_is_stored_as_another(
-    sql: SqlSession, kind: str, template: str, writes: tuple[str, ...]
+    shared: SqlSession, kind: str, template: str, writes: tuple[str, ...]
 ) -> None:
-    sql(f"CREATE TABLE one (v {kind})")
-    sql("INSERT INTO one(time) VALUES (1)")
+    shared("DROP TABLE IF EXISTS one")
+    shared(f"CREATE TABLE one (v {kind})")
+    shared("INSERT INTO one(time) VALUES (1)")
     for number, write in enumerate(writes, 1):
         value = template.format(number)
-        sql(f"INSERT INTO one VALUES (1, {value})" if write == "INSERT" else f"UPDATE one SET v = {value}")
-        assert sql(f"SELECT time FROM one WHERE v = {value}") == [(1,)]
+        shared(f"INSERT INTO one VALUES (1, {value})" if write == "INSERT" else f"UPDATE one SET v = {value}")
+        assert shared(f"SELECT time FROM one WHERE v = {value}") == [(1,)]
 
 
 @pytest.mark.parametrize(
@@ -197,9 +208,9 @@ def test_update_and_insert_alternate_on_a_type_that_is_stored_as_another(
         ("DELETE FROM m WHERE t", 701),
     ],
 )
-def test_invalid_statement_changes_nothing(trial: Trial, sql: SqlSession, statement: str, code: int) -> None:
-    assert sql.code(statement) == code
-    assert stored(sql) == ROWS
+def test_invalid_statement_changes_nothing(trial: Trial, shared: SqlSession, statement: str, code: int) -> None:
+    assert shared.code(statement) == code
+    assert stored(shared) == ROWS
     assert not findings(trial)
 
 
@@ -212,12 +223,12 @@ def test_invalid_statement_changes_nothing(trial: Trial, sql: SqlSession, statem
         ("DELETE FROM m WHERE t > 95 k", "expected one expression, not: t > 95 k"),
     ],
 )
-def test_syntax_error_quotes_only_the_statement(sql: SqlSession, statement: str, ending: str) -> None:
+def test_syntax_error_quotes_only_the_statement(shared: SqlSession, statement: str, ending: str) -> None:
     with pytest.raises(CallerError) as failure:
-        sql(statement)
+        shared(statement)
     assert failure.value.code == Status.SQL_PARSE_ERROR
     assert failure.value.message.endswith(ending)
-    assert stored(sql) == ROWS
+    assert stored(shared) == ROWS
 
 
 def test_delete_by_value_from_a_materialized_view_points_to_the_source(sql: SqlSession) -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from iotdb_cluster.cluster.serving import ComparedInserts
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
-from iotdb_cluster.coordinator.mqtt import kept_table
+from iotdb_cluster.coordinator.mqtt import kept_table, replay
 from iotdb_cluster.coordinator.write.compared_entries import ComparedEntries
 from tests.coordinator.mqtt.fleet import FORMATS, T0, TABLE_FORMATS, Fleet
 from tests.support.simulated_cluster import Trial
@@ -51,6 +51,7 @@ def test_each_cell_ends_with_its_last_acknowledged_value(trial: Trial, form: str
     fleet.grant(users[1])
     rng = Random(page_bytes)
     expected: dict[int, dict[str, Any]] = {}
+    fates = []
     for step in range(8):
         if step == 7:
             fleet.add_field("b")
@@ -61,9 +62,13 @@ def test_each_cell_ends_with_its_last_acknowledged_value(trial: Trial, form: str
             messages.append(fleet.message(*readings))
             for reading in readings:
                 expected.setdefault(reading["t"], {}).update(reading)
-        assert set(fleet.send(*messages, user=rng.choice(users))) <= {"stored", "kept"}
-    with patch.multiple(kept_table, PAGE_BYTES=page_bytes, PLANNED_TIMES_MAX=page_bytes // 1_000):
-        assert fleet.replay()[1] == 0
+        fates += fleet.send(*messages, user=rng.choice(users))
+    assert set(fates) <= {"stored", "kept"}
+    with (
+        patch.multiple(kept_table, PAGE_BYTES=page_bytes, PLANNED_TIMES_MAX=page_bytes // 1_000),
+        patch.object(replay, "WRITE_VALUES_MAX", page_bytes // 1_000),
+    ):
+        assert fleet.replay()[:2] == (fates.count("kept"), 0)
     assert fleet.rows() == [(row.get("a"), row.get("b")) for _, row in sorted(expected.items())]
 
 
@@ -107,13 +112,15 @@ def test_a_conflict_of_types_waits_for_a_wider_column(trial: Trial, form: str) -
 
 
 @pytest.mark.parametrize("form", TABLE_FORMATS)
-def test_a_replay_sets_only_empty_attributes(trial: Trial, form: str) -> None:
+@pytest.mark.parametrize("values_max", [1, 1_000])
+def test_a_replay_sets_only_empty_attributes(trial: Trial, form: str, values_max: int) -> None:
     fleet = Fleet(trial, form)
     assert fleet.publish({"a": 1.5, "fw": "old", "model": "x"}, {"t": 1, "a": 1.5, "model": "y"}) == ["kept"] * 2
     fleet.add_field("fw", "ATTRIBUTE")
     fleet.add_field("model", "ATTRIBUTE")
     fleet.sql(f"UPDATE {fleet.table} SET fw = 'new'")
-    assert fleet.replay() == (2, 0, 0)
+    with patch.object(replay, "WRITE_VALUES_MAX", values_max):
+        assert fleet.replay() == (2, 0, 0)
     assert fleet.rows("fw, model") == [("new", "y")] * 2
 
 
@@ -252,8 +259,10 @@ def test_a_superseded_value_can_be_read_until_it_is_discarded(trial: Trial, form
 
     service = fleet.sql.service
     options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": service.next_query_id()}
-    replay = service.handler.execute(fleet.sql.session, f"REPLAY MQTT MESSAGES FOR USER {fleet.name}", "any", **options)
-    (warning,) = trial.run(replay).header.warnings
+    replaying = service.handler.execute(
+        fleet.sql.session, f"REPLAY MQTT MESSAGES FOR USER {fleet.name}", "any", **options
+    )
+    (warning,) = trial.run(replaying).header.warnings
     query = f"{warning[warning.index('SELECT') :]} AND user_name = '{fleet.name}'"
     fleet.delete_rows()
     trial.restart_all()

@@ -1,0 +1,74 @@
+"""Nodes without consensus or storage, on which components can run thousands of steps with exact times."""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable
+from random import Random
+from types import SimpleNamespace
+from typing import Any
+
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.runtime.maintenance import MaintenanceRunner
+from iotdb_cluster.simulation.nodes import node_settings
+from iotdb_cluster.simulation.world import WALL_START_MS, Simulation
+
+
+async def sleep_ms(duration_ms: float) -> None:
+    await asyncio.sleep(duration_ms / 1000)
+
+
+def simulate(scenario: Coroutine[Any, Any, None]) -> None:
+    with Simulation(1) as simulation:
+        simulation.run(scenario, 10**8)
+
+
+class StubCluster:
+    """The common meta state and clock of some nodes. With a `rate` of 0, only `skipped_ms` advances the clock."""
+
+    def __init__(self, state: Any, rate: int = 1) -> None:
+        self.state = state
+        self.rate = rate
+        self.skipped_ms = 10**7
+        self.random = Random(1)
+        self.nodes: dict[int, StubNode] = {}
+
+    def monotonic_ms(self) -> int:
+        return self.skipped_ms + self.rate * round(1000 * asyncio.get_running_loop().time())
+
+    def wall_ms(self) -> int:
+        return WALL_START_MS + self.monotonic_ms()
+
+
+class StubNode:
+    """A stand-in for `NodeContext`, with its calls and workers. It replaces an earlier node with the same id."""
+
+    def __init__(self, cluster: StubCluster, number: int, **settings: Any) -> None:
+        cluster.nodes[number] = self.calls = self
+        self.id = number
+        self.registered = cluster.nodes
+        self.settings = node_settings("node1", **settings)
+        self.world = SimpleNamespace(clock=cluster, random=cluster.random, workers=self)
+        self.meta = SimpleNamespace(state=cluster.state, leads=number == 1, barrier=lambda _: sleep_ms(1))
+        self.tasks = SimpleNamespace(start=asyncio.create_task)
+        self.runner = MaintenanceRunner(cluster)
+        self.handlers: dict[str, Any] = {}
+
+    def deadline(self, timeout_ms: float = 5_000) -> Deadline:
+        return Deadline(self.world, timeout_ms)
+
+    write_deadline = patient_deadline = deadline
+    patience_ms = float
+
+    async def run(self, work: Callable[..., Any], *arguments: Any, **_: Any) -> Any:
+        return work(*arguments)
+
+    def serve(self, method: Any, handler: Any) -> None:
+        self.handlers[str(method)] = handler
+
+    async def call_each(self, nodes: Iterable[int], method: Any, request: Any, deadline: Deadline) -> list[Any]:
+        return await asyncio.gather(*(self.registered[node].handlers[str(method)](request, deadline) for node in nodes))
+
+    async def collect_responses(self, nodes: Iterable[int], *call: Any) -> dict[int, Any]:
+        return dict(zip(nodes, await self.call_each(nodes, *call), strict=True))
+
+    async def poll(self, nodes: Iterable[int], method: Any, timeout_ms: float) -> dict[int, Any]:
+        return await self.collect_responses(nodes, method, None, self.deadline(timeout_ms))
