@@ -224,7 +224,10 @@ class SelectiveRestore:
             rules, ttl_ms = relocate(dict(backup.ttl_rules)), backup.effective_ttl(source.ttl_ms)
             if ttl_ms is None and path not in rules:  # it may have inherited one
                 ttl_ms = backup.ttl_rules.of(source.path, source.path, None)
-        if ttl_ms is None and current.of(path, path, None) is not None:  # a rule above it must not delete its points
+            elif ttl_ms is None and (below_ms := backup.ttl_rules.below(source.path, source.path, None)) is not None:
+                rules[path + SUBTREE_SUFFIX] = below_ms  # the rule for `path` covers only the device at that path
+        would_expire = current.of(path, path, None) is not None or current.below(path, path, None) is not None
+        if ttl_ms is None and would_expire:  # a rule above it must not delete its points
             rules = {path: None, path + SUBTREE_SUFFIX: None} | rules
         for rule, current_ms in current:
             if f"{rule}.".startswith(f"{path}.") and current_ms not in (None, rules.get(rule)):
