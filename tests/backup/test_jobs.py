@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from iotdb_cluster.backup.capture import COPIES_MAX, COPY_IDLE_MS_MAX, Capturer
-from iotdb_cluster.backup.jobs import Job, JobRunner
+from iotdb_cluster.backup.jobs import JOBS_KEPT_MAX, Job, JobRunner
 from iotdb_cluster.cluster.config import NodeAddress, Settings
 from iotdb_cluster.cluster.replicas import Bandwidth
 from iotdb_cluster.cluster.slot_moves.file_copy import CopyServer, FileFetcher
@@ -42,11 +42,20 @@ def test_job_progress_reports_the_result_or_failure(error: Exception | None, fai
 
         async def work(job: Job) -> dict[str, Any]:
             job.begin_phase("works", 2, "things")
+            job.report_outage("refused")
+            job.note = "slowly"
+            await asyncio.sleep(0.05)
+            progress = jobs.progress()
+            assert (progress.seconds, progress.outage, progress.note) == (0.05, "refused", "slowly")
+            assert progress.arguments == {"directory": "/backup"}
+            job.outage = job.note = ""
             if error is not None:
                 raise error
+            job.done = 2
             return {"done": True}
 
-        jobs.start("backup", work)
+        await asyncio.sleep(1)
+        jobs.start("backup", work, directory="/backup")
         with pytest.raises(CallerError, match="a backup is already running on this node"):
             jobs.start("restore", work)
         await asyncio.sleep(0.1)
@@ -56,6 +65,26 @@ def test_job_progress_reports_the_result_or_failure(error: Exception | None, fai
         await jobs.close()
 
     run_virtual(main)
+
+
+def test_the_latest_jobs_are_found_by_number_even_if_they_were_cancelled_at_once() -> None:
+    async def main() -> None:
+        jobs = JobRunner(context_of(world_of(1)))
+        with pytest.raises(CallerError, match="no job has been started"):
+            jobs.progress()
+        with pytest.raises(CallerError, match="no job is running"):
+            await jobs.cancel()
+        started = []
+        for number in range(JOBS_KEPT_MAX + 1):
+            started.append(jobs.start(f"job {number}", lambda _: asyncio.Future()))
+            with pytest.raises(CallerError, match=f"a job {number} is already running"):
+                jobs.start("other", lambda _: asyncio.Future())
+            assert f"job {number} was cancelled" in (await jobs.cancel()).failure
+        assert all(jobs.progress(job.number).name == job.name for job in started[1:])
+        with pytest.raises(CallerError, match="is unknown"):
+            jobs.progress(started[0].number)
+
+    run_virtual(main, debug=False)
 
 
 class BackupSource(Capturer):
@@ -121,7 +150,7 @@ def test_idle_backup_copy_is_released_after_a_timeout() -> None:
         sweep.cancel()
         await asyncio.wait([sweep])
 
-    run_virtual(main, limit_s=3_600)
+    run_virtual(main, limit_s=3_600, debug=False)
 
 
 def test_idle_timeout_of_a_backup_copy_starts_when_it_is_ready() -> None:
@@ -134,7 +163,7 @@ def test_idle_timeout_of_a_backup_copy_starts_when_it_is_ready() -> None:
         sweep.cancel()
         await asyncio.wait([sweep])
 
-    run_virtual(main, limit_s=3_600)
+    run_virtual(main, limit_s=3_600, debug=False)
 
 
 def test_backup_copy_limit_includes_copies_still_being_created() -> None:
@@ -146,6 +175,8 @@ def test_backup_copy_limit_includes_copies_still_being_created() -> None:
         assert all(outcome.code == Status.WRITE_PROCESS_REJECT for outcome in refused)
         backup.copies.close()
         assert backup.released == COPIES_MAX
+        outcomes = await asyncio.gather(*(backup.open() for _ in range(COPIES_MAX + 1)), return_exceptions=True)
+        assert sum(isinstance(outcome, CallerError) for outcome in outcomes) == 1
 
     run_virtual(main)
 

@@ -1,0 +1,59 @@
+"""A full copy is durable, and its reader reports the damage of any file unless a spare replaces it."""
+
+import errno
+from contextlib import nullcontext
+from itertools import product
+from unittest.mock import patch
+
+import pytest
+
+from iotdb_cluster.backup import capture, full_copy
+from iotdb_cluster.backup.jobs import Job
+from iotdb_cluster.common.errors import CallerError, CorruptData
+from tests.backup.scenario import Fleet
+from tests.support.simulated_backups import files_below, run_job
+
+
+def is_refused(path: str, *, has_spares: bool, is_salvage: bool) -> bool:
+    if path in ("/backup/backup.json", "/backup/meta"):
+        return not (has_spares and is_salvage)
+    # Without a checksum of the list, an unreadable file of the checkpoint may be a schema with a corrupt name.
+    return not (has_spares or is_salvage or "/units/" in path or "/schema-" in path)
+
+
+@patch.multiple(capture, PIECE_BYTES=200, SNAPSHOT_PIECE_BYTES=90)
+@patch.object(full_copy, "PIECE_BYTES", 150)
+def test_each_damaged_file_is_refused_reported_or_replaced_by_its_spare() -> None:
+    with Fleet() as fleet:
+        fleet.write([0])
+        result = run_job(fleet, "backup", directory="/backup/")["result"]
+        fleet.restart_all()
+        disk, world = fleet.disk(1), fleet.nodes[1].context.world
+        files = dict(files_below(disk, "/backup"))
+        size = sum(len(data) for path, data in files.items() if not path.endswith((".json", ".spare")))
+        assert result == {"directory": "/backup", "groups": 1, "bytes": size}
+        fingerprint = full_copy.FullCopy(world, "/backup").fingerprint
+
+        for has_spares in (True, False):
+            for path, damage, is_salvage in product(files, ["lost", "reversed", "bad sector"], [False, True]):
+                if damage == "lost":
+                    disk.remove(path)
+                elif damage == "reversed" or path.endswith(".json"):
+                    fleet.put_files({path: files[path][::-1]})
+                else:
+                    disk.fault = lambda call, name, bad=path: errno.EIO if (call, name) == ("read", bad) else None
+                advice = "try --salvage" if has_spares else "use another|--repository" if is_salvage else "--"
+                refusal = pytest.raises((CallerError, CorruptData), match=advice)
+                with refusal if is_refused(path, has_spares=has_spares, is_salvage=is_salvage) else nullcontext():
+                    archive = full_copy.FullCopy(world, "/backup", is_salvage)
+                    fleet.run(archive.check(archive.index.files(), Job(1, "restore", 0)))
+                    reasons = [*archive.damage.files.values(), *archive.damage.manifests.values()]
+                    assert len(reasons) == ("/units/" in path or "/schema-" in path)
+                    assert all(path in reason for reason in reasons)
+                    may_hide = is_salvage and not has_spares and damage == "lost" and "/units/" not in path
+                    assert (archive.fingerprint, archive.damage.may_hide_schemas) == (fingerprint, may_hide)
+                disk.fault = None
+                fleet.put_files({path: files[path]})
+            for path in [path for path in files if path.endswith(".spare")]:
+                disk.remove(path)
+                del files[path]
