@@ -2,6 +2,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from iotdb_cluster.simulation.world import Simulation
+from tests.coordinator.views.lone_node import LoneNode, dumped_catalog
 from tests.coordinator.views.support import WEEK, create_meters
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -16,3 +18,10 @@ def trial() -> Iterator[Trial]:
 @pytest.fixture
 def sql(trial: Trial) -> SqlSession:
     return create_meters(trial)
+
+
+@pytest.fixture
+def node() -> Iterator[LoneNode]:
+    dumped_catalog()  # it needs a simulation of its own
+    with Simulation(1) as simulation:
+        yield LoneNode(simulation)

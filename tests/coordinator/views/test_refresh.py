@@ -268,3 +268,17 @@ def test_fill_gets_past_many_failing_windows(trial: Trial, sql: SqlSession, monk
     sql(CREATE_HOURLY.replace("avg(kw)", "6 / CAST(max(kw) AS INT32)"))
     trial.until(lambda: metric(trial, "written_rows_total") > 0)
     assert stored(sql) == [(3 * HOUR, "a", 6)]
+
+
+@pytest.mark.parametrize("aggregate", ["avg(kw)", "sum(counter_diff(kw))"])
+def test_refresh_without_changes_logs_nothing(trial: Trial, sql: SqlSession, aggregate: str) -> None:
+    def states_after_refresh() -> list[object]:
+        sql("REFRESH MATERIALIZED VIEW hourly")
+        return [trial.state().tables.dump(), *(machine.data.dump_state() for machine in trial.machines(1).values())]
+
+    insert(sql, [(0, "a", 1), (HOUR, "a", 2)])
+    sql(CREATE_HOURLY.replace("avg(kw)", aggregate))
+    sql(f"ALTER MATERIALIZED VIEW hourly FREEZE BEFORE {HOUR}")
+    earlier = states_after_refresh()
+    insert(sql, [(1, "a", 3)])
+    assert earlier != states_after_refresh() == states_after_refresh()
