@@ -70,7 +70,7 @@ class TableBacklog:
         self._compared_attributes = TableChanges()  # taken from `_attributes`, and claimed until the comparison ends
         self._attribute_slices = SliceQueue()  # what remains of that comparison
         self._attributes_began_ms = 0.0  # its start; this and the other times are monotonic
-        self._attributes_due_ms = 0.0  # the earliest start of the next one
+        self._attributes_due_ms = 0.0  # the earliest start of the next one, unless a statement waits for it
         self._early_attributes_ms = 0.0  # the same while rows remain to be compared
         self._were_attributes_equal = True  # in all slices of the latest comparison
         self._may_have_new_devices = False  # rows were written since a comparison found unequal attributes
@@ -110,7 +110,7 @@ class TableBacklog:
         if written or changes.history or (self._may_have_new_devices and is_due):  # a device's first rows
             self._attributes |= _UNKNOWN_ATTRIBUTES
         if is_awaited:
-            self.retry_ms = self._attributes_due_ms = 0.0
+            self.retry_ms = 0.0
 
     def outstanding(self) -> TableChanges:
         """Return the changes that have to stay claimed."""
@@ -148,7 +148,12 @@ class TableBacklog:
             return self._declare
         if self._overwrites:  # any other comparison would report these values as kept
             return self._overwrites.step
-        due_ms = self._early_attributes_ms if self._has_rows_to_compare else self._attributes_due_ms
+        if self._has_rows_to_compare:
+            due_ms = self._early_attributes_ms
+        elif self._link_progress.is_awaited_after(self.progress.complete_round):
+            due_ms = now_ms
+        else:
+            due_ms = self._attributes_due_ms
         if self._has_attributes_to_compare and (self._attribute_slices or now_ms >= due_ms):
             return self._compare_attributes
         steps: list[Callable[[], Awaitable[Compared | None]]] = []
