@@ -8,12 +8,15 @@ import pytest
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.links import (
     comparison,
+    listings,
     site_tables,
 )
-from iotdb_cluster.data.link_tracking import NO_CHANGES
+from iotdb_cluster.data.link_tracking import NO_CHANGES, TableChanges
 from iotdb_cluster.links import messages
 from iotdb_cluster.links.messages import Announce, Append, Appended, Compare, Reason, Refusal, Repair
+from iotdb_cluster.meta import commands
 from iotdb_cluster.runtime.channels import ChannelError
+from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.errors import semantic_error
 from tests.coordinator.links.memory_link import MODEL, MemoryLink
 from tests.coordinator.links.memory_nodes import covers
@@ -113,6 +116,34 @@ def test_a_failing_table_rests_and_shows_lasting_errors(
         link.assert_equal()
 
 
+@pytest.mark.parametrize("remedy", ["flush", "alter"])
+def test_a_statement_ends_the_rest_of_a_stopped_table(link: MemoryLink, remedy: str) -> None:
+    link.insert([1])
+    link.respond_to(Compare, Refusal(Reason.TABLE, "conflict"))
+    link.start()
+    assert link.flush().error == "the table 'meters' is stopped: conflict"
+    assert (link.show()["state"], link.show()["complete_until"]) == ("FAILING", None)
+    assert "meters: conflict" in link.show(listings.sites_result)["error"]
+    if remedy == "flush":
+        link.flush()
+    else:
+        link.edge.apply(commands.ChangeTables.of(changes.AddColumns("plant", table="meters", columns=(MODEL,))))
+    link.wait(0.5)
+    assert not link.differences()
+    assert link.simulation.now_ms < 1_000
+
+
+def test_every_fourth_step_goes_to_deletes_or_history(current: MemoryLink, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(comparison, "PARTITIONS_MAX", 1)
+    current.insert(range(1_000, 4_000, 100))
+    current.assert_equal()
+    history, changed, deleted = (((low, low + 999),) for low in (1_000, 2_000, 3_000))
+    current.edge.group.pending[current.table().id] = TableChanges(history, changed, deleted)
+    current.restart_sender()
+    current.flush()
+    assert "".join(" hcd"[item.piece.low // 1_000] for item in current.sent(Compare)).startswith("cccdccchcccd")
+
+
 def test_attributes_are_compared_only_after_changes_and_take_a_tenth_of_the_time(link: MemoryLink) -> None:
     link.create("pumps", MODEL)
     link.insert([0], name="pumps")
@@ -130,6 +161,19 @@ def test_attributes_are_compared_only_after_changes_and_take_a_tenth_of_the_time
     link.assert_equal()
     assert link.simulation.now_ms < 62_000
     assert link.jobs.statuses()[0].tables[1].sent_rows == 2
+
+
+def test_attributes_do_not_wait_for_a_long_history(link: MemoryLink, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(comparison, "PARTITIONS_MAX", 1)
+    link.create("pumps", MODEL)
+    link.insert(range(0, 4_000, 100), name="pumps")
+    link.set_model("pumps", "a", b"x")
+    link.round_trip_ms = 1_000
+    link.start()
+    link.wait(70)
+    assert link.differences("pumps")
+    assert not link.differences("pumps", True)
+    assert sum(item.piece.of_attributes for item in link.sent(Compare)) == 2
 
 
 def test_a_flush_skips_the_pause_between_comparisons_of_attributes(link: MemoryLink) -> None:

@@ -1,5 +1,6 @@
 """How comparisons cut and size their slices, and which values they may overwrite."""
 
+import random
 from itertools import product
 
 import pytest
@@ -28,6 +29,33 @@ def test_small_slices_double_in_length(
     assert all((item.piece.high + 1) % 100 == 0 for item in link.sent(Compare))
     size = sum(item.size for item in link.exchanges if isinstance(item.request, Compare | Repair))
     assert (link.show()["sent_rows"], link.show()["sent_bytes"]) == (sum(rows), size)
+
+
+@pytest.mark.parametrize(("length", "slices"), [(1, 1), (100, 1), (101, 3)])
+def test_ranges_of_up_to_a_partition_share_a_slice(current: MemoryLink, length: int, slices: int) -> None:
+    current.insert([*range(1_000, 1_000 + length), *range(2_000, 2_000 + length)])
+    current.lose_buffer()
+    current.flush()
+    assert len(current.sent(Compare)) == slices
+    current.assert_equal()
+
+
+def test_large_slices_are_divided_and_only_different_cells_are_sent(link: MemoryLink) -> None:
+    rng = random.Random(1)
+    rows = {key: {"kw": rng.randbytes(150).hex().encode()} for key in product("abcdefgh", range(100))}
+    link.edge.store.put(link.table().id, rows)
+    link.round_trip_ms = 6_000  # keeps the target at 8 KiB
+    link.start(interval_ms=60_000, max_rate=1_500)
+    link.wait(400)
+    sizes = [len(request.rows) for request in link.sent(Repair)]
+    assert max(sizes) <= 32 * 1024
+    assert len(sizes) <= 16
+    assert len(link.sent(Compare)) == 1  # the center had no rows
+    assert not link.differences()
+    link.exchanges.clear()
+    del link.rows(link.center)["a", 50]
+    assert link.verify() == (800, 1, 0, 0)
+    assert sum(len(request.rows) for request in link.sent(Repair)) < sum(sizes) / 4
 
 
 def test_a_row_that_fits_no_slice_stops_its_table(current: MemoryLink, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -61,6 +61,19 @@ def test_a_bad_response_is_shown_and_loses_nothing(
     assert link.simulation.now_ms < 3_000
 
 
+@pytest.mark.parametrize("is_lasting", [False, True])
+def test_attempts_to_connect_slow_down_and_fail_statements(link: MemoryLink, is_lasting: bool) -> None:
+    link.start()
+    for _ in range(2):  # progress restarts the count
+        link.intercept = lambda _: ChannelError("cut", is_lasting=is_lasting)
+        assert link.flush().error == "cut"
+        assert len(link.exchanges) == (1 if is_lasting else 3)
+        link.wait(130)
+        assert set(link.pauses_s(object)[-2:]) <= ({60} if is_lasting else {2, 3})
+        link.intercept = lambda _: None
+        link.assert_equal()
+
+
 def test_a_request_is_repeated_eight_times_before_the_sender_starts_again(current: MemoryLink) -> None:
     for cuts in (8, 9):
         current.insert([cuts], b"2")
@@ -157,3 +170,12 @@ def test_requests_shrink_without_a_new_sender(current: MemoryLink, error: Except
     current.wait(25)
     assert not current.differences() | current.differences("pumps")
     assert current.sent(Declare) == []
+
+
+def test_the_rate_limit_includes_the_overhead_of_requests(link: MemoryLink) -> None:
+    link.insert(range(5))
+    link.start(max_rate=1_000)
+    link.flush()
+    *earlier, last = link.exchanges
+    assert last.sent_ms == pytest.approx(sum(item.size + 600 for item in earlier), abs=20)
+    assert link.jobs.statuses()[0].sent_bytes == sum(item.size for item in link.exchanges)

@@ -6,10 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.link_records import Site, SiteReport
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.coordinator.links import listings, site_tables
 from iotdb_cluster.links import messages
-from iotdb_cluster.links.messages import Append, Appended, Declare, Hello, Reason, Refusal
+from iotdb_cluster.links.messages import Append, Appended, Bundle, Compare, Declare, Hello, Reason, Refusal
+from iotdb_cluster.links.slices import Slice
 from iotdb_cluster.meta import commands
 from iotdb_cluster.runtime.channels import ChannelError
 from iotdb_cluster.tables import changes
@@ -122,6 +124,18 @@ def test_a_new_connection_waits_for_writes_with_unknown_outcomes(
     assert respond(link, next_hello(link)).settle_ms == 0
 
 
+def test_a_slow_center_does_only_a_part_of_the_work(link: MemoryLink, append: Append) -> None:
+    compare = Compare(append.token, append.batches[0].table, Slice(0, 9), messages.Grid(1, 1, 0, 9), bytes(8))
+    equal = messages.Checksums(None)
+    link.center.store.delay_ms = 1_100
+    tasks = [link.simulation.spawn(response_to(link, compare)) for _ in range(3)]
+    link.wait(2)
+    assert [task.result() for task in tasks] == [equal, equal, Refusal(Reason.BUSY)]
+    assert respond(link, Bundle(append.token, (replace(compare, token="ignored"),) * 3)).responses == (equal, equal)
+    link.center.store.delay_ms = 5_001
+    assert [type(outcome) for outcome in respond(link, link.sent(Declare)[0]).tables] == [messages.Declared, Refusal]
+
+
 @pytest.mark.parametrize(
     ("lead_ms", "keeps_future", "horizon_ms"),
     [(-HOUR_MS, False, 0), (HOUR_MS, False, HOUR_MS), (2 * DAY_MS, False, DAY_MS), (0, True, 3 * DAY_MS + 1)],
@@ -136,3 +150,37 @@ def test_a_break_protects_the_past_of_both_clocks(
     assert link.show(listings.sites_result)["horizon"] is None
     (declared,) = respond(link, Declare(append.token, (declaration,), now_ms + lead_ms)).tables
     assert declared.horizon == link.show(listings.sites_result)["horizon"] == now_ms + horizon_ms
+
+
+def test_reports_are_shown_at_once_and_recorded_rarely(link: MemoryLink, append: Append) -> None:
+    for step_ms, until_ms, problems, is_recorded in [
+        (60_000, 1, (), True),
+        (0, 2, (), False),
+        (59_999, 3, (), False),
+        (1, 4, (), True),
+        (4_999, 5, ("a",), False),
+        (1, 6, ("a",), True),
+        (1, None, ("a",), True),
+        (1, None, ("b",), False),
+        (-2, 7, ("a",), True),
+    ]:
+        link.center.clock.jump(step_ms)
+        report = SiteReport(1_000, until_ms, problems)
+        assert respond(link, Append(append.token, (), report)).now_ms == link.center.clock.wall_ms()
+        assert link.receiver.contacts()[0].report == report
+        assert (link.site.report == report) == is_recorded
+    link.center.clock.jump(1)
+    link.center.apply(commands.RecordSiteContact("north", append.token, link.center.clock.wall_ms(), SiteReport()))
+    respond(link, Append(append.token, (), None))
+    assert link.receiver.contacts()[0].report == SiteReport()  # another node has recorded a later one
+
+
+def test_a_site_that_is_created_again_counts_from_zero(current: MemoryLink) -> None:
+    current.center.apply(commands.DropSite("north", False))
+    current.center.apply(commands.CreateSite(Site("north", "gateway", "plant", created_ms=1), False))
+    assert current.receiver.contacts() == []
+    current.restart_sender()
+    current.insert([30])
+    current.flush()
+    status = current.show(listings.sites_result)
+    assert (status["received_rows"], status["received_bytes"]) == (1, sum(item.size for item in current.exchanges[1:]))
