@@ -53,9 +53,19 @@ def inherits_readings(old: Rollup, new: Rollup, new_source: Table | None) -> boo
     is_trusted = new.owner in (None, old.owner)
     if old.source_id == new.source_id:
         return is_trusted or (new_source is not None and new_source.view is None)
-    columns = {*old.source_columns, *new.source_columns}
-    is_unambiguous = len(columns) == len({name for name, _ in columns}) == len({number for _, number in columns})
-    return is_unambiguous and is_trusted
+    namings = (old.source_columns, old.renamed_columns or old.source_columns)
+    return is_trusted and any(_is_unambiguous({*columns, *new.source_columns}) for columns in namings)
+
+
+def _is_unambiguous(columns: set[tuple[str, int]]) -> bool:
+    return len(columns) == len({name for name, _ in columns}) == len({number for _, number in columns})
+
+
+def with_latest_names(rollup: Rollup, source: Table) -> Rollup:
+    """Return a definition that records the names which the columns of its query now have in the source."""
+    names = {column.id: column.name for column in source.columns}
+    columns = tuple((names.get(number, name), number) for name, number in rollup.source_columns)
+    return structs.replace(rollup, renamed_columns=UNSET if columns == rollup.source_columns else columns)
 
 
 def record_state(rollup: Rollup, change: changes.RollupStateChange) -> Rollup:

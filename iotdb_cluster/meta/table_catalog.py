@@ -395,6 +395,8 @@ class TableCatalog:
         self._remove(old.database, old.name)
         if new is not None:
             self._store(new)
+            if isinstance(change, changes.RenameColumn):
+                self._record_renamed_source(new)
         for field in change.view_fields if isinstance(change, changes.SetColumnType) else ():
             if (view := self.by_id(field.database, field.table_id)) is not None:
                 self._store(with_wider_fields(view, {field.column_id: field.type}))
@@ -403,6 +405,12 @@ class TableCatalog:
                 return [old, readings], None
             self._store(structs.replace(readings, name=new.name + READINGS_SUFFIX))
         return [old], new
+
+    def _record_renamed_source(self, source: Table) -> None:
+        """Tell the views that keep readings of a table its new names. No view keeps any before cluster level 11."""
+        for view in self.materialized_views():
+            if view.rollup and view.rollup.source_id == source.id and self.readings_of(view) is not None:
+                self._store(structs.replace(view, rollup=rollups.with_latest_names(view.rollup, source)))
 
     def _alter_table(self, table: Table, change: changes.TableChange) -> Table:
         match change:

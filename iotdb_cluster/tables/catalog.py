@@ -112,6 +112,8 @@ class Rollup(msgspec.Struct, frozen=True):
     * `max_age` is that of the query's HOLD, if it has one. Since level 10.
     * `stalled` are the windows with a row that ignores changes, because a counter's previous reading is lost. It is
       unset if there are none. Since level 11.
+    * `renamed_columns` are the `source_columns` with their latest names, if the source has renamed any while the view
+      kept readings. They identify a restored source. Since level 11.
     """
 
     query: str
@@ -129,6 +131,7 @@ class Rollup(msgspec.Struct, frozen=True):
     suspect: Intervals | msgspec.UnsetType = msgspec.UNSET
     max_age: int | msgspec.UnsetType = msgspec.UNSET
     stalled: Intervals | msgspec.UnsetType = msgspec.UNSET
+    renamed_columns: tuple[tuple[str, int], ...] | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def lookback(self) -> int:

@@ -285,6 +285,31 @@ def test_new_source_inherits_only_readings_of_the_same_columns_and_owner(
     trial.until(lambda: len(trial.state().databases(hidden=True)) == 5)  # three tables, the view and its readings
 
 
+@pytest.mark.parametrize("backed_up_name", ["kwh", "energy"])
+def test_restored_source_inherits_the_readings_of_a_renamed_column(
+    trial: Trial, sql: SqlSession, backed_up_name: str
+) -> None:
+    create = "CREATE OR REPLACE MATERIALIZED VIEW hourly AS SELECT date_bin(1h, time), sum(counter_diff({})) AS e"
+    create += " FROM heaters GROUP BY 1"
+    sql("CREATE TABLE heaters (meter TAG, kwh DOUBLE)")
+    sql(f"INSERT INTO heaters VALUES (0, 'a', 110), ({WEEK}, 'a', 120)")
+    sql(create.format("kwh"))
+    sql(f"ALTER MATERIALIZED VIEW hourly FREEZE BEFORE {HOUR}")
+    sql(f"DELETE FROM heaters WHERE time < {HOUR}")
+    rename = "ALTER TABLE heaters RENAME COLUMN IF EXISTS kwh TO energy"
+    if backed_up_name == "energy":
+        sql(rename)
+    assert not run_job(trial, "backup", repository="/backup")["failure"]
+    sql(rename)
+    sql("DROP TABLE heaters")
+    trial.restart_all()
+    sql = SqlSession(trial)
+
+    assert not run_job(trial, "restore", repository="/backup", database="plant", table="heaters")["failure"]
+    assert "forgets" not in str(sql.warnings(create.format(backed_up_name)))
+    assert refreshed(sql)[-1] == (WEEK, 10)
+
+
 def test_new_owner_does_not_inherit_readings_of_the_tree(trial: Trial, sql: SqlSession) -> None:
     SqlSession(trial, tables=False)("INSERT INTO root.grid.a (time, kw) VALUES (0, 1.5)")
     sql("CREATE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.grid.**")
