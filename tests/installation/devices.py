@@ -12,7 +12,6 @@ from tests.installation.model import DOORS, FIELDS, TEMPS, Row
 
 PAUSE_S_MAX = 1.0  # at the start of a round; it grows, so that a long wait costs few writes
 PAUSE_GROWTH = 1.4
-LATE_SHARE = 0.4
 HABIT_SHARE = 0.3  # of the readings, for each habit of the firmware
 
 
@@ -24,17 +23,17 @@ class Device:
         self._unit = unit
         self._firmware = installation.forms.firmware[unit]
 
-    async def run(self, rng: Random, stop: asyncio.Event) -> None:
+    async def run(self, rng: Random, stop: asyncio.Event, late_share: float) -> None:
         installation = self._installation
         writable_from = installation.round.writable_from
-        sent = [row for row in installation.rows if row.unit == self._unit and row.time >= writable_from]
+        sent = [row for row in installation.rows if late_share and row.unit == self._unit and row.time >= writable_from]
         pause_s = PAUSE_S_MAX
         while not stop.is_set():
             with suppress(TimeoutError):
                 async with asyncio.timeout(rng.uniform(0, pause_s)):
                     await stop.wait()
             pause_s *= PAUSE_GROWTH
-            is_late = rng.random() < LATE_SHARE
+            is_late = rng.random() < late_share
             readings = (self._draw_reading(rng, sent, is_late=is_late) for _ in range(rng.randint(1, 3)))
             rows = list({row.key: row for row in readings}.values())
             resends = await installation.deliver(rows, self._unit, INTERFACES[self._unit], self._firmware)

@@ -30,6 +30,8 @@ from tests.installation.wire import RequestFailed
 START_DELAYS_S = (0.05, 0.3, 2.0)
 APPROVAL_S = 1.5  # between two looks of the center's administrator for held deletes
 LIMIT_MS = 40 * 60_000  # of a run; after that, rows would expire by themselves
+# A late row makes views and the link visit its time again, which can repair a fault. So some rounds have none.
+LATE_SHARES = (0.0, 0.0, 0.4, 0.4, 0.6)
 LEAD_S = 0.5  # for which devices write before the first step of a round
 
 
@@ -113,8 +115,10 @@ class Scenario:
             await asyncio.gather(*map(self._run_step, steps))
             stop.set()
 
+        round_seed = f"{self._plan.seed}:{steps[:1]}"
+        late_share = Random(f"late:{round_seed}").choice(LATE_SHARES)
         writers = [
-            device.run(Random(f"{unit}:{self._plan.seed}:{steps[:1]}"), stop) for unit, device in self._devices.items()
+            device.run(Random(f"{unit}:{round_seed}"), stop, late_share) for unit, device in self._devices.items()
         ]
         await asyncio.gather(run_steps(), *writers)
         await repair_and_replay(self._installation)

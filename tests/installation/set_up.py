@@ -107,7 +107,7 @@ async def set_up_edge(installation: Installation, rng: Random) -> None:
     await _create_view(installation, rng, "hourly", HOURLY_VIEW)
     await _create_view(installation, rng, "daily", installation.forms.daily_view)
     # Real processes begin with the previous release, whose views keep no readings of counters.
-    await create_drawn_view(installation, rng, has_counter=rng.random() < 0.6 and edge.cluster.machines is not None)
+    await create_drawn_view(installation, rng, has_counter=rng.random() < 0.8 and edge.cluster.machines is not None)
 
     await define_rule(installation)
     await accounts.create_devices()

@@ -14,6 +14,7 @@ from tests.installation.queries import Condition, draw_condition, draw_range, dr
 from tests.installation.readers import check_changing_rows
 from tests.installation.steps.registry import step
 from tests.installation.subjects import Subject
+from tests.installation.times import HOURS
 
 CORRECTING = Subject.TABLE | Subject.TTL | Subject.CUSTOMER | Subject.OVERWRITES
 
@@ -114,8 +115,12 @@ async def _load(installation: Installation, rng: Random, rows: list[Row]) -> Non
 
 @step(2, needs=Subject.TABLE)
 async def backfill(installation: Installation, rng: Random) -> None:
+    """Load a few or many late rows, of all times or of one hour."""
     units = rng.choices(list(installation.sites), k=rng.choice((5, 150)))
-    await _load(installation, rng, [installation.late_row(rng, unit) for unit in units])
+    rows = [installation.late_row(rng, unit) for unit in units]
+    if rng.random() < 0.5:
+        rows = [row for row in rows if HOURS.start(row.time) == HOURS.start(rows[0].time)]
+    await _load(installation, rng, rows)
 
 
 @step(changes=Subject.OVERWRITES, needs=Subject.TABLE | Subject.TTL)

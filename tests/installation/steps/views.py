@@ -10,6 +10,7 @@ from tests.installation.model import Correction
 from tests.installation.queries import Condition, of_unit
 from tests.installation.set_up import create_drawn_view, define_saved_query, define_view
 from tests.installation.steps.registry import step
+from tests.installation.steps.rows import backfill
 from tests.installation.subjects import Subject
 from tests.installation.times import FILLED_BEFORE, HOUR, cutoff_before
 
@@ -48,8 +49,9 @@ async def purge(installation: Installation, rng: Random) -> None:
 
 @step(changes=Subject.TTL, needs=Subject.TABLE)
 async def mistype_ttl(installation: Installation, rng: Random) -> None:
-    """Hide the oldest hour, and bring it back within the grace period."""
+    """Hide the oldest hour, and bring it back within the grace period. Loads and refreshes go on meanwhile."""
     await installation.keep_from(rng, installation.defined.oldest_hour + HOUR)
+    await backfill(installation, rng)
     await asyncio.sleep(rng.uniform(0, 15))
     await installation.keep_from(rng, installation.defined.oldest_hour)
 
@@ -79,4 +81,4 @@ async def redraw_view(installation: Installation, rng: Random) -> None:
     if len(drawn := [name for name in views if name.startswith("drawn")]) == DRAWN_VIEWS_MAX:
         del views[name := rng.choice(drawn)]
         await installation.alter(rng, f"DROP MATERIALIZED VIEW IF EXISTS cold.{name}")
-    await create_drawn_view(installation, rng, has_counter=rng.random() < 0.4)
+    await create_drawn_view(installation, rng, has_counter=rng.random() < 0.25)
