@@ -52,7 +52,9 @@ async def mistype_ttl(installation: Installation, rng: Random) -> None:
     """Hide the oldest hour, and bring it back within the grace period. Loads and refreshes go on meanwhile."""
     await installation.keep_from(rng, installation.defined.oldest_hour + HOUR)
     await backfill(installation, rng)
-    await asyncio.sleep(rng.uniform(0, 15))
+    await asyncio.sleep(rng.uniform(0, 8))
+    for name in installation.defined.views:  # a busy view would wait for longer than this step lasts
+        await installation.alter(rng, f"REFRESH MATERIALIZED VIEW cold.{name}")
     await installation.keep_from(rng, installation.defined.oldest_hour)
 
 
