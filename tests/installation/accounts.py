@@ -16,6 +16,8 @@ def _clause(privileges: Sequence[str], scope: str, condition: str) -> str:
 
 
 class Accounts:
+    """The administrator's statements on accounts. An instance must not outlive a restore, which replaces the model."""
+
     def __init__(self, installation: Installation) -> None:
         self._installation = installation
         self._edge = installation.edge

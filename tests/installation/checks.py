@@ -104,7 +104,7 @@ async def check_archive(installation: Installation) -> None:
 async def check_doctor(installation: Installation, sessions: Sessions) -> None:
     """Check that `doctor` reports no damage that did not happen, and that all problems without a cause end."""
     justified = [TEST_MACHINE]
-    has_bad_input = installation.counts["forged"] or installation.forms.json.odd_record is not None
+    has_bad_input = installation.counts["bad_requests"] or installation.forms.json.odd_record is not None
     if installation.edge.refusals.begun or installation.at_center.has_lost or has_bad_input:
         justified.append(REJECTIONS)
     if installation.at_center.has_lost or installation.at_center.has_view_break or installation.at_center.own_rows:

@@ -12,12 +12,8 @@ from tests.installation.times import DAY, MINUTE
 from tests.installation.views import ViewForm, draw_daily_view
 
 STAFF = {"engineer": ("SELECT", "CREATE", "ALTER", "DROP"), "clerk": ROW_PRIVILEGES}
-DEFAULT_TTLS_MS = (
-    None,
-    30 * MINUTE,
-    30 * MINUTE,
-    400 * DAY,
-)  # of databases; the short one would lose rows of any table
+# The TTLs of databases. The short one would lose rows of any table.
+DEFAULT_TTLS_MS = (None, 30 * MINUTE, 30 * MINUTE, 400 * DAY)
 
 
 @dataclass(frozen=True)

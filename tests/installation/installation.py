@@ -67,6 +67,7 @@ class Installation:
 
     @property
     def next_oldest_hour(self) -> int:
+        """The first hour that stays after a shorter TTL or a purge."""
         return min(self.defined.oldest_hour + HOUR, self.current_hour - LIVE_HOURS_MIN * HOUR)
 
     @contextmanager

@@ -97,7 +97,7 @@ async def grant_visitor(installation: Installation, rng: Random) -> None:
     for user in ("visitor", rng.choice(("acme", "clerk", "engineer", "rest"))):
         for statement, privilege, table in GUARDED:
             if not defined.access.allows(user, privilege, table.format_map(defined.names)):
-                installation.counts["forged"] += 1
+                installation.counts["bad_requests"] += 1
                 await installation.edge.expect_refusal(statement, user, NO_PRIVILEGE)
     if defined.access.allows("visitor", "SELECT", defined.names["table"]):
         await check_changing_rows(installation, "visitor")
@@ -146,6 +146,6 @@ async def forge(installation: Installation, rng: Random) -> None:
         port, write = INTERFACES[unit]
         row = installation.new_row(rng, "stranger", installation.now_ms())._replace(site=site)
         names = installation.forms.firmware[unit].names(installation.defined.names)
-        installation.counts["forged"] += 1
+        installation.counts["bad_requests"] += 1
         with suppress(RequestFailed):
             await write(installation.edge.login(port, unit), Batch(names, [row], installation.forms.json))

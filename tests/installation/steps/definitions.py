@@ -81,13 +81,11 @@ async def add_and_drop_column(installation: Installation, rng: Random) -> None:
     example = installation.example(rng)
     kind, value = rng.choice((("DOUBLE", 1.5), ("BOOLEAN", "true"), ("TEXT", "'new'"), ("ATTRIBUTE", "'new'")))
     condition = of_unit(example.unit) if kind == "ATTRIBUTE" else draw_range(rng, installation.times, example)
-    add = f"ALTER TABLE {{table}} ADD COLUMN IF NOT EXISTS {column} {kind}"
-    drop = f"ALTER TABLE {{table}} DROP COLUMN IF EXISTS {column}"
     for statement in (
-        add,
+        f"ALTER TABLE {{table}} ADD COLUMN IF NOT EXISTS {column} {kind}",
         f"COMMENT ON COLUMN {{table}}.{column} IS 'on trial'",
         f"UPDATE {{table}} SET {column} = {value} WHERE {condition.sql}",
-        drop,
+        f"ALTER TABLE {{table}} DROP COLUMN IF EXISTS {column}",
     ):
         await edge.execute(statement)
         await asyncio.sleep(rng.uniform(0, 1))

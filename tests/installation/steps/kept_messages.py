@@ -112,7 +112,7 @@ async def _new_field(installation: Installation, rng: Random) -> AsyncIterator[N
     ):
         await edge.execute(statement)
     await Accounts(installation).grant("ROLE devices", ["INSERT"], "pilot.air", "unit = current_user")
-    installation.counts["forged"] += 1  # `doctor` reports the rejections
+    installation.counts["bad_requests"] += 1  # `doctor` reports the rejections
     cells = await _publish_to_pilot(installation, rng, rng.randint(3, 7))
     yield
 

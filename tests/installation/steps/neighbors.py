@@ -44,7 +44,7 @@ async def misconfigure_device(installation: Installation, rng: Random) -> None:
         await edge.execute(f"GRANT CREATE ON pilot.rooms TO USER {user}")
         await edge.execute(f"GRANT INSERT ON pilot.rooms WHERE unit = current_user TO USER {user}")
 
-    installation.counts["forged"] += 1  # `doctor` reports the rejections
+    installation.counts["bad_requests"] += 1  # `doctor` reports the rejections
     now = installation.now_ms()
     parameters, line = rng.choice(MISCONFIGURATIONS)
     await _send(installation, "stray", "db=pilot&rp=other", [f"rooms,unit=sound,junk=1 temp=9,more=1 {now}"], 403)
