@@ -14,7 +14,8 @@ from tests.installation.wire import WRONG_LOGIN, RequestFailed
 NO_LOGIN = f"^{WRONG_LOGIN}: "
 NO_PRIVILEGE = r"^(803|403|42501): "
 _NOT_CREATED = r"^(803|403|400|507): .*(CREATE|ALTER)"  # by a sender that may not
-NO_TABLE = rf"^(500|550|42P01): |{_NOT_CREATED}"
+_EARLIER_TAG = r"^(803|403): .*a row with .*x IS NULL"  # only the table knows the earlier names of its tags
+NO_TABLE = rf"^(500|550|42P01): |{_NOT_CREATED}|{_EARLIER_TAG}"
 NO_COLUMN = rf"^(616|42703): |{_NOT_CREATED}"
 LOST_CLUSTER = (NO_LOGIN, NO_TABLE, "No such user", "the link 'up' does not exist")
 

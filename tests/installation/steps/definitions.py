@@ -47,17 +47,18 @@ async def rename_table(installation: Installation, rng: Random) -> None:
     names = installation.defined.names
     new_name = f"{names['table']}x"
     are_devices_covered = installation.forms.grants_devices_the_database
-    with edge.refusals.predicting(NO_TABLE, keeps_messages=True):
-        statement = f"ALTER TABLE IF EXISTS {names['table']} RENAME TO {new_name.removeprefix('cold.')}"
-        undo = f"ALTER TABLE IF EXISTS {new_name} RENAME TO {names['table'].removeprefix('cold.')}"
-        await installation.alter(rng, statement)
-        installation.round.renames.append((undo, statement))
-        await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
-        names["table"] = new_name
-
-    errors = [] if are_devices_covered else [NO_PRIVILEGE]
+    errors = [] if are_devices_covered else [NO_PRIVILEGE]  # also of a running write, which stays with its table
     units = ["mqtt_rule"] if are_devices_covered else installation.sites
+    statement = f"ALTER TABLE IF EXISTS {names['table']} RENAME TO {new_name.removeprefix('cold.')}"
+    undo = f"ALTER TABLE IF EXISTS {new_name} RENAME TO {names['table'].removeprefix('cold.')}"
+
     with edge.refusals.predicting(*errors, users=units, keeps_messages=True):
+        with edge.refusals.predicting(NO_TABLE, keeps_messages=True):
+            await installation.alter(rng, statement)
+            installation.round.renames.append((undo, statement))
+            await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
+            names["table"] = new_name
+
         await check_changing_rows(installation, "acme", "cold.saved")
         await check_privileges(installation, [rng.choice(list(installation.sites))])
         await check_rule(installation)
