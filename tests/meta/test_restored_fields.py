@@ -72,7 +72,7 @@ RESTORED = {
     "SavedQuery": "text zone owner sources revision",
     "QuerySource": "written_database written_name database table_id columns used_ids",
     "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
-    "stale_since_ms expired_by_path missed suspect max_age stalled",
+    "stale_since_ms expired_by_path missed suspect max_age stalled renamed_columns",
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes size_bytes",
@@ -113,6 +113,7 @@ ROLLUP = Rollup(
     400,
     ((("a", None), 500),),
     max_age=600,
+    renamed_columns=(("rate", 1),),
 )
 SAVED_QUERY = SavedQuery("SELECT ...", "Z", "anna", (QuerySource("plant", "pumps", "plant", 1, (("flow", 1),), (1,)),))
 TABLE_CHANGES = (
