@@ -9,7 +9,7 @@ from operator import call, itemgetter
 from typing import Any, TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
+from iotdb_cluster.common.limits import EXACT_DOUBLE_MAX, TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.mqtt_payloads import BARE_KEY, invalid_payload, rule_mismatch
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule
 from iotdb_cluster.common.packed_cells import RowPacker
@@ -20,7 +20,6 @@ from iotdb_cluster.tables.column_origins import FROM_TEXT, MISFITS_ONLY, TEXT_ON
 from iotdb_cluster.tables.layout import device_of_plain_tags, device_of_tags
 from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, add_suffix, first_name, numbered_names
 from iotdb_cluster.tables.mqtt.values import (
-    EXACT_INTEGER_MAX,
     NEW_TYPES,
     TEXT_TYPES,
     Converter,
@@ -123,7 +122,7 @@ class RowLayout:
         if self.texts is not None and any(map(is_quoted_number, self.texts(values))):
             return False
         try:
-            return self._numbers is None or hypot(*self._numbers(values)) < EXACT_INTEGER_MAX
+            return self._numbers is None or hypot(*self._numbers(values)) < EXACT_DOUBLE_MAX
         except OverflowError:
             return False
 

@@ -12,12 +12,11 @@ from functools import partial
 from types import NoneType
 from typing import Any, TypeAlias
 
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.limits import EXACT_DOUBLE_MAX, INT64_MAX, INT64_MIN
 from iotdb_cluster.common.mqtt_payloads import NUMBER
 from iotdb_cluster.common.value_types import ClientType
 
 Converter: TypeAlias = Callable[[Any], Any]
-EXACT_INTEGER_MAX = 2**53  # a DOUBLE would round larger integers
 
 
 class ValueKind(IntEnum):
@@ -58,7 +57,7 @@ def exact_kind(value: object) -> ValueKind | None:
     """Return the kind of a value by its content, whereas `KINDS` knows only its class."""
     if type(value) is str and is_quoted_number(value):
         return ValueKind.QUOTED_NUMBER
-    if type(value) is int and abs(value) > EXACT_INTEGER_MAX:
+    if type(value) is int and abs(value) > EXACT_DOUBLE_MAX:
         return ValueKind.LONG_INTEGER if INT64_MIN <= value <= INT64_MAX else ValueKind.HUGE_INTEGER
     return KINDS[type(value)]
 
@@ -84,7 +83,7 @@ def _to_double(value: Any) -> float:
 def to_exact_double(text: str) -> float:
     """Convert a text, unless it is an integer that a DOUBLE would round, or is out of range."""
     number = _to_number(text)
-    if math.isinf(number) or (type(number) is int and abs(number) > EXACT_INTEGER_MAX):
+    if math.isinf(number) or (type(number) is int and abs(number) > EXACT_DOUBLE_MAX):
         raise ValueError("too large")
     return float(number)
 

@@ -23,9 +23,9 @@ from iotdb_cluster.cli.import_export.files.values import (
     try_cast,
 )
 from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.limits import EXACT_DOUBLE_MAX
 
 _EXACT_DIGITS = 15  # a double keeps every number with this many digits
-_EXACT_INTEGER_MAX = 1 << 53
 SERIAL_NUMBER_MIN = 10**7  # a whole number of eight digits is rarely a reading
 _IDENTIFIER = re.compile(r"(?i:(?:^|[\W_])(?:id|identifier|serial|code|key|number|no|nr))\W*$|[a-z]I[dD]\W*$")
 
@@ -54,7 +54,7 @@ def rounded_cells(column: Any, cell_format: CellFormat, keys: Int64Array, *, is_
 def _candidates(column: Any, cell_format: CellFormat, is_identifier: bool) -> Int64Array:
     """Return the rows with too many digits. Most columns have none, so this must be cheap."""
     if column.type == pa.int64():
-        is_long = pc.or_(pc.greater(column, _EXACT_INTEGER_MAX), pc.less(column, -_EXACT_INTEGER_MAX))
+        is_long = pc.or_(pc.greater(column, EXACT_DOUBLE_MAX), pc.less(column, -EXACT_DOUBLE_MAX))
     elif pa.types.is_string(column.type) and (pc.max(pc.binary_length(column)).as_py() or 0) > _EXACT_DIGITS:
         between = r"\D" if is_identifier else rf"[^\d{cell_format.decimal}]"
         is_long = pc.match_substring_regex(column, rf"^{between}*\d(?:{between}?\d){{{_EXACT_DIGITS}}}")
@@ -73,7 +73,7 @@ def _differ_as_integers(numbers: Any) -> BoolArray:
         return np.asarray(overflows | (np.where(overflows, 0, doubles).astype(np.int64) != exact))
     is_large = pc.and_(
         pc.match_substring_regex(numbers, r"^-?[\d.]+$"),
-        pc.greater_equal(pc.abs(pc.cast(numbers, pa.float64())), float(_EXACT_INTEGER_MAX)),
+        pc.greater_equal(pc.abs(pc.cast(numbers, pa.float64())), float(EXACT_DOUBLE_MAX)),
     )
     # Rare, and often one repeated fill value, so the different ones are compared in Python.
     inexact = [text for text in pc.unique(pc.filter(numbers, is_large)).to_pylist() if Decimal(text) != float(text)]

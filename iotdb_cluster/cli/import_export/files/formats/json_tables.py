@@ -40,12 +40,12 @@ from iotdb_cluster.cli.import_export.files.input_table import (
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords
 from iotdb_cluster.cli.import_export.files.records import BLOCK_BYTES, QUOTE_MARK
 from iotdb_cluster.cli.import_export.files.sources import TextCoding, TextReader
+from iotdb_cluster.common.limits import EXACT_DOUBLE_MAX
 
 COLUMNS_MAX = 20_000  # more usually means that the keys are data, such as timestamps
 PART_CELLS_MAX = 1_000_000  # on the slow path
 _START = re.compile(r'\s*(?:\[\s*)*\{\s*["}]')
 _DOCUMENT_ROWS = 20_000
-_EXACT_INTEGERS = 1 << 53  # a double holds all integers up to this
 # More than DOUBLE_DIGITS significant digits. Matching only at the start of a number makes the search much faster.
 _LONG_DECIMAL = rf"[^\d.]0\.0*[1-9]\d{{{DOUBLE_DIGITS}}}|" + "|".join(
     rf"[^\d.][1-9]\d{{{before}}}\.\d{{{DOUBLE_DIGITS - before}}}" for before in range(DOUBLE_DIGITS)
@@ -133,7 +133,7 @@ def _arrow_schema(chunks: Iterator[tuple[bytes, int]]) -> Any:
 
 def _is_lossless(column: Any) -> bool:
     if pa.types.is_floating(column.type):  # Arrow reads very large integers, and those among decimals, as doubles
-        return not pc.any(pc.greater_equal(pc.abs(column), float(_EXACT_INTEGERS))).as_py()
+        return not pc.any(pc.greater_equal(pc.abs(column), float(EXACT_DOUBLE_MAX))).as_py()
     return not pa.types.is_nested(column.type)
 
 
