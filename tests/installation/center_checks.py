@@ -8,6 +8,7 @@ from tests.installation.installation import Installation
 from tests.installation.model import ABSENT, Row, States, Violation, check_rows
 from tests.installation.readers import Reader
 from tests.installation.state import FIRST_NAMES, SideRows
+from tests.installation.views import rows_of
 
 
 async def check_center(installation: Installation, rng: Random) -> None:
@@ -31,7 +32,7 @@ async def check_center(installation: Installation, rng: Random) -> None:
 
     if not model.has_view_break:
         for name, view in defined.views.items():
-            windows = [(*group, *results) for group, results in view.groups.items()]
+            windows = rows_of(view.groups)
             loaded = model.own_view_rows if name == "hourly" else []
             await reader.expect(f"SELECT {view.form.columns} FROM fleet.{name}", windows + loaded)
 

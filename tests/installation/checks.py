@@ -13,7 +13,7 @@ from tests.installation.growth import CREATE_GROWTH_VIEW, expected_growth
 from tests.installation.installation import Installation
 from tests.installation.lasting import hourly_areas
 from tests.installation.model import EXAMPLES_MAX, Row, Violation
-from tests.installation.queries import ALL_ROWS, HOURLY
+from tests.installation.queries import ALL_ROWS
 from tests.installation.readers import Reader
 from tests.installation.sessions import Sessions, retry, until
 from tests.installation.side_tables import SideTable
@@ -81,7 +81,7 @@ async def _check_side_tables(installation: Installation, rng: Random) -> None:
     for name, side in defined.side_tables.items():
         await operator.expect(ALL_ROWS.sql.format_map(FIRST_NAMES | {"table": f"cold.{name}"}), [*side.live.values()])
         await installation.edge.execute(f"REFRESH MATERIALIZED VIEW cold.{name}_hourly")
-        windows = HOURLY.result([*side.live.values(), *side.expired])
+        windows = HOURLY_VIEW.result([*side.live.values(), *side.expired])
         await operator.expect(f"SELECT {HOURLY_VIEW.columns} FROM cold.{name}_hourly", windows)
 
         if side.held_from is None:

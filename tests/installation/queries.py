@@ -119,7 +119,6 @@ ALL_ROWS = Query("SELECT time, {site} AS site, {unit} AS unit, {temp} AS temp, {
 NEWEST_ROWS = Query(
     f"{ALL_ROWS.sql} ORDER BY 1 DESC, 3 LIMIT 5", lambda rows: sorted(rows, key=lambda row: (-row.time, row.unit))[:5]
 )
-HOURLY = aggregation(("time", "site", "unit"), ("readings", "total", "warmest", "latest"))
 
 
 def draw_query(rng: Random, times: Times, rows: Sequence[Row]) -> Query:

@@ -168,7 +168,7 @@ class Sessions:
         async def attempt() -> None:
             try:
                 with self.refusals.checking(user, template, error_pattern):
-                    is_query = template.startswith(("SELECT", "SHOW", "LIST", "REPLAY"))
+                    is_query = template.startswith(("SELECT", "SHOW"))
                     await (self.query_once if is_query else self.execute_once)(template, user)
             except RequestFailed as error:
                 if re.search(error_pattern, str(error)):

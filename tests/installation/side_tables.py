@@ -12,9 +12,9 @@ from tests.installation import lasting
 from tests.installation.copies import CopyModel
 from tests.installation.installation import Installation
 from tests.installation.model import SITES, Row
-from tests.installation.queries import HOURLY
 from tests.installation.state import FIRST_NAMES, SideRows
 from tests.installation.times import HOUR
+from tests.installation.views import HOURLY_VIEW
 
 NAMES = ("grid", "pumps")
 UNITS = ("a", "b")
@@ -70,7 +70,7 @@ class SideTable:
             await edge.execute("ALTER TABLE cold.pumps ADD COLUMN IF NOT EXISTS door STRING")
         for unit in UNITS:
             await self.insert(unit, range(-1, OLDEST_AGE + 1))
-        query = HOURLY.sql.format_map(FIRST_NAMES | {"table": f"cold.{self.name}"})
+        query = HOURLY_VIEW.sql.format_map(FIRST_NAMES | {"table": f"cold.{self.name}"})
         await edge.execute(f"CREATE MATERIALIZED VIEW IF NOT EXISTS cold.{self.name}_hourly AS {query}")
         await self.refresh_view()
 

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from tests.installation.expressions import Expression, draw_expression
 from tests.installation.model import SITES, TEMPS, Key, Row, States
-from tests.installation.queries import Condition
+from tests.installation.queries import Condition, Result
 from tests.installation.times import DAY, FILLED_BEFORE, FILLED_STARTS, HOUR, HOURS, MINUTE, Windows, is_filled
 from tests.support.counter_model import tolerant_steps
 from tests.table_sql import typed_model
@@ -30,6 +30,10 @@ WINDOWS = {
     "date_trunc('hour', time, 'Asia/Kathmandu')": Windows(HOUR, 15 * MINUTE),
     "time_bucket(1h, time, 'Europe/Berlin', 1ms)": Windows(HOUR, 1),
 }
+
+
+def rows_of(groups: Groups) -> Result:
+    return [(*group, *results) for group, results in groups.items()]
 
 
 def agree(actual: Sequence[Any] | None, expected: Sequence[Any] | None) -> bool:
@@ -73,8 +77,8 @@ class CounterForm(NamedTuple):
         options = f", tolerance => {TOLERANCE}, rollover => {len(TEMPS)}" * self.is_tolerant
         return Aggregate(f"sum(counter_diff({{temp}}{options}))", total)
 
-    def counts(self, row: Row | Reading | None) -> bool:
-        return row is not None and row.temp is not None and (row.temp > 0 or not self.is_tolerant)
+    def counts(self, row: Row | Reading) -> bool:
+        return row.temp is not None and (row.temp > 0 or not self.is_tolerant)
 
     def step(self, previous: float, temp: float) -> float:
         if self.is_tolerant:
@@ -141,6 +145,10 @@ class ViewForm:
             for group, readings in members.items()
             if len(readings) >= self.readings_min
         }
+
+    def result(self, rows: Iterable[Row]) -> Result:
+        """Return the rows of a view that uses no attribute and no counter."""
+        return rows_of(self.groups(Reading(*row) for row in rows))
 
 
 HOURLY_VIEW = ViewForm(

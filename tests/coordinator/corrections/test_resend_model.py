@@ -20,9 +20,9 @@ from iotdb_cluster.data.receipts import find_receipts, settle_receipts
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.rpc.deliveries import Delivery
 from iotdb_cluster.rpc.handler import Session
-from tests.coordinator.corrections.stub_nodes import StubCluster, StubNode, simulate, sleep_ms
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
+from tests.support.stub_nodes import StubCluster, StubNode, simulate, sleep_ms
 
 INCREMENT, OTHER, RESET = "UPDATE m SET v = v + 1", "UPDATE n SET v = v + 1", "UPDATE m SET v = 0"
 INSERT, USE = "INSERT INTO m VALUES (1, 1)", "USE plant"

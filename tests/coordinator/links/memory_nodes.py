@@ -27,6 +27,7 @@ from iotdb_cluster.meta.levels import LEVEL
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.simulation.nodes import node_name, node_settings
 from tests.support.meta_model import address, apply, bootstrap
+from tests.support.stub_nodes import run_inline
 
 Cells = dict[tuple[str, int], dict[str, Any]]  # the values of each row, by its only tag `meter` and its time
 
@@ -55,10 +56,6 @@ def cells_of(rows: LinkRows) -> Cells:
         key: {name: values[row] for name, values in columns.items() if values[row] is not None}
         for row, key in enumerate(zip(meters, rows.times.tolist(), strict=True))
     }
-
-
-async def run_inline(work: Callable = lambda: None, *arguments: Any, **_: Any) -> Any:
-    return work(*arguments)
 
 
 class MemoryStore:
@@ -216,7 +213,9 @@ class MemoryNode:
         for node in (1, 2, 3):
             self.apply(commands.RegisterNode(node, 70 + node, 1, address(node), LEVEL))
         self.scheduler = SimpleNamespace(sources=[], may_read=True, require_leadership=self.start_jobs)
-        refreshing = SimpleNamespace(node=self, scheduler=self.scheduler, queries=SimpleNamespace(load=run_inline))
+        refreshing = SimpleNamespace(
+            node=self, scheduler=self.scheduler, queries=SimpleNamespace(load=partial(run_inline, lambda: None))
+        )
         self.services = LinkServices(refreshing, None, None, None)
         self.jobs: dict[object, asyncio.Task] = {}
         self._handlers: dict[str, Callable] = {}

@@ -16,7 +16,7 @@ from iotdb_cluster.coordinator.mqtt.clients import MqttClients
 from iotdb_cluster.meta.mqtt_records import MqttRecords, RecordKind
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.mqtt_clients import Resumption, RetainedMessage
-from tests.coordinator.corrections.stub_nodes import StubCluster, StubNode, simulate, sleep_ms
+from tests.support.stub_nodes import StubCluster, StubNode, simulate, sleep_ms
 
 NONE, HERE, ELSEWHERE = Resumption
 

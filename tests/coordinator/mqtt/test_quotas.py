@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.mqtt.quotas import AccountKey, KeptQuotas
-from tests.coordinator.corrections.stub_nodes import StubCluster, StubNode, simulate
+from tests.support.stub_nodes import StubCluster, StubNode, simulate
 
 SENDERS = AccountKey("anna", "1"), AccountKey("anna", "2"), AccountKey("bert", "3")
 LIMITS = {"mqtt_kept_account_bytes_max": 8, "mqtt_kept_bytes_max": 16}

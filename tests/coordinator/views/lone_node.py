@@ -1,7 +1,6 @@
 """A node with a real catalog of views and an exact clock, but without data groups, so that idle time costs nothing."""
 
 import asyncio
-from collections.abc import Callable
 from datetime import UTC
 from functools import cache
 from types import SimpleNamespace
@@ -23,6 +22,7 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.layout import tag_node
 from tests.coordinator.views.support import HOUR, HOURLY_QUERY, WEEK, create_meters, refreshed
 from tests.support.simulated_cluster import Trial
+from tests.support.stub_nodes import run_inline
 
 START = 3_000 * WEEK
 CLOCK_READS_MAX = 100_000  # in one test, so that a busy loop fails instead of hanging
@@ -63,10 +63,6 @@ def change_of(meters: str, times: Intervals, table: Table | None = None) -> Devi
 
 async def do_nothing(*_: Any) -> None:
     pass
-
-
-async def run_inline(work: Callable[..., Any], *arguments: Any, **_: Any) -> Any:
-    return work(*arguments)
 
 
 class LoneMeta:

@@ -7,7 +7,6 @@ from random import Random
 
 from tests.installation.installation import Installation
 from tests.installation.model import DOORS, TEMPS
-from tests.installation.queries import HOURLY
 from tests.installation.steps.registry import step
 from tests.installation.subjects import Subject
 from tests.installation.views import HOURLY_VIEW
@@ -59,7 +58,7 @@ async def load_at_center(installation: Installation, rng: Random) -> None:
         await center.execute(f"INSERT INTO {{table}} (origin, time, site, unit, temp, door) VALUES {values}")
 
     unit = f"retired{len(model.own_view_rows)}"
-    windows = HOURLY.result([row._replace(unit=unit) for row in rows])
+    windows = HOURLY_VIEW.result([row._replace(unit=unit) for row in rows])
     model.own_view_rows += windows
     values = ", ".join(str(("depot", *window)) for window in windows)
     await center.execute(f"INSERT INTO fleet.hourly (origin, {HOURLY_VIEW.columns}) VALUES {values}")

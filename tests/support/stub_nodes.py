@@ -16,6 +16,10 @@ async def sleep_ms(duration_ms: float) -> None:
     await asyncio.sleep(duration_ms / 1000)
 
 
+async def run_inline(work: Callable[..., Any], *arguments: Any, **_: Any) -> Any:
+    return work(*arguments)
+
+
 def simulate(scenario: Coroutine[Any, Any, None]) -> None:
     with Simulation(1) as simulation:
         simulation.run(scenario, 10**8)
@@ -46,7 +50,7 @@ class StubNode:
         self.id = number
         self.registered = cluster.nodes
         self.settings = node_settings("node1", **settings)
-        self.world = SimpleNamespace(clock=cluster, random=cluster.random, workers=self)
+        self.world = SimpleNamespace(clock=cluster, random=cluster.random, workers=SimpleNamespace(run=run_inline))
         self.meta = SimpleNamespace(state=cluster.state, leads=number == 1, barrier=lambda _: sleep_ms(1))
         self.tasks = SimpleNamespace(start=asyncio.create_task)
         self.runner = MaintenanceRunner(cluster)
@@ -57,9 +61,6 @@ class StubNode:
 
     write_deadline = patient_deadline = deadline
     patience_ms = float
-
-    async def run(self, work: Callable[..., Any], *arguments: Any, **_: Any) -> Any:
-        return work(*arguments)
 
     def serve(self, method: Any, handler: Any) -> None:
         self.handlers[str(method)] = handler
