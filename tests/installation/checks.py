@@ -49,7 +49,7 @@ async def check_database(
 ) -> None:
     """Check generated queries of the table and the saved query, and the attributes."""
     names = defined.names_in(database)
-    for source in (names, names, FIRST_NAMES | {"table": f"{database}.saved"}):
+    for source in (names, names, names, FIRST_NAMES | {"table": f"{database}.saved"}):
         await reader.check_query(rng, installation.times, source, rows)
     models = {(row.unit, defined.models.get(row.unit)) for row in rows}
     await reader.expect("SELECT DISTINCT {unit}, model FROM {table}".format_map(names), list(models))
@@ -104,8 +104,8 @@ async def check_archive(installation: Installation) -> None:
 async def check_doctor(installation: Installation, sessions: Sessions) -> None:
     """Check that `doctor` reports no damage that did not happen, and that all problems without a cause end."""
     justified = [TEST_MACHINE]
-    has_bad_input = installation.counts["bad_requests"] or installation.forms.json.odd_record is not None
-    if installation.edge.refusals.begun or installation.at_center.has_lost or has_bad_input:
+    has_bad_input = installation.expected_rejections or installation.forms.json.odd_record is not None
+    if installation.at_center.has_lost or has_bad_input:
         justified.append(REJECTIONS)
     if installation.at_center.has_lost or installation.at_center.has_view_break or installation.at_center.own_rows:
         justified.append(KEPT_ROWS)

@@ -70,6 +70,11 @@ class Installation:
         """The first hour that stays after a shorter TTL or a purge."""
         return min(self.defined.oldest_hour + HOUR, self.current_hour - LIVE_HOURS_MIN * HOUR)
 
+    @property
+    def expected_rejections(self) -> int:
+        """How often the steps have given the edge a reason to reject requests."""
+        return len(self.edge.refusals.begun) + self.counts["bad_requests"]
+
     @contextmanager
     def in_round(self, changes: Subject, needs: Subject) -> Iterator[None]:
         """Begin a round. No row may arrive in the times that its steps can hide, expire or freeze."""

@@ -109,6 +109,7 @@ class Scenario:
     async def _run_round(self, steps: Sequence[PlannedStep]) -> None:
         stop = asyncio.Event()
         self._pairs.begin_round()
+        earlier_rejections = self._installation.expected_rejections
 
         async def run_steps() -> None:
             await asyncio.sleep(LEAD_S)
@@ -121,7 +122,10 @@ class Scenario:
             device.run(Random(f"{unit}:{round_seed}"), stop, late_share) for unit, device in self._devices.items()
         ]
         await asyncio.gather(run_steps(), *writers)
-        await repair_and_replay(self._installation)
+        # In any other round, a kept message is a fault that `doctor` must get to see.
+        has_odd_records = self._installation.forms.json.odd_record is not None
+        if has_odd_records or self._installation.expected_rejections > earlier_rejections:
+            await repair_and_replay(self._installation)
 
     async def _run_step(self, step: PlannedStep) -> None:
         rng = Random(f"{step.name}:{step.seed}")

@@ -28,7 +28,7 @@ DEFINITIONS = (
     | Subject.DEFAULTS
 )
 INSERTED_SHARE = 0.3  # of the restores; the others install files
-UNAVOIDABLE_INSERTS = {InsertReason.SMALL, InsertReason.UNDECLARED, InsertReason.UNKNOWN_BUCKETS}
+NEW_PARTITIONS_SHARE_MAX = 0.5  # of a backup's points, on real processes, whose partitions are not known
 
 
 async def run_backup(sessions: Sessions) -> None:
@@ -58,7 +58,11 @@ async def restore_latest(sessions: Sessions, rng: Random, repeated: str, **selec
     # A backup lacks the layout of a partition that began after its schema was pinned, and of no other.
     if (machines := cluster.machines) and (partitions := machines.unknown_layouts & machines.older_than_backup):
         raise Violation("a backup lacks the layout of a partition that is older", partitions)
-    reasons = {part["reason"] for part in result.get("inserted", ())} - UNAVOIDABLE_INSERTS
+    inserted_points = {part["reason"]: part["points"] for part in result.get("inserted", ())}
+    reasons = inserted_points.keys() - {InsertReason.SMALL, InsertReason.UNDECLARED}
+    points_max = result.get("points", 0) * NEW_PARTITIONS_SHARE_MAX
+    if machines or inserted_points.get(InsertReason.UNKNOWN_BUCKETS, 0) < points_max:
+        reasons.discard(InsertReason.UNKNOWN_BUCKETS)
     if reasons and not insert_rows:
         raise Violation("a restore inserts rows although it could install files", reasons)
 
