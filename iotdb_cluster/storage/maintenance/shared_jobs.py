@@ -5,10 +5,8 @@ Each shard ends up with the same content and durability as after a job of its ow
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import TypeAlias
 
@@ -27,7 +25,6 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.disk.durable import disk_faults
 from iotdb_cluster.storage.disk.filenames import chunk_name
-from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.maintenance.compaction_policy import CompactionInput
 from iotdb_cluster.storage.maintenance.jobs import (
     CompactionJob,
@@ -39,6 +36,7 @@ from iotdb_cluster.storage.maintenance.jobs import (
     write_file,
     write_memtable,
 )
+from iotdb_cluster.storage.maintenance.manifest_changes import ManifestChange, added_paths, holding_all, publish_changes
 from iotdb_cluster.storage.maintenance.rewrite import rewrite
 from iotdb_cluster.storage.maintenance.separation_job import SeparationJob
 from iotdb_cluster.storage.memory.memtable import Memtable
@@ -73,17 +71,6 @@ class _PartExtent:
         )
 
 
-@dataclass(slots=True)
-class _ManifestChange:
-    """An atomic change to a shard's manifest: added files, removed files and a flushed memtable."""
-
-    shard: Shard
-    result: SealedMemtable | _Member  # gets its `file` and `done` once the change is durable
-    added: dict[int, FileInfo] = field(default_factory=dict)
-    removed: list[int] = field(default_factory=list)
-    flushed: Memtable | None = None
-
-
 def _part_infos(
     number: int, written: WrittenFile | None, shards: Sequence[tuple[Shard, _PartExtent]]
 ) -> list[dict[int, FileInfo]]:
@@ -108,70 +95,6 @@ def _fill_shared(fill: Callable[[ChunkWriter], Iterator[None]], part_count: int,
     """Write a shared file through `fill`, with at least one byte for each part however well its rows compress."""
     yield from fill(writer)
     writer.pad_to(part_count)
-
-
-@contextmanager
-def _holding_all(locks: Sequence[threading.Lock]) -> Iterator[None]:
-    """Hold all locks for the duration of a `with` block, acquiring them in the given order."""
-    held = 0
-    try:
-        for lock in locks:
-            lock.acquire()
-            held += 1
-        yield
-    finally:
-        for lock in locks[:held]:
-            lock.release()
-
-
-def _publish(store: JobStore, changes: Sequence[_ManifestChange]) -> None:
-    """Durably apply changes to the manifests, and set the result of each one that is durable. Skips dropped shards.
-
-    A SystemFault can leave some of them applied. The job must complete those, or a retry would list their rows twice.
-    """
-    written = _added_paths(changes)
-    with store.shared.publishing, _holding_all([change.shard.lock for change in changes]):
-        changes = [change for change in changes if not change.shard.dropped]
-        states = [change.shard.state_with(change.added, change.removed, change.flushed) for change in changes]
-        # A change that fails may still reach the disk, so its open part keeps the file until the next start.
-        new_parts = [
-            next((store.shared.open_part(change.shard.id, info) for info in change.added.values()), None)
-            for change in changes
-        ]
-        shared_states = {
-            change.shard.name: state
-            for change, state in zip(changes, states, strict=True)
-            if _needs_no_directory(change.shard, state)
-        }
-        if shared_states:
-            store.shared.publish(shared_states)
-        for change, state, part in zip(changes, states, new_parts, strict=True):
-            shard = change.shard
-            if shard.manifest is not None:
-                if shard.name in shared_states:
-                    shard.manifest.remove()  # it takes precedence, with its old files, until it is removed
-                    shard.manifest = None
-                else:
-                    shard.manifest.edit(state, change.removed, list(change.added))
-                    store.shared.supersede(shard.name)
-            shard.state = state
-            change.result.file = part
-            change.result.done = True
-
-    # Releasing its last part removes a file, but one whose shards were all dropped meanwhile never had a part.
-    for path in sorted(written - _added_paths(changes)):
-        store.discard(path)
-
-
-def _added_paths(changes: Sequence[_ManifestChange]) -> set[str]:
-    return {info.path for change in changes for info in change.added.values()}
-
-
-def _needs_no_directory(shard: Shard, state: ManifestState) -> bool:
-    """Return whether a shard's state can live in the shared manifest. The next start removes its directory."""
-    if shard.manifest is None:
-        return True
-    return shard.adopted_index is None and bool(state.files) and all(info.part_of for info in state.files.values())
 
 
 def sparse_flush_jobs(store: JobStore, groups: Sequence[_FileMembers], shards_min: int) -> Iterator[AnyFlushJob]:
@@ -223,18 +146,18 @@ class SharedFlushJob:
 
     def run(self) -> None:
         """Sort, encode and durably write the memtables, on a worker. Raises SystemFault if the disk fails."""
-        with _holding_all([shard.flushing for shard, _ in self._members]):
+        with holding_all([shard.flushing for shard, _ in self._members]):
             # The job of a later memtable may have run first, and flushed this one too.
             files = [
                 [(shard, sealed) for shard, sealed in members if not sealed.done and not shard.dropped]
                 for members in self._files
             ]
-            _publish(self._store, self._write_files(list(filter(None, files))))
+            publish_changes(self._store, self._write_files(list(filter(None, files))))
 
-    def _write_files(self, files: Sequence[_FileMembers]) -> list[_ManifestChange]:
+    def _write_files(self, files: Sequence[_FileMembers]) -> list[ManifestChange]:
         """Durably write all files or none, and return the change of each shard."""
         store = self._store
-        changes: list[_ManifestChange] = []
+        changes: list[ManifestChange] = []
         try:
             for members in files:
                 changes += self._write_file(members)
@@ -242,12 +165,12 @@ class SharedFlushJob:
                 with disk_faults(store.shared.directory):
                     store.files.sync_directory(store.shared.directory)
         except SystemFault:
-            for path in sorted(_added_paths(changes)):
+            for path in sorted(added_paths(changes)):
                 store.discard(path)
             raise
         return changes
 
-    def _write_file(self, members: _FileMembers) -> list[_ManifestChange]:
+    def _write_file(self, members: _FileMembers) -> list[ManifestChange]:
         store, memtables = self._store, [sealed.memtable for _, sealed in members]
         number, written = 0, None
         combined, times = Memtable.combine(memtables)
@@ -261,7 +184,7 @@ class SharedFlushJob:
         shards = list(zip((shard for shard, _ in members), _memtable_extents(memtables, times), strict=True))
         added = _part_infos(number, written, shards)
         return [
-            _ManifestChange(shard, sealed, parts, flushed=sealed.memtable)
+            ManifestChange(shard, sealed, parts, flushed=sealed.memtable)
             for (shard, sealed), parts in zip(members, added, strict=True)
         ]
 
@@ -368,8 +291,8 @@ class SharedCompactionJob(SteppedJob):
         for member, parts in zip(self._members, added, strict=True):
             infos = {file.info for file in member.files}
             removed = [number for number, info in member.shard.state.files.items() if info in infos]
-            changes.append(_ManifestChange(member.shard, member, parts, removed))
-        _publish(store, changes)
+            changes.append(ManifestChange(member.shard, member, parts, removed))
+        publish_changes(store, changes)
         self._written = 0 if written is None else written.bytes
 
     def _merge(self, writer: ChunkWriter) -> Iterator[None]:
