@@ -51,9 +51,9 @@ class MergeRequest(IntEnum):
 class FileInfo(NamedTuple):
     """The manifest entry of one immutable file. `low` and `high` are the positions of its first and last write.
 
-    Its rows lie in first_time <= time <= last_time. Tombstones up to `folded` have been applied to it. For a part of a
-    shared file, `part_of` is that file's (number, size); `path` and `crc32c` then describe the whole file, and `bytes`
-    is the part's share.
+    Its rows lie in first_time <= time <= last_time. Tombstones up to `folded` have been applied to it, or match nothing
+    in it. For a part of a shared file, `part_of` is that file's (number, size); `path` and `crc32c` then describe the
+    whole file, and `bytes` is the part's share.
     """
 
     name: str

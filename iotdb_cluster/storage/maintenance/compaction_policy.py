@@ -35,7 +35,7 @@ from iotdb_cluster.storage.shards.activity import GROWTH_SHARE_MIN
 from iotdb_cluster.storage.shards.shard import Shard, applied_position
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
-from iotdb_cluster.storage.types import FileInfo, MergeRequest, StoreOptions
+from iotdb_cluster.storage.types import NO_POSITION, FileInfo, MergeRequest, StoreOptions
 
 IDLE_MS = 60_000.0
 IDLE_MS_PER_MIB = 1_000.0
@@ -67,6 +67,7 @@ class CompactionInput(NamedTuple):
     With `expired`, they have no live points and need not be adjacent. With `sparse`, they are all files of a sparse
     shard, which are worth rewriting only into a file that several such shards share. With `interim`, the result will
     soon be merged again, so it is not worth compressing well. `consolidates` marks the last step of a consolidation.
+    With `needs_check`, the only reason for a rewrite is deletions, of which it is not known yet whether they match.
     """
 
     files: list[ShardFile]
@@ -74,6 +75,7 @@ class CompactionInput(NamedTuple):
     sparse: bool = False
     interim: bool = False
     consolidates: bool = False
+    needs_check: bool = False
 
 
 def expired_up_to(info: FileInfo, tombstones: Sequence[Tombstone], pattern: str | None = None) -> int | None:
@@ -119,10 +121,10 @@ def choose_files(shard: Shard, conditions: Conditions) -> CompactionInput | None
         return CompactionInput(dead, expired=True)
     most_hidden = max(shard.hidden, key=lambda file: shard.hidden[file].share, default=None)
     if most_hidden is not None and shard.hidden[most_hidden].share >= HIDDEN_SHARE_MIN and not shard.merge:
-        return CompactionInput([most_hidden])
-    requested = _requested_files(shard, tombstones)
+        return _erasure(shard, most_hidden)
+    requested = _requested_files(shard)
     if requested:
-        return first_merge(requested)
+        return first_merge(requested) if len(requested) > 1 else _erasure(shard, requested[0])
     if (merge := _choose_by_size(shard, conditions) or _choose_parts(shard, conditions)) is not None:
         return merge
     for file, bound in expired_until.items():
@@ -133,8 +135,22 @@ def choose_files(shard: Shard, conditions: Conditions) -> CompactionInput | None
         shard.is_compacted = True
         return None
     if sum(tombstone.position <= shard.flushed for tombstone in tombstones) > options.tombstones_max:
-        return CompactionInput([oldest])
+        return _erasure(shard, oldest)
     return _choose_when_idle(shard, oldest, conditions)
+
+
+def files_with_tombstones(shard: Shard) -> list[ShardFile]:
+    """Return a shard's files to which some of its tombstones have not been applied."""
+    newest = max((tombstone.position for tombstone in shard.tombstones), default=NO_POSITION)
+    return [file for file in shard.files if applied_position(file.info) < newest]
+
+
+def _erasure(shard: Shard, file: ShardFile) -> CompactionInput:
+    """Return the next step in applying tombstones to a file: a check whether they match it, or else its rewrite."""
+    needs_rewrite = file.info.name in shard.activity.matched_files or file in stranded_parts(shard)
+    has_manifest = shard.manifest is not None or shard.adopted_index is None  # a moved shard may lack one so far
+    needs_check = has_manifest and not needs_rewrite and file in files_with_tombstones(shard)
+    return CompactionInput([file], needs_check=needs_check)
 
 
 def _erasure_wait_ms(file_bytes: int) -> float:
@@ -205,14 +221,11 @@ def _choose_for_backup(shard: Shard, conditions: Conditions) -> CompactionInput 
     return merge or _choose_separation(shard, conditions)
 
 
-def _requested_files(shard: Shard, tombstones: Sequence[Tombstone]) -> list[ShardFile]:
+def _requested_files(shard: Shard) -> list[ShardFile]:
     """Return the files that a pending MERGE must still compact. If there are none, clear the request."""
     files: list[ShardFile] = []
     if shard.merge is MergeRequest.FULL:
-        hidden = any(
-            tombstone.position > applied_position(file.info) for tombstone in tombstones for file in shard.files
-        )
-        files = list(shard.files) if len(shard.files) > 1 or hidden else []
+        files = list(shard.files) if len(shard.files) > 1 else files_with_tombstones(shard)
     elif shard.merge is MergeRequest.OVERLAPPING:
         files = overlapping_run(shard.files, math.inf)
     if not files:
@@ -297,7 +310,7 @@ def _choose_when_idle(shard: Shard, oldest: ShardFile, conditions: Conditions) -
     if _has_unapplied_deletions(shard, oldest):
         # Rows in memory do not delay this: a corrected cell would keep deleted values on disk until its flush.
         due_ms = shard.activity.changed_ms + _erasure_wait_ms(oldest.info.bytes)
-        return CompactionInput([oldest]) if shard.activity.has_reached(due_ms, conditions.now_ms) else None
+        return _erasure(shard, oldest) if shard.activity.has_reached(due_ms, conditions.now_ms) else None
     if runs := _consolidation_runs(shard, conditions):
         chosen = _towards_consolidation(runs[0], runs[0], conditions)
         wait_ms = _consolidation_wait_ms(shard, runs[0], conditions)

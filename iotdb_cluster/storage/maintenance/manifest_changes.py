@@ -25,13 +25,19 @@ class ChangeResult(Protocol):
 
 @dataclass(slots=True)
 class ManifestChange:
-    """An atomic change to a shard's manifest: added files, removed files and a flushed memtable."""
+    """An atomic change to a shard's manifest: added, removed and updated files, and a flushed memtable."""
 
     shard: Shard
     result: ChangeResult
     added: dict[int, FileInfo] = field(default_factory=dict)
     removed: list[int] = field(default_factory=list)
     flushed: Memtable | None = None
+    updated: dict[int, FileInfo] = field(default_factory=dict)  # new entries of files that stay
+
+    @property
+    def entries(self) -> dict[int, FileInfo]:
+        """The entries to write, by file number."""
+        return self.added | self.updated
 
 
 @contextmanager
@@ -56,7 +62,7 @@ def publish_changes(store: JobStore, changes: Sequence[ManifestChange]) -> None:
     written = added_paths(changes)
     with store.shared.publishing, holding_all([change.shard.lock for change in changes]):
         changes = [change for change in changes if not change.shard.dropped]
-        states = [change.shard.state_with(change.added, change.removed, change.flushed) for change in changes]
+        states = [change.shard.state_with(change.entries, change.removed, change.flushed) for change in changes]
         # A change that fails may still reach the disk, so its open part keeps the file until the next start.
         new_parts = [
             next((store.shared.open_part(change.shard.id, info) for info in change.added.values()), None)
@@ -76,7 +82,7 @@ def publish_changes(store: JobStore, changes: Sequence[ManifestChange]) -> None:
                     shard.manifest.remove()  # it takes precedence, with its old files, until it is removed
                     shard.manifest = None
                 else:
-                    shard.manifest.edit(state, change.removed, list(change.added))
+                    shard.manifest.edit(state, change.removed, list(change.entries))
                     store.shared.supersede(shard.name)
             shard.state = state
             change.result.file = part

@@ -11,8 +11,15 @@ from typing import Protocol
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import SHARED_COMPACTED_MAX, SHARED_FLUSH_BYTES
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
-from iotdb_cluster.storage.maintenance.compaction_policy import CompactionInput, Conditions, choose_files, is_scattered
+from iotdb_cluster.storage.maintenance.compaction_policy import (
+    CompactionInput,
+    Conditions,
+    choose_files,
+    files_with_tombstones,
+    is_scattered,
+)
 from iotdb_cluster.storage.maintenance.conversion import choose_conversion
+from iotdb_cluster.storage.maintenance.deletion_check import DeletionCheck
 from iotdb_cluster.storage.maintenance.file_runs import is_largely_shared, total_bytes
 from iotdb_cluster.storage.maintenance.jobs import CompactionJob, JobStore
 from iotdb_cluster.storage.maintenance.rewrite import SPLIT_SHARDS_MAX
@@ -27,6 +34,7 @@ from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.types import MergeRequest, ShardId
 
 VISITED_SHARDS_MAX = 256  # shards without work that one search examines
+CHECKED_SHARDS_MAX = 128  # of one check of deletions, which pins and updates them on the event loop
 SETTLED_SHARDS_MAX = 16  # manifests that are rewritten between two jobs
 
 
@@ -204,6 +212,8 @@ class CompactionScheduler:
         spare_bytes = min(self._store.options.compaction_bytes_max, max(room_bytes, SHARED_FLUSH_BYTES))
         fallback: tuple[Shard, CompactionInput] | None = None  # the first shard that can be compacted by itself
         for shard, chosen in inputs:
+            if chosen.needs_check:
+                return self._check_job(shard, inputs)
             only_parts = all(isinstance(file, FilePart) for file in chosen.files)
             if chosen.sparse or (only_parts and (chosen.expired or not has_grown(shard))):
                 spare_bytes -= total_bytes(chosen.files)
@@ -236,6 +246,15 @@ class CompactionScheduler:
         self.backlog.record_served(inputs[-1][0].id)
         ordered = sorted(inputs, key=lambda item: item[0].id)
         return SharedCompactionJob(self._store, [(*item, self._take_input(*item)) for item in ordered])
+
+    def _check_job(self, first: Shard, following: Iterable[tuple[Shard, CompactionInput]]) -> DeletionCheck:
+        """Return a job that checks the deletions of a shard, and of the following ones that need the same."""
+        others = (shard for shard, chosen in islice(following, CHECKED_SHARDS_MAX - 1) if chosen.needs_check)
+        shards = sorted([first, *others], key=lambda shard: shard.id)
+        # No shard counts as served, so that the database's next turn begins with the rewrites that these still need.
+        self.backlog.end_turn(first.id.database_id, stays_due=True)
+        inputs = [(shard, self._store.pin_for_job(shard, files_with_tombstones(shard))) for shard in shards]
+        return DeletionCheck(self._store, inputs)
 
     def _separation_job(
         self, first: tuple[Shard, CompactionInput], following: Iterable[tuple[Shard, CompactionInput]], bytes_max: float

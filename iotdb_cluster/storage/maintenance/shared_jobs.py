@@ -26,6 +26,7 @@ from iotdb_cluster.storage.chunk.writer import ChunkWriter
 from iotdb_cluster.storage.disk.durable import disk_faults
 from iotdb_cluster.storage.disk.filenames import chunk_name
 from iotdb_cluster.storage.maintenance.compaction_policy import CompactionInput
+from iotdb_cluster.storage.maintenance.deletion_check import DeletionCheck
 from iotdb_cluster.storage.maintenance.jobs import (
     CompactionJob,
     FlushJob,
@@ -334,4 +335,4 @@ class SharedCompactionJob(SteppedJob):
 
 
 AnyFlushJob: TypeAlias = FlushJob | SharedFlushJob
-AnyCompactionJob: TypeAlias = CompactionJob | SharedCompactionJob | SeparationJob
+AnyCompactionJob: TypeAlias = CompactionJob | SharedCompactionJob | SeparationJob | DeletionCheck

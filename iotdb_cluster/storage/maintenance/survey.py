@@ -15,7 +15,7 @@ from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.maintenance.file_runs import TIER_BYTES
 from iotdb_cluster.storage.maintenance.sharing import has_grown
 from iotdb_cluster.storage.read.reader import ShardReader
-from iotdb_cluster.storage.shards.shard import HiddenShare, Shard, applicable_tombstones
+from iotdb_cluster.storage.shards.shard import HiddenShare, Shard, applicable_tombstones, applied_position
 from iotdb_cluster.storage.shared.parts import ShardFile, whole_file
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, ShardId
@@ -153,7 +153,7 @@ class CompactionSurvey:
                 if has_grown(shard) and not was_grown:
                     shard.mark_changed()
         for shard, file, share in self._shares:
-            if file in shard.files:
+            if file in shard.files and share.position > applied_position(file.info):  # a check may have ended since
                 shard.hidden[file] = share
                 shard.mark_changed()
         for target in self._targets:

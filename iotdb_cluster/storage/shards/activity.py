@@ -20,6 +20,7 @@ class ShardActivity:
     grown_ms: float = -math.inf
     due_ms: float = math.inf  # when a wait ends that the last search for work has found
     was_separated: bool = False  # it has been moved out of shared files because of its size
+    matched_files: tuple[str, ...] = ()  # the names of the files in which the last check found values to erase
     _position: Position | None = None
     _file_bytes: int = 0
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
 from iotdb_cluster.storage.disk.manifest import ManifestState
-from iotdb_cluster.storage.types import FileInfo, Position, ShardId
+from iotdb_cluster.storage.types import NO_POSITION, FileInfo, Position, ShardId
 
 
 class ShardFingerprint(NamedTuple):
@@ -23,12 +23,15 @@ class ShardFingerprint(NamedTuple):
 
 
 class FileFingerprint(NamedTuple):
-    """Identifies a chunk file by the writes and deletions of a shard that it has, and by its size and checksum."""
+    """Identifies a chunk file by the writes of a shard that it has, and by its size and checksum.
+
+    A file's `folded` position plays no part, because it also rises for deletions that leave the bytes as they are.
+    """
 
     shard: ShardId
     low: Position
     high: Position
-    folded: Position
+    unused: Position  # snapshot offers need this field, in which releases up to 0.8 send `folded`
     size: int
     crc32c: int
 
@@ -40,4 +43,4 @@ def fingerprint_of(shard: ShardId, directory: str, state: ManifestState) -> Shar
 
 def file_fingerprint(shard: ShardId, info: FileInfo) -> FileFingerprint:
     """Return the fingerprint of a shard's file. For a part, it stands for the whole shared file."""
-    return FileFingerprint(shard, info.low, info.high, info.folded, info.whole_bytes, info.crc32c)
+    return FileFingerprint(shard, info.low, info.high, NO_POSITION, info.whole_bytes, info.crc32c)
