@@ -65,6 +65,43 @@ def test_only_the_shard_that_lost_a_value_is_copied_again() -> None:
         assert len(plant.chunk_objects().keys() - stored) == 1
 
 
+@pytest.mark.parametrize("shared_shards_min", [0, 2], ids=["own", "shared"])
+@pytest.mark.parametrize(
+    "statement",
+    [
+        pytest.param("DELETE FROM m WHERE site = 'typo'", id="delete"),
+        pytest.param("DELETE DEVICES FROM m WHERE site = 'typo'", id="device", marks=pytest.mark.slow),
+        pytest.param("ALTER TABLE m DROP COLUMN w", id="column", marks=pytest.mark.slow),
+    ],
+)
+def test_backup_after_the_removal_of_a_mistake_reads_no_unchanged_file(statement: str, shared_shards_min: int) -> None:
+    with Plant(shared_shards_min=shared_shards_min, memtable_flush_bytes=1 << 20) as plant:
+        plant.write(range(6), 20)
+        plant.sql("FLUSH")
+        plant.sql("ALTER TABLE m ADD COLUMN w DOUBLE")
+        plant.sql(f"INSERT INTO m(time, site, w) VALUES ({6 * WEEK_MS}, 'typo', {SECRET})")
+        plant.job("backup")
+        unchanged = {path: data for path, data in plant.chunk_objects().items() if SECRET not in stored_doubles([data])}
+        plant.sql(statement)
+        plant.job("backup")  # the deletions are still pending
+        plant.execute("FULL MERGE")
+        plant.simulation.run_until(5_000)
+        rows = plant.rows()
+        local = dict(files_below(plant.disk(1), "/data"))
+        assert SECRET not in stored_doubles(local.values())
+
+        # A backup that read one of these files would fail.
+        paths = [path for path, data in local.items() if data in unchanged.values()]
+        assert len(paths) == len(unchanged) > 0
+        for path in paths:
+            plant.disk(1).flip(path, 20)
+        plant.job("backup")
+        plant.job("prune", keep_last=1)
+        assert len(plant.chunk_objects().keys() - unchanged) == ("COLUMN" in statement)  # the row stays then
+        assert SECRET not in stored_doubles(plant.chunk_objects().values())
+        assert plant.restored_rows() == rows
+
+
 def test_merge_is_not_copied_if_it_is_known_to_erase_nothing() -> None:
     with Plant(shared_shards_min=0) as plant:
         for site in "ab":

@@ -21,6 +21,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from iotdb_cluster.storage import ReadInterface, ShardId, ShardRead, ShardReader, Store, digest_of, scan_devices
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
+from iotdb_cluster.storage.maintenance.deletion_check import DeletionCheck
 from iotdb_cluster.storage.read.point_count import count_points
 from iotdb_cluster.storage.statistics.states import Needs
 from tests.storage.edge_times import EdgeTimes
@@ -412,10 +413,13 @@ def flush(store: Store, shards: Sequence[ShardId] | None = None) -> None:
 
 
 def compact(store: Store) -> bool:
-    job = store.compaction.pick()
-    if job is None:
-        return False
-    job.run()
-    job.finish()
-    store.collect_garbage()
-    return True
+    """Run the next job that changes files, and the checks of deletions before it. Return whether any job ran."""
+    has_run = False
+    while (job := store.compaction.pick()) is not None:
+        job.run()
+        job.finish()
+        store.collect_garbage()
+        has_run = True
+        if not isinstance(job, DeletionCheck):
+            break
+    return has_run

@@ -6,7 +6,7 @@ import random
 import re
 from contextlib import nullcontext
 from dataclasses import replace
-from itertools import product
+from itertools import count, product
 from typing import Any
 
 import numpy as np
@@ -18,7 +18,8 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.columns import factorize
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.storage import PinnedShard, RowKeys, ShardId, ShardReader, Store, StoreOptions
+from iotdb_cluster.storage import MergeRequest, PinnedShard, RowKeys, ShardId, ShardReader, Store, StoreOptions
+from iotdb_cluster.storage.maintenance.deletion_check import DeletionCheck
 from iotdb_cluster.storage.maintenance.standalone import standalone_files
 from iotdb_cluster.storage.tombstones import ALL_SERIES
 from tests.storage import store_model
@@ -437,6 +438,46 @@ def run_power_cuts(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(60))
 def test_store_recovers_all_data_after_a_power_cut(seed: int) -> None:
     run_power_cuts(seed)
+
+
+@pytest.mark.parametrize("is_flushed", [False, True], ids=["tombstones in memory", "flushed tombstones"])
+@pytest.mark.parametrize("shared", [False, True], ids=["own", "shared"])
+def test_power_cut_while_an_unmatched_deletion_is_recorded_loses_no_other(shared: bool, is_flushed: bool) -> None:
+    for call in count(1):
+        rng = random.Random(call)
+        disk = SimulatedDisk(random.Random(call))
+        store = open_store(disk, shared, FAULT_OPTIONS)
+        log = Log()
+        model = store_model.Model()
+        apply(store, log.entries[0])
+        apply(store, entry := make_entry(log, model.edges, "write", rng))
+        apply_to_model(model, entry)
+        store_model.flush(store)
+        (stored,) = store.files_of(SHARD)
+        apply(store, log.add("delete", ("none", store_model.MIN, store_model.MAX), rng))
+        if is_flushed:
+            store_model.flush(store)
+        store.compaction.request_merge(MergeRequest.FULL)
+        check = store.compaction.pick()
+        assert isinstance(check, DeletionCheck)
+
+        # The check does not know this deletion, and must not record it as applied.
+        apply(store, entry := log.add("delete", (ALL_SERIES, stored.first_time, stored.first_time), rng))
+        apply_to_model(model, entry)
+        disk.cut_at = disk.calls + call
+        try:
+            check.run()
+        except PowerCut:
+            disk.power_on()
+            disk.cut_at = None
+            _run_until_cut(disk, log, rng, model)
+        else:
+            break
+    disk.cut_at = None
+    disk.power_cut()
+    assert call > 2
+    assert open_store(disk).files_of(SHARD) == [stored._replace(folded=log.entries[2][:2])]
+    _run_until_cut(disk, log, rng, model)
 
 
 @pytest.mark.slow

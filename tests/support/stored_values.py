@@ -15,16 +15,21 @@ from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 
 
+def open_chunk_file(data: bytes) -> ChunkFile:
+    """Return a reader of a chunk file with these bytes."""
+    disk = SimulatedDisk()
+    disk.open("/file", create=True).write(0, data)
+    info = FileInfo("file", "/file", len(data), crc32c(data), (0, 0), (0, 0), (0, 0), 0, 0)
+    return ChunkFile(disk, info, FileCache(1 << 20))
+
+
 def stored_doubles(contents: Iterable[bytes]) -> set[float]:
     """Return the DOUBLE values of those of these files that are chunk files."""
     values: set[float] = set()
     for data in contents:
         if not data.startswith(layout.MAGIC):
             continue
-        disk = SimulatedDisk()
-        disk.open("/file", create=True).write(0, data)
-        info = FileInfo("file", "/file", len(data), crc32c(data), (0, 0), (0, 0), (0, 0), 0, 0)
-        for group in ChunkFile(disk, info, FileCache(1 << 20)).multi_device_groups():
+        for group in open_chunk_file(data).multi_device_groups():
             keys = [key for key in group.keys if key[1] is DataType.DOUBLE]
             for column in group.columns(keys, slice(0, group.row_count)):
                 values.update(np.asarray(column.present()[1]).tolist())
