@@ -176,6 +176,10 @@ class Store:
         """Return the sorted ids of all open shards, including corrupt ones."""
         return sorted(self._shards)
 
+    def database_ids(self) -> list[int]:
+        """Return the sorted ids of the databases that have open shards."""
+        return sorted(self._by_partition)
+
     def shards_of(self, database_id: int) -> list[ShardId]:
         """Return the ids of a database's open shards, by ascending time partition."""
         return [shard_id for _, shard_id in self._by_partition.get(database_id, ())]
