@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import NamedTuple, Self
 
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.store import Store
 from iotdb_cluster.storage.types import ShardId
@@ -30,6 +31,7 @@ class ShardHistory:
         self._store = store
         self._instances = {shard: number for shard in shards if (number := store.instance_id(shard)) is not None}
         self.shards = list(self._instances)
+        self.last_index = INT64_MAX  # states after this log index will not be asked for, and are not kept
         self._past: dict[ShardId, list[_PastState]] = {shard: [] for shard in self.shards}
         self._current: dict[ShardId, ShardReader] = {}
         self._readers: list[ShardReader] = []
@@ -79,6 +81,6 @@ class ShardHistory:
     def _before_change(self, shard: ShardId, index: int) -> None:
         if not self.covers(shard):
             return
-        if not self.is_full:
+        if not self.is_full and not self.has_changed_after(shard, self.last_index):
             self._past[shard].append(_PastState(index, self._pin_current(shard)))
         self._current.pop(shard, None)

@@ -9,11 +9,11 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
+from iotdb_cluster.cluster.replicas.local_counts import LocalCounter
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.simulation.nodes import META_PORT, PARTITION_MS, node_name
 from iotdb_cluster.storage import ShardId
-from iotdb_cluster.storage.read.point_count import count_points
 from iotdb_cluster.tables.scans import devices
 from tests.support.silent_loss import doctor, lose_files, point_counts, shard_of
 from tests.support.simulated_backups import files_below, run_job, target_with
@@ -176,9 +176,10 @@ def test_correction_compares_only_the_shards_that_it_reads_and_only_once() -> No
             (f"time BETWEEN {PARTITION_MS} AND {PARTITION_MS + 9}", set()),
             ("v > 0", {0, 2}),
         ):
-            with patch("iotdb_cluster.cluster.replicas.point_counts.count_points", side_effect=count_points) as count:
+            with patch.object(LocalCounter, "count", autospec=True, side_effect=LocalCounter.count) as count:
                 sql(f"UPDATE m SET v = v + 1 WHERE {condition}")
-            assert {key_partition(call.args[0].snapshot.shard.shard_key) for call in count.call_args_list} == partitions
+            counted = [shard for call in count.call_args_list for shard, _ in call.args[3]]
+            assert {key_partition(shard.shard_key) for shard in counted} == partitions
         assert sql("SELECT v FROM m ORDER BY time") == [(2.0,), (3.0,), (6.0,), (5.0,)]
 
 

@@ -16,14 +16,15 @@ from iotdb_cluster.common.cache import cache_statistics, clear_caches
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage import ShardId, Store
+from iotdb_cluster.storage import ShardId, ShardReader, Store
 from iotdb_cluster.storage.chunk.pages import PageReader
-from iotdb_cluster.storage.read.point_count import count_points
+from iotdb_cluster.storage.read.point_count import count_each, count_points, counting_batches
 from iotdb_cluster.storage.tombstones import Tombstone
 from tests.storage import store_model
 from tests.storage.old_files import OldFormat, old_files
 from tests.storage.test_model import SHARD
 from tests.storage.test_page_copies import DEVICES, Fleet
+from tests.storage.weeks import Weeks
 
 
 def counted(store: Store) -> int:
@@ -71,6 +72,40 @@ def test_points_of_other_shards_in_a_shared_file_do_not_count() -> None:
     fleet.store.write(other, 1, 1, [fleet.tablet(DEVICES, [100])])
     fleet.write(DEVICES[:2], range(3), "a")
     assert counted(fleet.store) == 6
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_shards_that_are_counted_together_match_the_model(seed: int) -> None:
+    with store_model.tiny_pages() if seed % 2 else nullcontext():
+        weeks = Weeks(seed, shared=True)
+        expected: dict[ShardReader, int] = {}
+        for _ in range(3):  # the readers of earlier states stay open, so a shard has several with the same times
+            for _ in range(2):
+                weeks.write_at_random()
+                store_model.flush(weeks.store)
+                weeks.delete_at_random()
+                store_model.flush(weeks.store)
+            weeks.delete_at_random()
+            expected |= {weeks.store.reader(shard): weeks.point_count(shard) for shard in weeks.store.shards()}
+            store_model.flush(weeks.store)
+        for readers in (expected, list(expected)[-len(weeks.store.shards()) :]):
+            batches = counting_batches(readers)
+            assert 0 < len(batches) < len(readers) == sum(map(len, batches))
+            for batch in batches:
+                assert count_each(batch) == [expected[reader] for reader in batch]
+
+
+def test_reads_of_a_shared_file_do_not_grow_with_its_shards() -> None:
+    def reads(shards: int) -> int:
+        weeks = Weeks(shared=True)
+        weeks.write(["d0", "d1"], "ab", range(shards), nulls=0.3)
+        store_model.flush(weeks.store)
+        (batch,) = counting_batches(map(weeks.store.reader, weeks.store.shards()))
+        with patch.object(PageReader, "read", autospec=True, side_effect=PageReader.read) as read:
+            assert count_each(batch) == list(map(weeks.point_count, weeks.store.shards()))
+        return read.call_count
+
+    assert 0 < reads(100) == reads(10)
 
 
 def test_count_reports_a_missing_file() -> None:

@@ -28,6 +28,17 @@ def test_past_states_outlast_flushes_and_merges(
     assert script.store.idle
 
 
+def test_changes_after_the_last_index_do_not_fill_a_history(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shard_history, "STATES_MAX", 3)
+    script = ScriptedStore()
+    script.run("write")
+    with ShardHistory(script.store, SHARDS) as history:
+        history.last_index = script.index
+        script.run("write write write")
+        assert not history.is_full
+        assert [count_points(history.reader_at(shard, history.last_index)) for shard in SHARDS] == [3, 3]
+
+
 def test_replaced_shard_has_no_history() -> None:
     script = ScriptedStore()
     script.run("write flush")

@@ -8,12 +8,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.links import PeerLinks
+from iotdb_cluster.cluster.replicas.local_counts import OPENED_SHARDS_PER_TURN, LocalCounter
 from iotdb_cluster.cluster.replicas.point_counts import CountPair, PointCounter
 from iotdb_cluster.cluster.transport import (
     CONFIRM_SHARDS,
@@ -32,7 +33,7 @@ from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.runtime.job_activity import note_failure, note_progress
 from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.tasks import gather_all
-from iotdb_cluster.runtime.turns import TurnBudget
+from iotdb_cluster.runtime.turns import paced, paced_batches
 from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.shard_history import ShardHistory
 from iotdb_cluster.storage.shards.remains import OUTVOTED
@@ -42,7 +43,7 @@ logger = logging.getLogger(__name__)
 
 BATCH_SHARDS_MAX = 250
 BATCH_BYTES = 64 * MIB  # a batch ends with the shard that reaches this size
-SHARDS_PER_TURN = 2_000
+SHARDS_PER_TURN = 1_000  # of which it is looked up whether they are confirmed
 ATTEMPTS_MAX = 3  # of a comparison during which the shards change more often than their history can record
 RECHECK_MS = 5_000  # interval between comparisons of suspect shards
 FINDINGS_MAX = 20
@@ -83,7 +84,8 @@ class ReplicaComparison:
 
     def __init__(self, node: NodeContext, links: PeerLinks) -> None:
         self._node = node
-        self._counter = PointCounter(node, links)
+        self._local_counter = LocalCounter(node)
+        self._counter = PointCounter(node, links, self._local_counter)
         self._locks: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # by group; callers share one comparison
         self._suspects: dict[int, set[ShardId]] = {}  # by group; compared until the replicas agree
         self._differences: dict[tuple[int, ShardId], _Difference] = {}
@@ -104,12 +106,10 @@ class ReplicaComparison:
         if self._node.machines[group_id].is_only_voter:
             return
         pending: list[ShardId] = []
-        turn = TurnBudget(SHARDS_PER_TURN)
-        for shard in shards:
-            pending += _unconfirmed(store, [shard])
-            await turn.spend()
+        async for some in paced_batches(shards, SHARDS_PER_TURN):
+            pending += _unconfirmed(store, some)
         silent = {recipient}
-        for batch in _batches(store, pending):
+        async for batch in _batches(store, pending):
             async with self._locks[group_id]:
                 self._check_differences(group_id, _unconfirmed(store, batch))  # `_recheck` repeats their comparison
                 await self._compare(group_id, _unconfirmed(store, batch), silent)
@@ -119,7 +119,9 @@ class ReplicaComparison:
 
     async def confirm_group(self, group_id: int, recipient: int = 0) -> None:
         """Confirm all shards of this node's replica of a group, as `confirm` does."""
-        await self.confirm(group_id, self._node.machines[group_id].data.store.shards(), recipient=recipient)
+        store = self._node.machines[group_id].data.store
+        shards = (shard for database_id in store.database_ids() for shard in store.shards_of(database_id))
+        await self.confirm(group_id, shards, recipient=recipient)
 
     def _check_differences(self, group_id: int, shards: Iterable[ShardId]) -> None:
         for shard in shards:
@@ -163,7 +165,7 @@ class ReplicaComparison:
         self._suspects.setdefault(group_id, set()).update(shards)
 
     async def _recheck(self) -> None:
-        """Compare the suspect shards, and those in which the replicas still differ."""
+        """Compare the suspect shards, and those in which the replicas still differ. Then save the new counts."""
         for group_id, shard in list(self._differences):
             machine = self._node.machines.get(group_id)
             if machine is not None and machine.data.store.is_readable(shard):
@@ -178,13 +180,14 @@ class ReplicaComparison:
         for group_id, shards in suspects.items():
             with self._activity.attempt(f"group {group_id}"):
                 await self.compare(group_id, sorted(shards))
+        await self._local_counter.maintain_cache()
 
     async def compare(self, group_id: int, shards: Sequence[ShardId]) -> None:
         """Compare shards with the replicas that respond, even if they are confirmed, and record any difference."""
         machine = self._node.machines.get(group_id)
         if machine is not None:
             silent: set[int] = set()
-            for batch in _batches(machine.data.store, shards):
+            async for batch in _batches(machine.data.store, shards):
                 await self._compare(group_id, batch, silent)
                 note_progress()
 
@@ -277,10 +280,12 @@ def _unconfirmed(store: Store, shards: Iterable[ShardId]) -> list[ShardId]:
     return [shard for shard in shards if store.is_readable(shard) and not store.is_confirmed(shard)]
 
 
-def _batches(store: Store, shards: Iterable[ShardId]) -> Iterator[list[ShardId]]:
+async def _batches(store: Store, shards: Iterable[ShardId]) -> AsyncIterator[list[ShardId]]:
     batch: list[ShardId] = []
     batch_bytes = 0
-    for shard in filter(store.is_readable, shards):
+    async for shard in paced(shards, OPENED_SHARDS_PER_TURN):
+        if not store.is_readable(shard):
+            continue
         batch.append(shard)
         batch_bytes += store.shard_bytes(shard)
         if len(batch) == BATCH_SHARDS_MAX or batch_bytes >= BATCH_BYTES:

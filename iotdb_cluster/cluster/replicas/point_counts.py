@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable, Sequence
-from contextlib import ExitStack
+from collections.abc import Collection, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas.barriers import local_replica, wait_until_applied, wait_until_current
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.links import PeerLinks
+from iotdb_cluster.cluster.replicas.local_counts import LocalCounter, ShardAt
 from iotdb_cluster.cluster.transport import (
     COUNT_CURRENT_POINTS,
     CountPoints,
@@ -26,13 +27,11 @@ from iotdb_cluster.cluster.transport import (
     ResponseT,
 )
 from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
-from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.runtime.tasks import cancel_and_wait, watched
-from iotdb_cluster.runtime.world import Pool, is_file_damage
-from iotdb_cluster.storage import ShardId, ShardReader
-from iotdb_cluster.storage.read.point_count import count_points
+from iotdb_cluster.storage import ShardId
 from iotdb_cluster.storage.shard_history import ShardHistory
 
 logger = logging.getLogger("iotdb_cluster.cluster.replicas.comparison")
@@ -64,8 +63,9 @@ async def caught_up_replica(
 class PointCounter:
     """Requests counts of points from other replicas, and serves their requests."""
 
-    def __init__(self, node: NodeContext, links: PeerLinks) -> None:
+    def __init__(self, node: NodeContext, links: PeerLinks, local: LocalCounter) -> None:
         self._node = node
+        self._local = local
         self._links = links
         node.calls.serve(COUNT_CURRENT_POINTS, self._handle_count)
 
@@ -88,20 +88,23 @@ class PointCounter:
         deadline = node.patient_deadline(CATCH_UP_MS)
         await wait_until_applied(node.driver, group, max(indexes.values(), default=0), deadline)
         samples = [
-            (shard, voter, reader, count)
+            (ShardAt(shard, indexes[voter]), voter, count)
             for voter, response in responses.items()
             for shard, count in zip(history.shards, response.counts, strict=True)
-            if count is not None and (reader := history.reader_at(shard, indexes[voter])) is not None
+            if count is not None
         ]
-        self._check_unreplaced(group, data)
-        own_counts = await self._count(reader for _, _, reader, _ in samples)
-        self._check_unreplaced(group, data)
+        own_counts = await self._count(group, data, history, dict.fromkeys(state for state, _, _ in samples))
 
         pairs: dict[ShardId, dict[int, CountPair]] = {shard: {} for shard in filter(history.covers, history.shards)}
-        for shard, voter, reader, count in samples:
-            if shard in pairs and (own := own_counts[reader]) is not None:
-                pairs[shard][voter] = CountPair(own, count)
+        for state, voter, count in samples:
+            if state.shard in pairs and (own := own_counts.get(state)) is not None:
+                pairs[state.shard][voter] = CountPair(own, count)
         return pairs
+
+    async def _count(
+        self, group: RaftGroup, data: DataGroup, history: ShardHistory, wanted: Collection[ShardAt]
+    ) -> dict[ShardAt, int]:
+        return await self._local.count(data.store, history, wanted, partial(self._check_unreplaced, group, data))
 
     def _check_unreplaced(self, group: RaftGroup, data: DataGroup) -> None:
         if group.closed or self._node.machines[group.id].data is not data:
@@ -157,30 +160,7 @@ class PointCounter:
 
         index = data.applied
         loaded = zip(shards, instances, strict=True)
-        counts = await self._count_now(data, [shard for shard, old in loaded if data.store.instance_id(shard) == old])
-        return PointCounts(index, list(map(counts.get, shards)))
-
-    async def _count_now(self, data: DataGroup, shards: Sequence[ShardId]) -> dict[ShardId, int | None]:
-        """Count the points of those of the shards that are open and readable."""
-        with ExitStack() as pins:
-            readable = [shard for shard in shards if shard in data.shards() and data.store.is_readable(shard)]
-            counts = await self._count(pins.enter_context(data.store.reader(shard)) for shard in readable)
-        return dict(zip(readable, counts.values(), strict=True))
-
-    async def _count(self, readers: Iterable[ShardReader]) -> dict[ShardReader, int | None]:
-        """Count the points of each distinct reader, on a worker."""
-        distinct = dict.fromkeys(readers)
-        if not distinct:
-            return {}
-        workers = self._node.world.workers
-        return await workers.run(lambda: {reader: _count_or_none(reader) for reader in distinct}, pool=Pool.LONG)
-
-
-def _count_or_none(reader: ShardReader) -> int | None:
-    try:
-        return count_points(reader)
-    except SystemFault as error:
-        logger.warning("cannot count the points of shard %s: %s", reader.snapshot.shard, error)
-        if is_file_damage(error):
-            reader.report_corruption(CorruptData(str(error)))
-        return None
+        kept = [shard for shard, old in loaded if data.store.instance_id(shard) == old and shard in data.shards()]
+        with ShardHistory(data.store, kept) as history:
+            counts = await self._count(group, data, history, [ShardAt(shard, index) for shard in history.shards])
+        return PointCounts(index, [counts.get(ShardAt(shard, index)) for shard in shards])

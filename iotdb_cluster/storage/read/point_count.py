@@ -1,18 +1,21 @@
 """Counts the live points of a shard. The result does not depend on its files. See docs/design/damage.md.
 
 The head of each group has its number of values. That number is corrected for the *uncertain* devices, of which a stored
-value may be deleted, overwritten or not part of the snapshot.
+value may be deleted, overwritten or not part of the snapshot. The heads of a shared file describe several shards, so
+these are counted together, in one pass over its times and null bitmaps.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from typing import TypeVar
 
 import numpy as np
 
-from iotdb_cluster.common.columns import BoolArray, Int64Array, pick
+from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, pick
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.read.inventory import Inventory
 from iotdb_cluster.storage.read.request import ShardRead
@@ -27,10 +30,67 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 from iotdb_cluster.storage.shared.parts import FilePart
 from iotdb_cluster.storage.statistics.states import Needs
 
+ReaderT = TypeVar("ReaderT", bound=SnapshotReader)
+
 
 def count_points(reader: SnapshotReader) -> int:
     """Return the number of a shard's points that are neither deleted nor overwritten. Raises CorruptData."""
     return count_by_measurement(reader).total()
+
+
+def counting_batches(readers: Iterable[ReaderT]) -> list[list[ReaderT]]:
+    """Divide readers into the batches for `count_each`. Shards that have only parts join those of the same files."""
+    batches: list[list[ReaderT]] = []
+    sharing: list[ReaderT] = []
+    for reader in readers:
+        snapshot = reader.snapshot
+        has_only_parts = snapshot.files and all(isinstance(file, FilePart) for file in snapshot.files)
+        if has_only_parts and not any(memtable.has_rows for memtable in snapshot.memtables):
+            sharing.append(reader)
+        else:
+            batches.append([reader])
+
+    # Two states of one shard have the same times, and must be counted apart.
+    by_file: dict[str, list[ReaderT]] = {}  # the latest batch that reads each file
+    for reader in sorted(sharing, key=_first_time):
+        paths = [file.info.path for file in reader.snapshot.files]
+        candidates = (by_file[path] for path in paths if path in by_file)
+        batch = next((batch for batch in candidates if _last_time(batch[-1]) < _first_time(reader)), None)
+        if batch is None:
+            batches.append(batch := [])
+        batch.append(reader)
+        by_file.update(dict.fromkeys(paths, batch))
+    return batches
+
+
+def _first_time(reader: SnapshotReader) -> int:
+    return min(file.info.first_time for file in reader.snapshot.files)
+
+
+def _last_time(reader: SnapshotReader) -> int:
+    return max(file.info.last_time for file in reader.snapshot.files)
+
+
+def count_each(batch: Sequence[SnapshotReader]) -> list[int]:
+    """Return the `count_points` of each reader in one of the `counting_batches`. Raises CorruptData."""
+    if len(batch) == 1:
+        return [count_points(batch[0])]
+    starts = np.array([_first_time(reader) for reader in batch])
+    counts = np.zeros(len(batch), np.int64)
+    inventory = Inventory(batch)
+    for group in inventory.groups():
+        for piece in inventory.scan(group, presence_only=True):
+            owners = starts.searchsorted(piece.times, "right") - 1
+            for column in interruptible(piece.columns):
+                if column is not None:
+                    counts += np.bincount(_owners_of_values(column, owners), minlength=len(batch))
+    return list(map(int, counts))
+
+
+def _owners_of_values(column: Column, owners: Int64Array) -> Int64Array:
+    if isinstance(column, SparseColumn):
+        return owners[column.rows]
+    return owners if column.valid is None else owners[column.valid]
 
 
 def count_by_measurement(reader: SnapshotReader) -> Counter[str]:
