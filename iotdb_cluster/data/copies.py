@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Container, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import groupby
 
 import crc32c
 
@@ -18,6 +19,8 @@ from iotdb_cluster.storage import FileInfo, Store
 from iotdb_cluster.storage.disk.filenames import SHARED, chunk_name
 from iotdb_cluster.storage.disk.manifest import manifest_bytes
 from iotdb_cluster.storage.read.flushed_shard import FlushedShard
+from iotdb_cluster.storage.read.pinned_section import PinnedSection
+from iotdb_cluster.storage.shards.sections import section_of
 
 MANIFEST = "manifest"
 SHARED_DIRECTORY = f"units/{SHARED}"
@@ -49,6 +52,11 @@ class GroupCopy:
     term: int
     files: tuple[CopiedFile, ...]
     shards: list[FlushedShard]
+    checkpoint: tuple[CopiedFile, ...] = ()
+
+    @property
+    def sections(self) -> list[PinnedSection]:
+        return [PinnedSection(key, list(items)) for key, items in groupby(self.shards, lambda s: section_of(s.id))]
 
     def files_without(self, names: Container[str]) -> list[CopiedFile]:
         """Return the files, except those that only the shards with these names need."""
@@ -81,13 +89,22 @@ def _in_memory(path: str, data: bytes) -> CopiedFile:
     return CopiedFile(path, len(data), crc32c.crc32c(data), data=data)
 
 
+def shard_files(shard: FlushedShard) -> list[CopiedFile]:
+    """Return a shard's chunk files, including those that it shares, followed by its manifest."""
+    files = [
+        CopiedFile(chunk_path(shard.name, info), info.whole_bytes, info.crc32c, source=info.path)
+        for info in shard.state.files.values()
+    ]
+    return [*files, _in_memory(manifest_path(shard.name), manifest_bytes(shard.state))]
+
+
 def copy_of(store: Store, index: int, term: int, checkpoint: Sequence[tuple[str, bytes]]) -> GroupCopy:
     """Pin all shards of a store that is flushed up to the checkpoint, and return them with the checkpoint's files.
 
     Call on the event loop. Raises CorruptData if a shard is corrupt, in which case the replica cannot be copied.
     """
     files = [_in_memory(name, data) for name, data in checkpoint]
-    copy = GroupCopy(index, term, (), [])
+    copy = GroupCopy(index, term, (), [], tuple(files))
     try:
         shared = {}
         for shard in store.shards():
