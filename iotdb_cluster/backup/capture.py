@@ -42,7 +42,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import MIB, SNAPSHOT_PIECE_BYTES
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.coordinator.corrections.findings import corrections_of
-from iotdb_cluster.data.copies import GroupCopy
+from iotdb_cluster.data.copies import GroupCopy, shard_files
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.shards import ShardMap, SpreadPartition
@@ -245,7 +245,15 @@ class Capturer:
             if leader_only and await self._merge_for_backup(group.id, copy):
                 copy, corrections, shard_maps = await self._checkpoint(group.id, until_released)
             without_overwrites = await self._without_overwrites(copy)
-            files, release = [(0, file) for file in copy.files], until_released.pop_all().close
+            files, release = (
+                [
+                    (0, file)
+                    for file in dict.fromkeys(
+                        [*copy.checkpoint, *(file for shard in copy.shards() for file in shard_files(shard))]
+                    )
+                ],
+                until_released.pop_all().close,
+            )
         shared = self._shared.share(files, release, idle_ms_max=COPY_IDLE_MS_MAX)
         self._last_copies[request] = shared.copy
         return BackedUpGroup(
@@ -273,7 +281,7 @@ class Capturer:
         return copy, _merge_corrections(earlier, corrections_of(data)), shard_maps_of(data)
 
     async def _without_overwrites(self, copy: GroupCopy) -> tuple[ShardId, ...]:
-        snapshots = [shard.reader.snapshot for shard in copy.shards]
+        snapshots = [shard.reader.snapshot for shard in copy.shards()]
         return await blocking(self._node.world, find_without_overwrites, snapshots)
 
     async def _serve_is_pinning(self, _: None, __: Deadline) -> bool:

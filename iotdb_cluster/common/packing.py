@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Sequence
-from typing import Any, TypeAlias, TypeVar
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import crc32c
 import msgspec
@@ -31,7 +31,28 @@ _LENGTH = struct.Struct(">I")
 
 def pack(head: Any, buffers: Sequence[Buffer] = ()) -> bytes:
     """Pack a JSON-serializable header and binary buffers into one message."""
-    return join(json.dumps(head, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode(), buffers)
+    return join(_encode(head), buffers)
+
+
+def _encode(value: Any) -> bytes:
+    return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
+
+
+class SlicedList(NamedTuple):
+    """A long list whose items are computed when it is packed. `slices` yields them as lists that are not empty."""
+
+    slices: Callable[[], Iterable[list[Any]]]
+
+
+def pack_sliced(head: Mapping[str, Any], buffers: Sequence[Buffer] = ()) -> bytes:
+    """Pack like `pack` an object whose values may be a `SlicedList`. Other threads can run between its slices."""
+
+    def encode(value: Any) -> bytes:
+        if isinstance(value, SlicedList):
+            return b"[%b]" % b",".join(_encode(items)[1:-1] for items in value.slices())
+        return _encode(value)
+
+    return join(b"{%b}" % b",".join(b"%b:%b" % (_encode(key), encode(head[key])) for key in sorted(head)), buffers)
 
 
 def unpack(data: bytes | memoryview) -> tuple[Any, list[memoryview]]:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.packing import ChecksumEnvelope, pack, unpack
+from iotdb_cluster.common.packing import ChecksumEnvelope, pack_sliced, unpack
 from iotdb_cluster.data.state import DataGroupState, MoveImport
 from iotdb_cluster.runtime.world import FileSystem, read_file, replace_file
 from iotdb_cluster.schema import SchemaTree, TreeSnapshot
@@ -88,7 +88,7 @@ def write_checkpoint(files: FileSystem, directory: str, checkpoint: Checkpoint) 
     head = {**checkpoint.state, "schemas": [[blob.database_id, blob.index] for blob in checkpoint.schemas]}
     files.sync_directory(directory)
     name = f"state-{checkpoint.index:020d}.ckpt"
-    replace_file(files, f"{directory}/{name}", _ENVELOPE.seal(pack(head)))
+    replace_file(files, f"{directory}/{name}", _ENVELOPE.seal(pack_sliced(head)))
     keep = {
         name,
         *(blob.name for blob in checkpoint.schemas),

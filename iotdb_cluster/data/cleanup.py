@@ -16,8 +16,8 @@ def begin_cleanup(state: DatabaseState, body: BeginCleanup) -> None:
     state.cleanup, state.last_cleanup = body, body.number
     if body.devices:  # as after deleting series, shards must refuse writes that were resolved earlier
         state.epoch = state.last_intent = state.last_intent + 1
-        for listed in state.directory.values():
-            listed.floor = state.epoch
+        for key in state.directory:
+            state.change_shard(key, floor=state.epoch)
 
 
 def remove_devices(state: DatabaseState, body: RemoveDevices, index: int) -> int:
@@ -42,7 +42,7 @@ def end_cleanup(state: DatabaseState, body: EndCleanup) -> int:
     for partition in cleanup.partitions:
         keys = state.shards_of(partition)
         for key in closed.intersection(keys):  # if the shard is opened again, it must ignore all earlier deletes
-            state.directory[key].last_intent = state.directory[key].assigned
+            state.change_shard(key, last_intent=state.directory[key].assigned)
         if keys and closed.issuperset(keys):
             state.remove_partition(partition)
             retired += 1
@@ -66,10 +66,10 @@ def _register_cleanup(state: DataGroupState, database_id: int, body: MarkShards 
 
 def mark_shards(state: DataGroupState, database_id: int, body: MarkShards) -> None:
     """Mark shards so that later inserts are detected. A duplicate entry does not mark again, which could hide one."""
-    for shard in _register_cleanup(state, database_id, body).values():
-        shard.floor = max(shard.floor, body.floor)
+    for key, shard in _register_cleanup(state, database_id, body).items():
+        state.change_shard((database_id, key), floor=max(shard.floor, body.floor))
         if shard.cleanup < body.number:
-            shard.cleanup, shard.marked = body.number, True
+            state.change_shard((database_id, key), cleanup=body.number, marked=True)
 
 
 def close_shards(state: DataGroupState, store: Store, index: int, database_id: int, body: CloseShards) -> list[int]:
@@ -85,5 +85,5 @@ def close_shards(state: DataGroupState, store: Store, index: int, database_id: i
             continue
         kept.add(key)
         if shard.cleanup <= body.number:
-            shard.cleanup, shard.marked = body.number, False
+            state.change_shard((database_id, key), cleanup=body.number, marked=False)
     return [key for key, _, _ in body.shards if key not in kept]

@@ -10,7 +10,7 @@ from typing import Any
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.data.digests import PinnedGroup
+from iotdb_cluster.data.digests import WholePinnedGroup
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.schema import PathPattern, SchemaTree
 from iotdb_cluster.storage import ShardReader, digest_of
@@ -54,7 +54,7 @@ class ContentHashes:
         )
 
 
-class PinnedContent(PinnedGroup):
+class PinnedContent(WholePinnedGroup):
     """A group's schemas and shards, pinned for computing content digests."""
 
     def __init__(self, group: DataGroup) -> None:
@@ -66,7 +66,7 @@ class PinnedContent(PinnedGroup):
         content = ContentHashes()
         for database_id, tree in self.trees.items():
             content.add_schema(database_id, SchemaTree.load(tree.dump()))
-        for shard, reader in self.readers.items():
+        for shard, reader in self.all_readers():
             if key_bucket(shard[1]):
                 content.shards.append(shard)
             else:

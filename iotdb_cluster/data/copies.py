@@ -7,23 +7,24 @@ replaying the log skips what they already have.
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from itertools import groupby
 
 import crc32c
 
+from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage import FileInfo, Store
 from iotdb_cluster.storage.disk.filenames import SHARED, chunk_name
 from iotdb_cluster.storage.disk.manifest import manifest_bytes
 from iotdb_cluster.storage.read.flushed_shard import FlushedShard
 from iotdb_cluster.storage.read.pinned_section import PinnedSection
-from iotdb_cluster.storage.shards.sections import section_of
+from iotdb_cluster.storage.shared.files import SharedManifestWriter
 
 MANIFEST = "manifest"
 SHARED_DIRECTORY = f"units/{SHARED}"
+SHARED_MANIFEST = f"{SHARED_DIRECTORY}/{MANIFEST}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,33 +45,51 @@ class CopiedFile:
             return file.read(offset, length)
 
 
-@dataclass(slots=True)
 class GroupCopy:
-    """The files and shards of a group at log position (index, term). `release` unpins them, on the event loop."""
+    """A group's checkpoint at log position (index, term), and the pinned sections of its shards.
 
-    index: int
-    term: int
-    files: tuple[CopiedFile, ...]
-    shards: list[FlushedShard]
-    checkpoint: tuple[CopiedFile, ...] = ()
+    `pin` and `release` belong on the event loop. The other methods decode every shard, and belong on a worker.
+    """
 
-    @property
-    def sections(self) -> list[PinnedSection]:
-        return [PinnedSection(key, list(items)) for key, items in groupby(self.shards, lambda s: section_of(s.id))]
+    def __init__(self, index: int, term: int, checkpoint: Sequence[tuple[str, bytes]]) -> None:
+        self.index = index
+        self.term = term
+        self.checkpoint = tuple(_in_memory(name, data) for name, data in checkpoint)
+        self.sections: list[PinnedSection] = []
 
-    def files_without(self, names: Container[str]) -> list[CopiedFile]:
-        """Return the files, except those that only the shards with these names need."""
-        omitted: set[str] = set()
-        needed: set[str] = set()
-        for shard in self.shards:
-            paths = omitted if shard.name in names else needed
-            paths.add(manifest_path(shard.name))
-            paths.update(chunk_path(shard.name, info) for info in shard.state.files.values())
-        return [file for file in self.files if file.path in needed or file.path not in omitted]
+    def pin(self, store: Store) -> Iterator[PinnedSection]:
+        """Pin a store that is flushed up to the checkpoint, and yield each section, so that the caller can pause.
+
+        No checkpoint may be published meanwhile. Raises CorruptData if a shard is corrupt, in which case the replica
+        cannot be copied. The caller must `release` the copy in any case.
+        """
+        for key in store.section_keys():
+            for reason in list(store.corrupt.values()):
+                raise CorruptData(reason)
+            self.sections.append(store.pin_section(key))
+            yield self.sections[-1]
+
+    def shards(self) -> Iterator[FlushedShard]:
+        for section in list(self.sections):
+            yield from section.shards()
+
+    def snapshot_files(self, kept: Collection[str] = ()) -> list[CopiedFile]:
+        """Return the files, except those that only the shards with the `kept` names need.
+
+        A receiver that keeps shards lists them in the shared manifest. Otherwise that is one of these files.
+        """
+        files = dict.fromkeys(self.checkpoint)
+        shared_manifest = SharedManifestWriter()
+        for shard in self.shards():
+            if shard.name not in kept:
+                needs_manifest = bool(kept) or not shared_manifest.take(shard.name, shard.state)
+                files.update(dict.fromkeys(shard_files(shard) if needs_manifest else _chunk_files(shard)))
+        content = shared_manifest.content()
+        return [*files, *([_in_memory(SHARED_MANIFEST, content)] if content else [])]
 
     def release(self) -> None:
-        while self.shards:
-            self.shards.pop().reader.close()
+        while self.sections:
+            self.sections.pop().release()
 
 
 def manifest_path(shard_name: str) -> str:
@@ -89,37 +108,13 @@ def _in_memory(path: str, data: bytes) -> CopiedFile:
     return CopiedFile(path, len(data), crc32c.crc32c(data), data=data)
 
 
-def shard_files(shard: FlushedShard) -> list[CopiedFile]:
-    """Return a shard's chunk files, including those that it shares, followed by its manifest."""
-    files = [
+def _chunk_files(shard: FlushedShard) -> list[CopiedFile]:
+    return [
         CopiedFile(chunk_path(shard.name, info), info.whole_bytes, info.crc32c, source=info.path)
         for info in shard.state.files.values()
     ]
-    return [*files, _in_memory(manifest_path(shard.name), manifest_bytes(shard.state))]
 
 
-def copy_of(store: Store, index: int, term: int, checkpoint: Sequence[tuple[str, bytes]]) -> GroupCopy:
-    """Pin all shards of a store that is flushed up to the checkpoint, and return them with the checkpoint's files.
-
-    Call on the event loop. Raises CorruptData if a shard is corrupt, in which case the replica cannot be copied.
-    """
-    files = [_in_memory(name, data) for name, data in checkpoint]
-    copy = GroupCopy(index, term, (), [], tuple(files))
-    try:
-        shared = {}
-        for shard in store.shards():
-            pinned = store.pin_flushed(shard)
-            copy.shards.append(pinned)
-            for info in pinned.state.files.values():
-                file = CopiedFile(chunk_path(pinned.name, info), info.whole_bytes, info.crc32c, source=info.path)
-                if info.part_of is None:
-                    files.append(file)
-                else:
-                    shared[file.path] = file
-            files.append(_in_memory(manifest_path(pinned.name), manifest_bytes(pinned.state)))
-        files.extend(shared.values())
-    except BaseException:
-        copy.release()
-        raise
-    copy.files = tuple(files)
-    return copy
+def shard_files(shard: FlushedShard) -> list[CopiedFile]:
+    """Return a shard's chunk files, including those that it shares, followed by its manifest."""
+    return [*_chunk_files(shard), _in_memory(manifest_path(shard.name), manifest_bytes(shard.state))]

@@ -17,7 +17,7 @@ from iotdb_cluster.common.blocks import Block, RowBlock
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, StaleSchema, SystemFault, check
 from iotdb_cluster.common.limits import DECODED_BYTES_MAX, DECODED_MAX, ENTRY_BYTES_MAX
-from iotdb_cluster.common.packing import pack
+from iotdb_cluster.common.packing import SlicedList, pack_sliced
 from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, admission_error
 from iotdb_cluster.data.bodies import EntryBody, EntryKind, EntryScope
 from iotdb_cluster.data.change_tracking import ChangeTracker
@@ -36,7 +36,6 @@ from iotdb_cluster.data.checkpoints import (
     verify_checkpoint,
     write_checkpoint,
 )
-from iotdb_cluster.data.copies import GroupCopy, copy_of
 from iotdb_cluster.data.correction_entries import (
     Correction,
     RowChange,
@@ -76,7 +75,7 @@ from iotdb_cluster.data.set_lookups import (
     look_up_sets,
 )
 from iotdb_cluster.data.splitting import points_in
-from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, MoveImport, ShardState
+from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, MoveImport, ShardState, in_key_order
 from iotdb_cluster.data.statement_steps import OpenStatement
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.schema import SchemaTree
@@ -96,7 +95,7 @@ class SlotUsage(NamedTuple):
 
 
 _NO_USAGE = SlotUsage(0, 0, 0)
-SHARDS_PER_TURN = 1_000  # shards whose sizes are added up before the event loop gets a turn: a few milliseconds
+SHARDS_PER_TURN = 500  # shards whose sizes are added up before the event loop gets a turn: a few milliseconds
 
 
 def _no_epoch(slot: int) -> int:
@@ -263,7 +262,7 @@ class DataGroup:
     def last_cleanup(self, database_id: int) -> int:
         """Return the highest cleanup number of a database that the state or the files of this replica refer to."""
         shards = [shard.cleanup for (database, _), shard in self._state.shards.items() if database == database_id]
-        stored = [self.store.generation(shard) for shard in self.store.shards() if shard.database_id == database_id]
+        stored = map(self.store.generation, self.store.shards_of(database_id))
         schema = self._state.databases.get(database_id)
         return max(self._state.cleanups.get(database_id, 0), schema.last_cleanup if schema else 0, *shards, *stored)
 
@@ -401,8 +400,7 @@ class DataGroup:
 
     def shards_in(self, slots: Iterable[int]) -> list[ShardId]:
         """Return the sorted ids of the open shards in these slots."""
-        slot_set = set(slots)
-        return sorted(ShardId(*key) for key, shard in self._state.shards.items() if shard.slot in slot_set)
+        return list(itertools.starmap(ShardId, self._state.shards_in(set(slots))))
 
     def slot_usage(self) -> dict[int, SlotUsage]:
         """Return the usage of each non-empty slot of this group."""
@@ -413,8 +411,8 @@ class DataGroup:
 
     def collect_usage(self, usage: dict[int, SlotUsage]) -> Iterator[None]:
         """Add up the usage of each slot in `usage`, yielding regularly so that the event loop is not blocked."""
-        for count, (key, shard) in enumerate(list(self._state.shards.items()), 1):
-            if self._state.shards.get(key) is shard:  # not dropped in the meantime
+        for count, key in enumerate(list(self._state.shards), 1):
+            if (shard := self._state.shards.get(key)) is not None:  # not dropped in the meantime
                 total = usage.get(shard.slot, _NO_USAGE)
                 size = total.bytes + self.store.shard_bytes(ShardId(*key))
                 unflushed = total.unflushed_shards + bool(self.store.shard_memory(ShardId(*key)))
@@ -558,7 +556,8 @@ class DataGroup:
         inserted, trackers = self.inserted, self._state.trackers
         for shard_header, blocks in zip(headers, by_shard, strict=True):
             shard_id = ShardId(shard_header.database_id, shard_header.shard_key)
-            self._state.shards[shard_id].marked = False
+            if self._state.shards[shard_id].marked:
+                self._state.change_shard(shard_id, marked=False)
             self.store.write(shard_id, shard_header.slot_epoch, index, blocks)
             inserted[shard_header.slot] = inserted.get(shard_header.slot, 0) + points_in(blocks)
             if shard_header.database_id in trackers.watching:
@@ -570,8 +569,7 @@ class DataGroup:
         if change.position <= shard.corrected:  # a repeated step would undo the writes since its first attempt
             return
         check_floor(shard, header)
-        shard.corrected = change.position
-        shard.marked = False
+        self._state.change_shard((header.database_id, header.shard_key), corrected=change.position, marked=False)
         change_rows(self.store, header, index, blocks, deletes=change.deletes)
         if change.deletes:
             self.last_deletions[header.database_id] = index
@@ -671,8 +669,10 @@ class DataGroup:
             is_saved = self._import_files.get(move) == imported.changed
             parts = None if is_saved else replace(imported, received=dict(imported.received))
             imports.append(ImportBlob(move, imported.changed, parts))
-        flushed = [self.store.position_after_flush(ShardId(*key)) for key in sorted(self._state.shards)]
-        state = {**self._state_json(), FLUSHED: flushed}
+        keys = list(self._state.shards)
+        positions = self.store.positions_after_flush()
+        flushed = SlicedList(lambda: (list(map(positions.of, shards)) for shards in in_key_order(keys)))
+        state = {**self._captured_state(), FLUSHED: flushed}
         self.needs_checkpoint = False
         return Checkpoint(self.applied, self.applied_term, state, tuple(schemas), tuple(imports), self.store.seal())
 
@@ -727,15 +727,11 @@ class DataGroup:
         self._import_files = {}
 
     def read_checkpoint(self) -> tuple[int, int, list[tuple[str, bytes]]]:
-        """Read the newest checkpoint as (index, term, files), for `copy`. Call on a worker. Raises CorruptData."""
+        """Read the newest checkpoint as (index, term, files), for a copy. Call on a worker. Raises CorruptData."""
         try:
             return newest_files(self._files, self._directory)
         except OSError as error:
             raise SystemFault(f"group {self.number}: the newest checkpoint cannot be read: {error}") from error
-
-    def copy(self, checkpoint: tuple[int, int, list[tuple[str, bytes]]]) -> GroupCopy:
-        """Pin the files that belong to the result of `read_checkpoint`; no checkpoint may be published in between."""
-        return copy_of(self.store, *checkpoint)
 
     def close(self) -> None:
         """Close the files of a replica that is no longer used."""
@@ -754,10 +750,10 @@ class DataGroup:
     def dump_state(self) -> bytes:
         """Serialize the state at `applied`, without the points. Equal replicas give equal bytes."""
         trees = [database.tree.dump() for _, database in sorted(self._state.databases.items())]
-        return pack(self._state_json(), trees + self._dump_imports())
+        return pack_sliced(self._captured_state(), trees + self._dump_imports())
 
-    def _state_json(self) -> dict[str, Any]:
-        return {**self._state.to_json(), "position": [self.applied, self.applied_term]}
+    def _captured_state(self) -> dict[str, Any]:
+        return {**self._state.capture(), "position": [self.applied, self.applied_term]}
 
     def _dump_imports(self) -> list[bytes]:
         return [imported.dump() for _, imported in sorted(self._state.imports.items())]
@@ -769,7 +765,7 @@ class DataGroup:
 
     def digester(self) -> ReplicaDigest:
         """Pin the current content for a digest that can be computed while the group continues to apply entries."""
-        return ReplicaDigest(self.store, self._state.shards, self.trees(), self._state_json(), self._dump_imports())
+        return ReplicaDigest(self.store, self._state.shards, self.trees(), self._captured_state(), self._dump_imports())
 
     def trees(self) -> dict[int, SchemaTree]:
         """Return the schemas of the databases whose schema slot this group owns, by id. Do not modify them."""

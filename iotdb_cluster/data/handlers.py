@@ -292,9 +292,9 @@ def _delete_in_shard(entry: EntryContext, body: entries.DeleteInShard) -> None:
     entry.erasures.deletions[entry.database_id] = entry.index
     if delete.low <= delete.high:
         entry.record(RangeDeleted(delete.patterns, delete.low, delete.high))
-    shard.last_intent = body.number
+    entry.state.change_shard(entry.shard_id, last_intent=body.number)
     if delete.intent is entries.IntentKind.TIMESERIES:
-        shard.floor = max(shard.floor, body.number)
+        entry.state.change_shard(entry.shard_id, floor=max(shard.floor, body.number))
 
 
 @_applies(entries.DeleteRetire)

@@ -64,12 +64,7 @@ class SlotExport:
         self._move = move
         self._slots = slots
         self._head = {
-            "units": [
-                [*key, *shard.to_json()]
-                for key, shard in sorted(
-                    [(key, shard) for key, shard in state.shards.items() if shard.slot in moved_slots]
-                )
-            ],
+            "units": [[*key, *state.shards[key].to_json()] for key in state.shards_in(moved_slots)],
             "storage_groups": [database.to_json(database_id) for database_id, database in databases],
             "dropped": sorted(state.dropped.items()),
             "requests": state.requests.dump(),
@@ -164,7 +159,7 @@ class Handoff:
         """Drop moved slots with their shards and schemas."""
         dropped = self.check_drop(state, body)
         state.slots.update(dropped)
-        for key in sorted(key for key, shard in state.shards.items() if shard.slot in dropped):
+        for key in state.shards_in(dropped):
             shard = state.shards.pop(key)
             self._store.drop_shard(ShardId(*key), (dropped[shard.slot].epoch, index))
         for database_id in [

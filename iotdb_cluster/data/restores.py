@@ -44,7 +44,8 @@ def install_shard(
         return False
     if body.opening.floor or header.database_id in state.trackers.watching:
         return False
-    state.ensure_open(header, body.opening).installed = body.counts
+    state.ensure_open(header, body.opening)
+    state.change_shard(shard_id, installed=body.counts)
     directory, reason = _staged_directory(stage, header, body)
     store.adopt_shard(shard_id, header.slot_epoch, index, directory, reason)
     return True

@@ -249,9 +249,9 @@ def add_intent(state: DatabaseState, header: EntryHeader, body: DeleteIntent) ->
     for key in shard_keys:
         listed = state.directory[key]
         previous_intents[key] = listed.assigned
-        listed.assigned = number
-        if body.intent is IntentKind.TIMESERIES:  # in case the shard is reopened after all copies are lost
-            listed.floor = number
+        # The floor rises in case the shard is reopened after all copies are lost.
+        floor = number if body.intent is IntentKind.TIMESERIES else listed.floor
+        state.directory[key] = ListedShard(listed.slot, floor, listed.last_intent, number, listed.generation)
     state.last_intent = number
     if body.intent is IntentKind.TIMESERIES:
         state.epoch = number

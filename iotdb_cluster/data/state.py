@@ -5,15 +5,17 @@ Only applied entries change it, so all replicas have equal states at equal log p
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import groupby, repeat
+from itertools import compress, groupby, repeat
+from operator import attrgetter, itemgetter
 from typing import Any
 
 import msgspec
 
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, StaleSchema, Status
-from iotdb_cluster.common.packing import convert_json, pack, unpack
+from iotdb_cluster.common.packing import SlicedList, convert_json, pack, unpack
 from iotdb_cluster.common.request_ids import RequestWindow
 from iotdb_cluster.common.shard_keys import key_partition, key_text, shard_key
 from iotdb_cluster.data.change_tracking import ChangeTrackers
@@ -90,7 +92,7 @@ class MoveImport:
         return move, cls(convert_json(slots, SlotRuns), export, parts, changed, ready, received)
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class ShardState:
     """The replicated state of an open shard, which decides whether it accepts an insert.
 
@@ -123,7 +125,7 @@ class ShardState:
         return cls(slot, floor, last_intent, layout, generation, cleanup, bool(marked), tuple(value[_SHARD_FIELDS:]))
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class ListedShard:
     """A shard's record in the directory of its database's schema slot.
 
@@ -139,6 +141,26 @@ class ListedShard:
     def to_json(self) -> list[int]:
         fields = [self.slot, self.floor, self.last_intent, self.assigned]
         return [*fields, self.generation] if self.generation else fields
+
+
+class SharedValues:
+    """One object for each distinct value that is read from a checkpoint, which most shards have in common."""
+
+    def __init__(self) -> None:
+        self.numbers = Memo[int, int](int)
+        self.listed_shards = Memo[tuple[int, ...], ListedShard](lambda fields: ListedShard(*fields))
+        self._shard_states = Memo[tuple[int, ...], ShardState](ShardState.from_json)
+
+    def shard_state(self, value: list[Any]) -> ShardState:
+        return ShardState.from_json(value) if isinstance(value[-1], dict) else self._shard_states[tuple(value)]
+
+
+def in_key_order(shards: Iterable[tuple[int, int]]) -> Iterator[list[tuple[int, int]]]:
+    """Sort the keys of shards, and yield those of each database. One sort of all would keep other threads waiting."""
+    by_database: dict[int, list[tuple[int, int]]] = {}
+    for key in shards:
+        by_database.setdefault(key[0], []).append(key)
+    return (sorted(by_database[database_id]) for database_id in sorted(by_database))
 
 
 @dataclass(slots=True)
@@ -195,6 +217,10 @@ class DatabaseState:
         self.sharding.note_listed(key, listed.slot)
         self.directory_changes += 1
         self._partitions = None
+
+    def change_shard(self, key: int, **changes: int) -> None:
+        """Replace some fields of a listed shard."""
+        self.directory[key] = replace(self.directory[key], **changes)
 
     def shards_of(self, partition: int) -> list[int]:
         """Return the keys of a partition's listed shards."""
@@ -268,6 +294,10 @@ class DatabaseState:
         del self.statements[number]
 
     def to_json(self, database_id: int) -> list[Any]:
+        return self.capture(database_id)()
+
+    def capture(self, database_id: int) -> Callable[[], list[Any]]:
+        """Return a function, for any thread, that serializes the present state. Only that visits each shard."""
         intents = [
             [
                 intent.number,
@@ -277,18 +307,26 @@ class DatabaseState:
             ]
             for intent in self.intents.values()
         ]
-        listed = [[key, *shard.to_json()] for key, shard in self.directory.items()]
         # Fields of level 6 and above are in a final object, which is omitted if empty, as older nodes expect.
         named = {"statements": msgspec.to_builtins(list(self.statements.values()))}
         named |= {"corrections": msgspec.to_builtins(list(self.corrections.values()))}
         named |= {"receipts": msgspec.to_builtins(list(self.receipts.values()))}
         named |= {"last_cleanup": self.last_cleanup, "cleanup": self.cleanup and self.cleanup.to_json()}
         named = {name: value for name, value in named.items() if value}
-        optional = [*self.sharding.to_json(), *([named] if named else [])]
-        return [database_id, self.slot, self.epoch, self.last_intent, self.changed, intents, listed, *optional]
+        leading = [database_id, self.slot, self.epoch, self.last_intent, self.changed, intents]
+        directory = self.directory.copy()
+        sharding = Sharding(self.sharding.layouts.copy(), self.sharding.first_devices)
+
+        def serialize() -> list[Any]:
+            listed = [[key, *shard.to_json()] for key, shard in directory.items()]
+            return [*leading, listed, *sharding.to_json(), *([named] if named else [])]
+
+        return serialize
 
     @classmethod
-    def from_json(cls, value: list[Any], tree: SchemaTree) -> tuple[int, DatabaseState]:
+    def from_json(
+        cls, value: list[Any], tree: SchemaTree, shared: SharedValues | None = None
+    ) -> tuple[int, DatabaseState]:
         database_id, slot, epoch, last_intent, changed, intents, listed, *optional = value
         named = optional.pop() if optional and isinstance(optional[-1], dict) else {}
         state = cls(slot, tree, epoch, last_intent, changed, sharding=Sharding.from_json(optional))
@@ -302,8 +340,9 @@ class DatabaseState:
         for number, delete, partitions, (node, start, sequence) in intents:
             body = DeleteIntent.from_json(delete)
             state.add_intent(Intent(number, body, dict(partitions), (node, start, sequence)))
+        shared = shared or SharedValues()
         for key, *fields in listed:
-            state.add_shard(key, ListedShard(*fields))
+            state.add_shard(shared.numbers[key], shared.listed_shards[tuple(fields)])
         return database_id, state
 
 
@@ -333,7 +372,15 @@ class DataGroupState:
     def stored_databases(self) -> Iterator[int]:
         """Yield the ids of the databases that have a schema or a shard in this group, with repetitions."""
         yield from self.databases
-        yield from (database_id for database_id, _ in self.shards)
+        yield from map(itemgetter(0), self.shards)
+
+    def shards_in(self, slots: Container[int]) -> list[tuple[int, int]]:
+        """Return the sorted keys of the shards in some slots."""
+        return sorted(compress(self.shards, map(slots.__contains__, map(attrgetter("slot"), self.shards.values()))))
+
+    def change_shard(self, key: tuple[int, int], **changes: Any) -> None:
+        """Replace some fields of an open shard."""
+        self.shards[key] = replace(self.shards[key], **changes)
 
     def note_cleanup(self, database: int, number: int) -> None:
         self.cleanups[database] = max(self.cleanups.get(database, 0), number)
@@ -428,13 +475,22 @@ class DataGroupState:
             runs += [[*span, state.meta_index, *rest] for span in spans]
         return runs
 
-    def to_json(self) -> dict[str, Any]:
-        """Serialize the state. Schema trees and import parts are stored separately, in the order of the lists here."""
+    def capture(self) -> dict[str, Any]:
+        """Return the present state for `pack_sliced`, which may run on any thread. Only that visits each shard.
+
+        Schema trees and import parts are stored separately, in the order of the lists here.
+        """
+        shards = self.shards.copy()
+        databases = [item.capture(number) for number, item in sorted(self.databases.items())]
+
+        def shard_slices() -> Iterator[list[Any]]:
+            return ([[*key, *shards[key].to_json()] for key in keys] for keys in in_key_order(shards))
+
         return {
             "version": STATE_VERSION,
             "slots": self._slot_runs(),
-            "units": [[*key, *shard.to_json()] for key, shard in sorted(self.shards.items())],
-            "storage_groups": [item.to_json(number) for number, item in sorted(self.databases.items())],
+            "units": SlicedList(shard_slices),
+            "storage_groups": SlicedList(lambda: ([serialize()] for serialize in databases)),
             "dropped": sorted(self.dropped.items()),
             "requests": self.requests.dump(),
             "imports": [item.to_json(move) for move, item in sorted(self.imports.items())],
@@ -458,10 +514,11 @@ class DataGroupState:
                 owned, move, fence = rest or (1, 0, 0)
                 slot = SlotState(epoch, meta_index, bool(owned), move, fence)
                 state.slots.update(dict.fromkeys(range(first, last + 1), slot))
+            shared = SharedValues()
             for database_id, key, *shard in value["units"]:
-                state.shards[database_id, key] = ShardState.from_json(shard)
+                state.shards[shared.numbers[database_id], shared.numbers[key]] = shared.shard_state(shard)
             for fields, tree in zip(value["storage_groups"], trees, strict=True):
-                number, database = DatabaseState.from_json(fields, tree)
+                number, database = DatabaseState.from_json(fields, tree, shared)
                 state.databases[number] = database
             for dumped, parts in zip(value.get("imports", ()), imports, strict=True):
                 move, imported = MoveImport.from_json(dumped, parts)

@@ -18,7 +18,7 @@ from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.meta import DatabaseRecord, NodeRecord, NodeState
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.storage import FileInfo, ShardId
+from iotdb_cluster.storage import FileExtent
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.display import DisplayNames
 
@@ -89,10 +89,10 @@ class LoadReporter:
         interval, ttls = node.partition_interval, self._ttls()
 
         def measure() -> tuple[Counter[int], Counter[int], float]:
-            files = [file for store in stores for file in store.all_files()]
+            files = [file for store in stores for file in store.file_extents()]
             file_bytes, memory_bytes = Counter[int](), Counter[int]()
-            for shard, info in files:
-                file_bytes[shard.database_id] += info.bytes
+            for file in files:
+                file_bytes[file.shard.database_id] += file.bytes
             for store in stores:
                 for shard, size in store.memtable_sizes():
                     memory_bytes[shard.database_id] += size
@@ -177,7 +177,7 @@ class _DatabaseGrowth:
 
 
 def bytes_per_day(
-    files: Iterable[tuple[ShardId, FileInfo]], now: int, interval: int, day: int, ttls: Mapping[int, int | None]
+    files: Iterable[FileExtent], now: int, interval: int, day: int, ttls: Mapping[int, int | None]
 ) -> float:
     """Estimate the bytes added per day, from the files of the current and the previous time partition.
 
@@ -187,15 +187,15 @@ def bytes_per_day(
     """
     since = (now // interval - 1) * interval
     databases: dict[int, _DatabaseGrowth] = {}
-    for shard, info in files:
+    for shard, size, first_time in files:
         database = databases.get(shard.database_id)
         if database is None:
-            database = databases[shard.database_id] = _DatabaseGrowth(info.first_time, now)
-        elif info.first_time < database.oldest:
-            database.oldest = info.first_time
-        if since <= info.first_time <= now:
-            database.recent_from = min(database.recent_from, info.first_time)
-            database.recent_bytes += info.bytes
+            database = databases[shard.database_id] = _DatabaseGrowth(first_time, now)
+        elif first_time < database.oldest:
+            database.oldest = first_time
+        if since <= first_time <= now:
+            database.recent_from = min(database.recent_from, first_time)
+            database.recent_bytes += size
     total = 0.0
     for database_id, database in databases.items():
         ttl = ttls.get(database_id)

@@ -36,13 +36,14 @@ from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.shards.copies import PinnedShard
 from iotdb_cluster.storage.statistics.sums import round_values
 from iotdb_cluster.storage.store import Store
-from iotdb_cluster.storage.types import ExpectedShard, FileInfo, MergeRequest, ShardId, StoreOptions
+from iotdb_cluster.storage.types import ExpectedShard, FileExtent, FileInfo, MergeRequest, ShardId, StoreOptions
 
 __all__ = [
     "AnyCompactionJob",
     "AnyFlushJob",
     "DeviceRows",
     "ExpectedShard",
+    "FileExtent",
     "FileInfo",
     "MergeRequest",
     "MoveStage",

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import logging
 import math
-import posixpath
 import re
 import threading
-from bisect import bisect_left, insort
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from bisect import bisect_left
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from datetime import UTC, tzinfo
+from functools import partial
 from itertools import filterfalse
 from typing import Self
 
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CorruptData, SystemFault, check
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BYTES
-from iotdb_cluster.common.shard_keys import key_bucket, key_partition
+from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.runtime.world import FileSystem, read_file
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION, VERSIONS
@@ -27,31 +28,47 @@ from iotdb_cluster.storage.disk.filenames import (
     GENERATION_SHIFT,
     MANIFEST,
     MANIFEST_NEW,
-    parse_chunk_name,
     shard_name,
 )
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.maintenance.compaction_policy import expired_up_to, is_expiry_worthwhile
 from iotdb_cluster.storage.maintenance.jobs import CompactionJob, FlushJob
+from iotdb_cluster.storage.maintenance.packing import ShardPacking, starts_packed
 from iotdb_cluster.storage.maintenance.scheduler import CompactionScheduler, sharing_key
 from iotdb_cluster.storage.maintenance.shared_jobs import AnyFlushJob, sparse_flush_jobs
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.flushed_shard import FlushedShard
+from iotdb_cluster.storage.read.packed_reader import PackedShardReader
+from iotdb_cluster.storage.read.pinned_section import PinnedSection
+from iotdb_cluster.storage.read.pinned_store import PinnedStore
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.row_keys import RowKeys
+from iotdb_cluster.storage.sections import SectionKey, section_of
 from iotdb_cluster.storage.shards.copies import PinnedShard, RepairedShard
-from iotdb_cluster.storage.shards.fingerprint import ShardFingerprint
+from iotdb_cluster.storage.shards.fingerprint import ShardFingerprint, fingerprint_of
+from iotdb_cluster.storage.shards.garbage import Garbage
 from iotdb_cluster.storage.shards.latest_cache import LatestCache
 from iotdb_cluster.storage.shards.loading import ShardLoader
+from iotdb_cluster.storage.shards.packed import PackedShard
+from iotdb_cluster.storage.shards.positions import FlushedPositions
 from iotdb_cluster.storage.shards.remains import OUTVOTED, StoredShard
-from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard, active_tombstones
+from iotdb_cluster.storage.shards.shard import SealedMemtable, Shard
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 from iotdb_cluster.storage.shards.spill import SpillDirectory
+from iotdb_cluster.storage.shards.table import AnyShard, ShardTable
 from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.tombstones import ALL_SERIES, Tombstone
-from iotdb_cluster.storage.types import NO_POSITION, ExpectedShard, FileInfo, Position, ShardId, StoreOptions
+from iotdb_cluster.storage.types import (
+    NO_POSITION,
+    ExpectedShard,
+    FileExtent,
+    FileInfo,
+    Position,
+    ShardId,
+    StoreOptions,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -65,6 +82,7 @@ class Store:
         self.options = options
         self.cache = FileCache(options.cache_bytes_max)
         self.shared = SharedFiles(files, directory, self.cache)
+        self.pool = self.shared.pool
         # The number of a database's sparse shards from which a flush writes a shared file. 0 disables sharing, for
         # older releases.
         self.shared_shards_min = 0
@@ -80,25 +98,20 @@ class Store:
         self.change_observers: list[Callable[[ShardId, int], None]] = []
         self.compaction_paused: set[ShardId] = set()  # shards that are being copied, for which no compaction starts
         self.kept_for_snapshot: set[ShardId] = set()  # not compacted: a staged snapshot would retain their old files
-        self._shards: dict[ShardId, Shard] = {}
         self._sealing: set[ShardId] = set()  # open shards, among them all that have sealed memtables
         self._spills = SpillDirectory(files, directory)
+        self._shards = ShardTable(files, directory, self.cache, self.shared)
+        self._garbage = Garbage(files, directory, self.shared, self.corrupt, self._spills.path)
+        self._packing = ShardPacking(self._shards, self.corrupt)
         self._bytes = 0
         self._pinned = 0
-        self._next_directory: dict[ShardId, int] = {}
+        self._next_directory: dict[ShardId, int] = {}  # of the shards that have had a directory besides their own
         self._first_directory = 1  # above the numbers of all dropped shards
-        self._lock = threading.Lock()  # guards pin counts and garbage lists
-        self._garbage_paths: list[str] = []
-        self._leftovers: list[str] = []  # unused files and directories that may belong to a corrupt shard
-        self._garbage_files: list[ShardFile] = []
-        self._garbage_shards: list[Shard] = []
-        self._dropped: list[Shard] = []  # dropped shards whose manifest still exists
-        self._drop_lock = threading.Lock()
+        self._lock = threading.Lock()  # guards pin counts
         self._mark_lock = threading.Lock()
         self._marked: set[int] = set()  # instance ids of the shards that are durably marked as corrupt
         self._repairing: dict[ShardId, Shard] = {}  # corrupt shards for which a copy is being fetched
         self.repairs_finished = 0  # since the store was opened
-        self._by_partition: dict[int, list[tuple[int, ShardId]]] = {}  # by database: sorted (time partition, shard)
         self._read_and_written: dict[ShardId, None] = {}  # an ordered set
         self.compaction = CompactionScheduler(self, self._shards)
         self._retired: set[int] = set()  # id() of flushed memtables that readers still pin
@@ -122,16 +135,15 @@ class Store:
         with disk_faults(directory):
             files.sync_directory(directory)  # makes the unsynced renames of an earlier process durable
             names = files.list(directory)
-        store.shared = SharedFiles.open(files, directory, store.cache)
+        store.shared.load()
         spills, spill_paths = store._spills.load(expected)
-        stored = store._loader.load_all(names, expected, spills)
-        store.corrupt = stored.corrupt
+        stored = store._loader.load_all(names, expected, spills, store._add_loaded)
+        store.corrupt.update(stored.corrupt)
         store.disputed = stored.disputed
         store._next_directory = stored.next_directory
-        for shard in stored.shards:
-            store._register(shard)
+        store._packing.examine_all()
         for shard_id, expected_shard in expected.items():
-            if store._reach_generation(shard_id, expected_shard.generation) is None:
+            if not store._reach_generation(shard_id, expected_shard.generation):
                 store._open_missing(shard_id, expected_shard)
         for shard_id, spill in spills.items():
             if shard_id in store.corrupt and store._shards[shard_id].required == spill.state.flushed:
@@ -139,9 +151,15 @@ class Store:
                 spill_paths.remove(spill.directory)
         if store.shared.corruption:
             store.shared.quarantine_manifest()
-        store._leftovers = [*stored.leftovers, *spill_paths, *store.shared.unused_files()]
-        store._remove_leftovers()
+        store._garbage.leftovers = [*stored.leftovers, *spill_paths, *store.shared.unused_files()]
+        store._garbage.remove_leftovers()
         return store
+
+    def _add_loaded(self, shard: Shard, shard_count: int) -> None:
+        if starts_packed(shard, shard_count):
+            self._shards.add_packed(shard)
+        else:
+            self._register(shard)
 
     @property
     def _loader(self) -> ShardLoader:
@@ -159,7 +177,7 @@ class Store:
 
     def close(self) -> None:
         """Close all files without flushing. Unflushed writes are recovered from the log."""
-        for shard in self._shards.values():
+        for shard in self._unpacked():
             self._close_shard(shard)
         self.shared.close()
 
@@ -173,112 +191,152 @@ class Store:
     # --- shards -------------------------------------------------------------------------------------------------------
 
     def shards(self) -> list[ShardId]:
-        """Return the sorted ids of all open shards, including corrupt ones."""
-        return sorted(self._shards)
+        """Return the sorted ids of all open shards, including corrupt ones. The event loop must use `iterate`."""
+        return list(self._shards)
+
+    def iterate(self, start: ShardId | None = None) -> Iterator[ShardId]:
+        """Yield the ids of the open shards in ascending order, from `start` on. The store may change meanwhile."""
+        keys = self._shards.section_keys()
+        for key in keys[0 if start is None else bisect_left(keys, section_of(start)) :]:
+            yield from (shard_id for shard_id in self._shards.ids_in(key) if start is None or shard_id >= start)
+
+    def has_shard(self, shard_id: ShardId) -> bool:
+        return shard_id in self._shards
+
+    @property
+    def shard_count(self) -> int:
+        return len(self._shards)
+
+    def database_ids(self) -> list[int]:
+        """Return the ids of the databases that have an open shard."""
+        return self._shards.database_ids()
 
     def shards_of(self, database_id: int) -> list[ShardId]:
         """Return the ids of a database's open shards, by ascending time partition."""
-        return [shard_id for _, shard_id in self._by_partition.get(database_id, ())]
+        return self._shards.ids_of(database_id)
+
+    def shards_up_to(self, database_id: int, partition: int) -> list[ShardId]:
+        """Return the ids of a database's open shards in this time partition and in earlier ones."""
+        return self._shards.ids_of(database_id, last=partition)
+
+    def shards_from(self, database_id: int, partition: int) -> list[ShardId]:
+        """Return the ids of a database's open shards in this time partition and in later ones, in that order."""
+        return self._shards.ids_of(database_id, first=partition)
+
+    def unpacked_shards(self) -> list[ShardId]:
+        """Return the ids of the shards that may have something to flush or to compact."""
+        return list(self._shards.unpacked.copy())
 
     def unflushed_shards(self) -> list[ShardId]:
         """Return the ids of the shards for which `oldest_unflushed` may not be None. May be called from any thread."""
         return [shard.id for shard in self._unflushed()]
 
+    def _unpacked(self) -> list[Shard]:
+        return list(self._shards.unpacked.values())
+
     def _unflushed(self) -> list[Shard]:
         return [
             shard
-            for shard in list(self._shards.values())
+            for shard in self._unpacked()
             if shard.active.low or shard.sealed or (shard.manifest is None and shard.adopted_index is not None)
         ]
 
-    def shards_up_to(self, database_id: int, partition: int) -> list[ShardId]:
-        """Return the ids of a database's open shards in this time partition and in earlier ones."""
-        shards = self._by_partition.get(database_id, [])
-        return [shard_id for _, shard_id in shards[: bisect_left(shards, (partition + 1,))]]
+    def pack_idle(self) -> bool:
+        """Pack some shards that have no work, and unpack some that compaction has not seen since the start.
 
-    def shards_from(self, database_id: int, partition: int) -> list[ShardId]:
-        """Return the ids of a database's open shards in this time partition and in later ones, in that order."""
-        shards = self._by_partition.get(database_id, [])
-        return [shard_id for _, shard_id in shards[bisect_left(shards, (partition,)) :]]
+        Call this regularly on the event loop. Returns whether another call could do more at once.
+        """
+        return self._packing.step(self.may_compact)
+
+    @property
+    def has_unexamined(self) -> bool:
+        """Whether `pack_idle` has yet to show some shards to compaction."""
+        return self._packing.has_unexamined
 
     def _register(self, shard: Shard) -> None:
         """Add an open shard, or replace the one with its id."""
-        if shard.id not in self._shards:
-            insort(
-                self._by_partition.setdefault(shard.id.database_id, []), (key_partition(shard.id.shard_key), shard.id)
-            )
-        self._shards[shard.id] = shard
+        self._shards.add(shard)
         if shard.sealed:
             self._sealing.add(shard.id)
-        shard.backlog = self.compaction.backlog
         shard.report_outdated()
         shard.mark_changed()
 
-    def _unregister(self, shard_id: ShardId) -> None:
-        del self._shards[shard_id]
-        self._sealing.discard(shard_id)
-        shards = self._by_partition[shard_id.database_id]
-        del shards[bisect_left(shards, (key_partition(shard_id.shard_key), shard_id))]
-        if not shards:
-            del self._by_partition[shard_id.database_id]
-        self.compaction.backlog.drop(shard_id)
-
-    def _shard(self, shard_id: ShardId) -> Shard:
-        shard = self._shards.get(shard_id)
+    def _find(self, shard_id: ShardId) -> AnyShard:
+        """Return an open shard without unpacking it."""
+        shard = self._shards.find(shard_id)
         check(shard is not None, "shard %s is not open", shard_id)
         return shard  # type: ignore[return-value]  # checked above
 
+    def _shard(self, shard_id: ShardId) -> Shard:
+        shard = self._shards.unpacked.get(shard_id) or self._shards.get(shard_id)
+        check(shard is not None, "shard %s is not open", shard_id)
+        return shard  # type: ignore[return-value]  # checked above
+
+    def _memtables(self, shard_id: ShardId) -> list[Memtable]:
+        shard = self._find(shard_id)
+        return shard.memtables() if isinstance(shard, Shard) else []
+
     def generation(self, shard_id: ShardId) -> int:
         """Return the generation that the shard's files belong to; always 0 for bucket 0."""
-        return self._shard(shard_id).generation
+        return self._find(shard_id).generation
 
-    def _reach_generation(self, shard_id: ShardId, generation: int) -> Shard | None:
+    def _reach_generation(self, shard_id: ShardId, generation: int) -> bool:
         """Record that the log has reached a generation of a shard, and drop the stored shard if it is older.
 
-        Returns the shard if it is still open. A bucket above 0 can have another slot in each generation, and positions
-        of different slots are not comparable.
+        Returns whether the shard is still open. A bucket above 0 can have another slot in each generation, and
+        positions of different slots are not comparable.
         """
-        stored = self._shards.get(shard_id)
-        if stored is not None and key_bucket(shard_id.shard_key):
+        shard = self._shards.find(shard_id)
+        if shard is None or not key_bucket(shard_id.shard_key):
+            return shard is not None
+        if isinstance(shard, Shard) or shard.generation != generation:
+            stored = self._shard(shard_id)
             is_repair_outdated = shard_id in self._repairing and stored.log_generation < generation
             if is_repair_outdated or stored.generation < generation:
                 stored.log_generation = stored.generation
                 self.drop_shard(shard_id)
             stored.log_generation = generation
-        return self._shards.get(shard_id)
+        return shard_id in self._shards
 
     def drop_outdated(self, shard_id: ShardId, position: Position, generation: int = 0) -> None:
         """Drop the stored shard if it is older than `position`, at which the log opens a new one with its id.
 
         Only files that were put back from an old copy can be older. They would bring back deleted points.
         """
-        if self._reach_generation(shard_id, generation) is not None:
+        if self._reach_generation(shard_id, generation):
             self.drop_shard(shard_id, position)
 
     def drop_unlisted(self, listed: Container[ShardId], index: int) -> None:
         """Drop the shards that were open at log index `index` or earlier, but that its checkpoint does not list."""
-        for shard in list(self._shards.values()):
+        for shard_id in filterfalse(listed.__contains__, self._shards):
+            shard = self._find(shard_id)
             known_index = shard.opened[1] or shard.flushed[1]  # a shard that a move has brought is opened at index 0
-            if 0 < known_index <= index and shard.id not in listed:
-                self.drop_shard(shard.id)
+            if 0 < known_index <= index:
+                self.drop_shard(shard_id)
 
     def open_shard(self, shard_id: ShardId, position: Position, generation: int = 0) -> None:
         """Create an empty shard that starts at `position`. Does nothing if the shard is already open.
 
         The shard becomes durable with its first flush, for which `seal` returns a job even without writes.
         """
-        if self._reach_generation(shard_id, generation) is not None:
+        if self._reach_generation(shard_id, generation):
             return
         state = ManifestState(opened=position, flushed=position)
         self._register(Shard(shard_id, self._new_directory(shard_id, generation), None, state))
 
     def _new_directory(self, shard_id: ShardId, generation: int) -> str:
         """Allocate a path for a shard's directory that has not been used before."""
-        number = self._next_directory.get(shard_id, self._first_directory)
-        self._next_directory[shard_id] = number + 1
+        if (shard := self._shards.find(shard_id)) is None:
+            number = self._next_directory.pop(shard_id, self._first_directory)
+        else:
+            number = self._unused_directory_number(shard_id, shard)
+            self._next_directory[shard_id] = number + 1
         if key_bucket(shard_id.shard_key):
             number += generation << GENERATION_SHIFT
         return f"{self.directory}/{shard_name(shard_id, number)}"
+
+    def _unused_directory_number(self, shard_id: ShardId, shard: AnyShard) -> int:
+        return max(self._next_directory.get(shard_id, 0), shard.directory_number % (1 << GENERATION_SHIFT) + 1)
 
     def adopt_shard(
         self, shard_id: ShardId, epoch: int, index: int, staged: str | None, reason: str = "", generation: int = 0
@@ -291,7 +349,7 @@ class Store:
         unless it is from before the move.
         """
         begin = (epoch, 0)
-        shard = self._reach_generation(shard_id, generation)
+        shard = self._shard(shard_id) if self._reach_generation(shard_id, generation) else None
         if shard is not None and (shard_id in self.corrupt or shard.opened >= begin or shard.generation > generation):
             if shard_id in self.corrupt and shard.generation <= generation:
                 shard.required = max(shard.required, begin)
@@ -323,58 +381,30 @@ class Store:
         Does nothing if the shard is not open, or was opened at or after the drop's log `position`: a replayed drop must
         not remove a shard that was opened again.
         """
-        shard = self._shards.get(shard_id)
+        shard = self._shards.find(shard_id)
         if shard is None or (position is not None and position <= shard.opened):
             return
-        if shard.log_generation < shard.generation:
+        if isinstance(shard, Shard) and shard.log_generation < shard.generation:
             return
-        self._first_directory = max(self._first_directory, self._next_directory.pop(shard_id))
-        shard.dropped = True
-        self._unregister(shard_id)
+        shard = self._shards.remove(shard_id) or shard  # a worker may just have unpacked it
+        self._first_directory = max(self._first_directory, self._unused_directory_number(shard_id, shard))
+        self._next_directory.pop(shard_id, None)
+        self._sealing.discard(shard_id)
         self.corrupt.pop(shard_id, None)
         self.missing.discard(shard_id)
         self._marked.discard(shard.instance_id)
-        for memtable in shard.memtables():
-            self._release(memtable)
-        with self._lock:
-            self._dropped.append(shard)
+        if isinstance(shard, Shard):
+            shard.dropped = True
+            for memtable in shard.memtables():
+                self._release(memtable)
+        self._garbage.add_shard(shard_id, shard)
 
     def persist_drops(self) -> None:
         """Make all shard drops durable. Call this on a worker, before publishing a checkpoint that includes them.
 
         Concurrent calls wait for each other. Raises SystemFault if the disk fails; the next call then retries.
         """
-        with self._drop_lock:
-            self._persist_drops()
-
-    def _persist_drops(self) -> None:
-        with self._lock:
-            dropped, self._dropped = self._dropped, []
-        try:
-            self.shared.forget([shard.name for shard in dropped])
-        except SystemFault:
-            # The other shards need no write, so they can go even if the disk is full.
-            recorded = {shard.name for shard in dropped if self.shared.has_entry(shard.name)}
-            with self._lock:
-                self._dropped[:0] = [shard for shard in dropped if shard.name in recorded]
-            self._remove_manifests([shard for shard in dropped if shard.name not in recorded])
-            raise
-        self._remove_manifests(dropped)
-
-    def _remove_manifest(self, shard: Shard) -> None:
-        with shard.lock:
-            shard.own_manifest(self.files).remove()
-
-    def _remove_manifests(self, dropped: list[Shard]) -> None:
-        while dropped:
-            try:
-                self._remove_manifest(dropped[-1])
-            except SystemFault:
-                with self._lock:
-                    self._dropped[:0] = dropped
-                raise
-            with self._lock:
-                self._garbage_shards.append(dropped.pop())
+        self._garbage.persist_drops()
 
     def _release(self, memtable: Memtable) -> None:
         """Account for a memtable that its shard no longer needs. Its memory counts until no reader pins it."""
@@ -391,10 +421,10 @@ class Store:
         """Record in memory that a shard is corrupt. May be called from any thread."""
         self.corrupt.setdefault(shard_id, reason)
 
-    def _mark_corrupt_if_current(self, shard: Shard, reason: str) -> None:
+    def mark_instance_corrupt(self, shard_id: ShardId, instance_id: int, reason: str) -> None:
         """Mark a shard as corrupt unless it has been replaced, since readers of the old files may still exist."""
-        if self._shards.get(shard.id) is shard:
-            self.mark_corrupt(shard.id, reason)
+        if (shard := self._shards.find(shard_id)) is not None and shard.instance_id == instance_id:
+            self.mark_corrupt(shard_id, reason)
 
     def persist_corruption(self) -> None:
         """Durably mark all corrupt shards, so that they stay corrupt after a restart.
@@ -403,10 +433,10 @@ class Store:
         """
         with self._mark_lock:
             for shard_id, reason in list(self.corrupt.items()):
-                shard = self._shards.get(shard_id)
-                if shard is not None and shard_id in self.corrupt and shard.instance_id not in self._marked:
-                    self._write_corruption_marker(shard, reason)
-                    self._marked.add(shard.instance_id)
+                with self._shards.held(shard_id) as shard:
+                    if shard is not None and shard_id in self.corrupt and shard.instance_id not in self._marked:
+                        self._write_corruption_marker(shard, reason)
+                        self._marked.add(shard.instance_id)
 
     def _write_corruption_marker(self, shard: Shard, reason: str) -> None:
         with shard.lock:
@@ -460,14 +490,14 @@ class Store:
 
     def is_durably_corrupt(self, shard_id: ShardId) -> bool:
         """Return whether a shard is durably marked as corrupt."""
-        return shard_id in self.corrupt and self._shard(shard_id).instance_id in self._marked
+        return shard_id in self.corrupt and self._find(shard_id).instance_id in self._marked
 
     def is_confirmed(self, shard_id: ShardId) -> bool:
         """Return whether a comparison with other replicas has found a shard complete since it was loaded."""
-        return self._shard(shard_id).is_confirmed
+        return self._find(shard_id).is_confirmed
 
     def set_confirmed(self, shard_id: ShardId, is_confirmed: bool) -> None:
-        self._shard(shard_id).is_confirmed = is_confirmed
+        self._shards.set_confirmed(shard_id, is_confirmed)
 
     def begin_repair(self, shard_id: ShardId) -> str:
         """Start repairing a corrupt shard, and return the directory into which to fetch a copy.
@@ -498,7 +528,7 @@ class Store:
         Raises SystemFault if the disk fails, and CorruptData if the copy is invalid or the shard was dropped. That
         includes a shard that was opened again under the same id, whose writes the copy would lack.
         """
-        old = self._shards.get(shard_id)
+        old = self._shards.unpacked.get(shard_id)
         if old is None or old is not self._repairing.get(shard_id):
             raise CorruptData(f"shard {shard_id} was dropped during its repair")
         with old.lock:
@@ -512,7 +542,7 @@ class Store:
                 raise
         try:
             self.shared.forget([old.name])
-            self._remove_manifest(old)
+            self._garbage.remove_manifest(old)
         except SystemFault as error:  # the old manifest may be gone, so that another salvage would find no points
             logger.warning("the corrupt files of shard %s will be removed later: %s", shard_id, error)
         return RepairedShard(new, old)
@@ -525,10 +555,9 @@ class Store:
         """
         new, old = repaired
         self.end_repair(new.id)
-        if self._shards.get(new.id) is not old:  # it was dropped meanwhile
+        if self._shards.find(new.id) is not old:  # it was dropped meanwhile
             new.dropped = True
-            with self._lock:
-                self._dropped.append(new)
+            self._garbage.add_shard(new.id, new)
             return
         new.sequence = new.settled = old.sequence
         new.position = max(old.position, new.flushed)
@@ -551,24 +580,28 @@ class Store:
         self._marked.discard(old.instance_id)
         self._register(new)
         self.repairs_finished += 1
-        with self._lock:
-            self._dropped.append(old)  # `open_repaired` may have failed to remove it from the manifests
+        self._garbage.add_shard(old.id, old)  # `open_repaired` may have failed to remove it from the manifests
 
     def verify_manifest(self, shard_id: ShardId) -> int:
         """Check a shard's own manifest on disk, if it has one, and return its size. Raises SystemFault. Blocks."""
-        if (shard := self._shards.get(shard_id)) is None:
-            return 0
-        with shard.lock:
-            return 0 if shard.manifest is None or shard.dropped or shard_id in self.corrupt else shard.manifest.verify()
+        with self._intact_manifest(shard_id) as manifest:
+            return 0 if manifest is None else manifest.verify()
 
     def rewrite_manifest(self, shard_id: ShardId) -> None:
         """Write a shard's own manifest again, from memory. Raises SystemFault. Blocks."""
-        if (shard := self._shards.get(shard_id)) is None:
+        with self._intact_manifest(shard_id) as manifest:
+            if manifest is not None:
+                make_directory(self.files, manifest.directory)
+                manifest.rewrite()
+
+    @contextmanager
+    def _intact_manifest(self, shard_id: ShardId) -> Iterator[Manifest | None]:
+        """Lock the manifest in a shard's directory. The result is None if it has none, or is corrupt or dropped."""
+        if (found := self._shards.find(shard_id)) is None or found.manifest is None:
+            yield None
             return
-        with shard.lock:
-            if shard.manifest is not None and not shard.dropped and shard_id not in self.corrupt:
-                make_directory(self.files, shard.directory)
-                shard.manifest.rewrite()
+        with self._shards.held(shard_id) as shard, nullcontext() if shard is None else shard.lock:
+            yield None if shard is None or shard.dropped or shard_id in self.corrupt else shard.manifest
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
@@ -606,7 +639,7 @@ class Store:
     def untidy_memtables(self) -> list[Memtable]:
         """Return the memtables that were written since the last call, and whose readers would gain from `tidy`."""
         shard_ids, self._read_and_written = self._read_and_written, {}
-        return [shard.active for shard in map(self._shards.get, shard_ids) if shard and shard.active.is_untidy]
+        return [shard.active for shard in map(self._shards.unpacked.get, shard_ids) if shard and shard.active.is_untidy]
 
     def delete(self, shard_id: ShardId, epoch: int, index: int, pattern: str, low: int, high: int) -> None:
         """Delete the existing points with low <= time <= high of the series that match `pattern`.
@@ -622,11 +655,12 @@ class Store:
 
     def expire(self, shard_id: ShardId, epoch: int, index: int, before: int) -> None:
         """Delete all existing points of a shard with time < `before`."""
-        shard = self._shard(shard_id)
-        hides = shard_id in self.corrupt or any(file.info.first_time < before for file in shard.files)
-        if hides or any(memtable.time_floor < before for memtable in shard.memtables()):
+        shard = self._find(shard_id)
+        hides = shard_id in self.corrupt or any(file.first_time < before for file in shard.file_extents())
+        if hides or self.unflushed_floor(shard_id) < before:
             self._add_tombstone(shard_id, epoch, index, None, INT64_MIN, before - 1)
-        else:  # a needless tombstone would cost a flush, and keep the shard's rows out of shared files
+        elif isinstance(shard, Shard):
+            # A needless tombstone would cost a flush, and keep the shard's rows out of shared files.
             self._accept(shard_id, epoch, index)
 
     def _add_tombstone(
@@ -655,21 +689,20 @@ class Store:
 
     def flushed(self, shard_id: ShardId) -> Position:
         """Return the position up to which a shard is flushed. Replayed entries at or below it are ignored."""
-        return self._shard(shard_id).flushed
+        return self._find(shard_id).flushed
 
     def position_after_flush(self, shard_id: ShardId) -> Position:
         """Return the position that a shard's files must reach once its memtables are flushed, or it is repaired."""
-        shard = self._shard(shard_id)
-        if shard.log_generation < shard.generation:  # the log has not reached the shard that is stored
-            return NO_POSITION
-        position = max(shard.flushed, shard.required, shard.active.high)
-        for sealed in shard.sealed:
-            position = max(position, sealed.memtable.high)
-        return position
+        shard = self._find(shard_id)
+        return shard.position_after_flush() if isinstance(shard, Shard) else shard.flushed
+
+    def positions_after_flush(self) -> FlushedPositions:
+        """Capture `position_after_flush` of all shards, without visiting the packed ones."""
+        return FlushedPositions(self._shards)
 
     def position(self, shard_id: ShardId) -> Position:
         """Return the position of a shard's latest write."""
-        return self._shard(shard_id).position
+        return self._find(shard_id).position
 
     def memory_bytes(self) -> int:
         """Return the size of all memtables, including sealed ones and flushed ones that readers still pin."""
@@ -689,19 +722,23 @@ class Store:
 
     def sealed_count(self) -> int:
         """Return the number of sealed memtables that are being flushed or waiting for a flush."""
-        self._sealing = {shard_id for shard_id in self._sealing if self._shards[shard_id].sealed}
-        return sum(len(self._shards[shard_id].sealed) for shard_id in self._sealing)
+        sealing = [shard for shard in map(self._shards.unpacked.get, self._sealing) if shard and shard.sealed]
+        self._sealing = {shard.id for shard in sealing}
+        return sum(len(shard.sealed) for shard in sealing)
 
     def shard_memory(self, shard_id: ShardId) -> int:
-        return sum(memtable.bytes for memtable in self._shard(shard_id).memtables())
+        return sum(memtable.bytes for memtable in self._memtables(shard_id))
 
     def shard_bytes(self, shard_id: ShardId) -> int:
         """Return the total size of a shard's files and memtables."""
-        return sum(info.bytes for info in self.files_of(shard_id)) + self.shard_memory(shard_id)
+        return sum(file.bytes for file in self._find(shard_id).file_extents()) + self.shard_memory(shard_id)
 
-    def all_files(self) -> list[tuple[ShardId, FileInfo]]:
-        """Return the files of all shards. May be called from any thread."""
-        return [(shard.id, file.info) for shard in list(self._shards.values()) for file in list(shard.files)]
+    def file_extents(self, database_ids: Container[int] | None = None) -> Iterator[FileExtent]:
+        """Yield the files of the shards of some databases, or of all. Call this on a worker."""
+        for key in self._shards.section_keys():
+            if database_ids is None or key.database_id in database_ids:
+                for shard in self._shards.section(key):
+                    yield from () if shard is None else shard.file_extents()
 
     def memtable_sizes(self) -> list[tuple[ShardId, int]]:
         """Return the size in bytes of the memtables that are in use. May be called from any thread."""
@@ -716,7 +753,9 @@ class Store:
 
         That is its first unflushed write, or the entry that moved it here.
         """
-        shard = self._shard(shard_id)
+        shard = self._find(shard_id)
+        if isinstance(shard, PackedShard):
+            return None
         if shard.adopted_index is not None and shard.manifest is None:
             return shard.adopted_index
         for sealed in shard.sealed:
@@ -736,10 +775,10 @@ class Store:
         jobs: list[AnyFlushJob] = []
         sparse: dict[tuple[int, int], list[tuple[Shard, SealedMemtable]]] = {}
         if shards is None:
-            shards = [shard.id for shard in self._shards.values() if shard.active.low or shard.sealed or shard.is_new]
+            shards = [shard.id for shard in self._unpacked() if shard.active.low or shard.sealed or shard.is_new]
         for shard_id in sorted(shards):
-            shard = self._shard(shard_id)
-            if shard_id in self.corrupt:
+            shard = self._find(shard_id)
+            if isinstance(shard, PackedShard) or shard_id in self.corrupt:
                 continue
             if not shard.active.is_empty or shard.is_new:
                 self._seal_active(shard)
@@ -786,7 +825,15 @@ class Store:
     def reader(self, shard_id: ShardId) -> ShardReader:
         """Return a reader that pins the current state of a shard. Raises CorruptData if the shard is corrupt."""
         shard = self._intact_shard(shard_id)
-        return self._open_reader(shard, shard.files, shard.memtables())
+        if isinstance(shard, Shard):
+            return self._open_reader(shard, shard.files, shard.memtables())
+        return PackedShardReader(self, shard_id, shard, self._garbage.pin({section_of(shard_id): (shard,)}))
+
+    def pin_all(self) -> PinnedStore:
+        """Pin the current state of all shards, without visiting the packed ones. Corrupt ones must not be read."""
+        sections, unpacked = self._shards.snapshot()
+        readers = {shard.id: self._open_reader(shard, shard.files, shard.memtables()) for shard in unpacked}
+        return PinnedStore(self, sections, readers, self._garbage.pin(sections))
 
     def is_readable(self, shard_id: ShardId) -> bool:
         """Return whether a shard is open and not corrupt."""
@@ -794,7 +841,7 @@ class Store:
 
     def instance_id(self, shard_id: ShardId) -> int | None:
         """Return a number that changes whenever a shard is loaded or opened again, or None if it is not readable."""
-        return self._shards[shard_id].instance_id if self.is_readable(shard_id) else None
+        return self._find(shard_id).instance_id if self.is_readable(shard_id) else None
 
     def version(self, shard_id: ShardId) -> tuple[int, int]:
         """Return the current version of a shard's content, which changes with every write and deletion."""
@@ -803,10 +850,13 @@ class Store:
 
     def fingerprint(self, shard_id: ShardId) -> ShardFingerprint | None:
         """Return a shard's fingerprint, including its memtables, or None if it is corrupt or not open."""
-        return self._shards[shard_id].fingerprint() if self.is_readable(shard_id) else None
+        if not self.is_readable(shard_id):
+            return None
+        shard = self._find(shard_id)
+        return shard.fingerprint() if isinstance(shard, Shard) else fingerprint_of(*shard.decode(self.directory))
 
-    def _intact_shard(self, shard_id: ShardId) -> Shard:
-        shard = self._shard(shard_id)
+    def _intact_shard(self, shard_id: ShardId) -> AnyShard:
+        shard = self._find(shard_id)
         if shard_id in self.corrupt:
             raise CorruptData(self.corrupt[shard_id])
         return shard
@@ -832,7 +882,7 @@ class Store:
         return ShardReader(
             snapshot,
             lambda reader: self._unpin(shard, reader.snapshot),
-            lambda reason: self._mark_corrupt_if_current(shard, reason),
+            partial(self.mark_instance_corrupt, shard.id, shard.instance_id),
             self.last_points,
         )
 
@@ -840,7 +890,7 @@ class Store:
         with self._lock:
             shard.readers -= 1
             for file in snapshot.files:
-                self._unpin_file(file)
+                self._unpin_file(shard, file)
             for memtable in snapshot.memtables:
                 memtable.pins -= 1
                 if not memtable.pins and id(memtable) in self._retired:
@@ -848,10 +898,10 @@ class Store:
                     self._pinned -= memtable.bytes
                     self._bytes -= memtable.bytes
 
-    def _unpin_file(self, file: ShardFile) -> None:
+    def _unpin_file(self, shard: Shard, file: ShardFile) -> None:
         file.pins -= 1
         if not file.pins:
-            self._garbage_files.append(file)
+            self._garbage.add_file(shard, file)
 
     def digest(self, shard_id: ShardId) -> int:
         """Return a 64-bit hash of a shard's live points. On a worker, use `ShardReader.digest` instead."""
@@ -860,15 +910,19 @@ class Store:
 
     def files_of(self, shard_id: ShardId) -> list[FileInfo]:
         """Return a shard's files in write order."""
-        return [file.info for file in self._shard(shard_id).files]
+        shard = self._find(shard_id)
+        if isinstance(shard, PackedShard):
+            return list(shard.decode(self.directory).state.files.values())
+        return [file.info for file in shard.files]
 
     def unflushed_floor(self, shard_id: ShardId) -> int:
         """Return a time that no row in a shard's memtables precedes; INT64_MAX if there are none."""
-        return min((memtable.time_floor for memtable in self._shard(shard_id).memtables()), default=INT64_MAX)
+        return min((memtable.time_floor for memtable in self._memtables(shard_id)), default=INT64_MAX)
 
     def tombstones_of(self, shard_id: ShardId) -> list[Tombstone]:
         """Return a shard's active tombstones, oldest first."""
-        return list(self._shard(shard_id).tombstones)
+        shard = self._find(shard_id)
+        return list(shard.tombstones) if isinstance(shard, Shard) else []
 
     def pin_files(self, shard_id: ShardId) -> PinnedShard:
         """Pin a shard's flushed files for copying, on the event loop. Raises CorruptData if it is corrupt.
@@ -881,36 +935,45 @@ class Store:
     def pin_flushed(self, shard_id: ShardId) -> FlushedShard:
         """Pin a shard as of its last flush, on the event loop. Raises CorruptData if it is corrupt."""
         shard = self._intact_shard(shard_id)
-        infos = {parse_chunk_name(file.info.name) or 0: file.info for file in shard.files}
-        durable = [tombstone for tombstone in shard.tombstones if tombstone.position <= shard.flushed]
-        tombstones = active_tombstones(durable, infos.values())
-        next_file = max(infos, default=0) + 1
-        state = ManifestState(
-            shard.opened, shard.flushed, next_file, infos, tombstones, shard.state.before_move, shard.lineage
-        )
-        return FlushedShard(shard_id, shard.name, state, self._open_reader(shard, shard.files, (), tombstones))
+        if isinstance(shard, Shard):
+            return self._pin_unpacked(shard)
+        decoded = shard.decode(self.directory)
+        return FlushedShard(shard_id, decoded.name, decoded.state, self.reader(shard_id))
+
+    def _pin_unpacked(self, shard: Shard) -> FlushedShard:
+        state = shard.flushed_state()
+        return FlushedShard(shard.id, shard.name, state, self._open_reader(shard, shard.files, (), state.tombstones))
+
+    def section_keys(self) -> list[SectionKey]:
+        """Return the sorted keys of the sections that have shards."""
+        return self._shards.section_keys()
+
+    def pin_section(self, key: SectionKey) -> PinnedSection:
+        """Pin a section's shards as of their last flush, on the event loop. Corrupt ones must not be used."""
+        section = self._shards.section(key)
+        members = [self._pin_unpacked(shard) if isinstance(shard, Shard) else shard for shard in section if shard]
+        return PinnedSection(self, key, members, self._garbage.pin({key: section}))
 
     @property
     def idle(self) -> bool:
         """Whether no job or reader is using the store's directory."""
-        return not any(
-            shard.job_count or shard.readers
-            for shard in (*self._shards.values(), *self._garbage_shards, *self._dropped)
-        )
+        return not (self._garbage.is_in_use or any(shard.job_count or shard.readers for shard in self._unpacked()))
 
     def uses_shared_files(self, shard_id: ShardId) -> bool:
         """Return whether a shard has data in shared files, so that it cannot be copied by itself."""
-        return any(isinstance(file, FilePart) for file in self._shard(shard_id).files)
+        return any(info.part_of is not None for info in self.files_of(shard_id))
 
     def separate(self, shard_id: ShardId) -> CompactionJob | None:
         """Return a job that moves a shard's data out of shared files.
 
         Returns None if it has no such data, is corrupt or is being compacted.
         """
-        shard = self._shard(shard_id)
-        indexes = [index for index, file in enumerate(shard.files) if isinstance(file, FilePart)]
-        if not indexes or shard.compacting or shard_id in self.corrupt:
+        if not self.uses_shared_files(shard_id) or shard_id in self.corrupt:
             return None
+        shard = self._shard(shard_id)
+        if shard.compacting:
+            return None
+        indexes = [index for index, file in enumerate(shard.files) if isinstance(file, FilePart)]
         files = shard.files[indexes[0] : indexes[-1] + 1]
         return CompactionJob(self, shard, files, self._open_reader(shard, files, ()))
 
@@ -935,12 +998,12 @@ class Store:
 
     def is_expiry_worthwhile(self, shard_id: ShardId, before: int) -> bool:
         """Return whether expiring the points before a timestamp would let compaction rewrite or drop another file."""
-        shard = self._shard(shard_id)
-        for file in shard.files:
-            upto = expired_up_to(file.info, shard.tombstones)
-            if is_expiry_worthwhile(file.info, before - 1) and not is_expiry_worthwhile(file.info, upto):
+        tombstones = self.tombstones_of(shard_id)
+        for info in self.files_of(shard_id):
+            upto = expired_up_to(info, tombstones)
+            if is_expiry_worthwhile(info, before - 1) and not is_expiry_worthwhile(info, upto):
                 return True
-            if upto is not None and before > file.info.last_time > upto:
+            if upto is not None and before > info.last_time > upto:
                 return True
         return False
 
@@ -953,74 +1016,26 @@ class Store:
         shard.prune_tombstones()
         with self._lock:
             for file in old:
-                self._unpin_file(file)
+                self._unpin_file(shard, file)
 
     # --- garbage ------------------------------------------------------------------------------------------------------
 
     def release_file(self, file: ShardFile) -> None:
         """Schedule the removal of a file or part that a job completed after its shard was dropped."""
-        with self._lock:
-            self._garbage_files.append(file)
+        self._garbage.add_never_listed(file)
 
     def discard(self, path: str) -> None:
         """Schedule the removal of a file that no manifest lists."""
-        with self._lock:
-            self._garbage_paths.append(path)
+        self._garbage.add_path(path)
 
     @property
     def has_garbage(self) -> bool:
         """Whether any obsolete files or dropped shards are waiting to be removed."""
-        with self._lock:
-            unused = any(not shard.job_count and not shard.readers for shard in self._garbage_shards)
-            has_leftovers = self._leftovers and not self.corrupt
-            return bool(unused or has_leftovers or self._dropped or self._garbage_files or self._garbage_paths)
+        return self._garbage.is_waiting
 
     def collect_garbage(self) -> int:
         """Remove obsolete files and directories, and return their number. Runs on a worker.
 
         The next start removes whatever a crash leaves behind. Raises SystemFault if the disk fails.
         """
-        try:
-            self.persist_drops()
-        finally:  # on a full disk, this frees the space that the next `persist_drops` needs
-            removed = self._remove_garbage()
-        return removed + self._remove_leftovers()
-
-    def _remove_leftovers(self) -> int:
-        """Remove what the start found unused, unless a shard is corrupt: that may be the only copy of its points."""
-        if self.corrupt:
-            return 0
-        with self._lock:
-            paths, self._leftovers = self._leftovers, []
-        for path in paths:
-            with disk_faults(path):
-                if self.files.exists(path):
-                    is_directory = posixpath.dirname(path) in (self.directory, self._spills.path)
-                    (self.files.remove_tree if is_directory else self.files.remove)(path)
-        return len(paths)
-
-    def _remove_garbage(self) -> int:
-        with self._lock:
-            paths, self._garbage_paths = self._garbage_paths, []
-            files, self._garbage_files = self._garbage_files, []
-            ready = [shard for shard in self._garbage_shards if not shard.job_count and not shard.readers]
-            self._garbage_shards = list(filterfalse(set(ready).__contains__, self._garbage_shards))
-        for file in [*files, *(file for shard in ready for file in shard.files)]:
-            if isinstance(file, FilePart):
-                unused = self.shared.release_part(file)
-                # A shard that could not be loaded may have a part in the file, but does not count as a user.
-                with self._lock:
-                    (self._leftovers if self.corrupt else paths).extend(unused)
-            else:
-                file.close()
-        paths += [file.info.path for file in files if isinstance(file, ChunkFile)]
-        for path in paths:
-            with disk_faults(path):
-                if self.files.exists(path):
-                    self.files.remove(path)
-        spills = [shard.spill.directory for shard in ready if shard.spill is not None]
-        for directory in [*(shard.directory for shard in ready), *spills]:
-            with disk_faults(directory):
-                if self.files.exists(directory):
-                    self.files.remove_tree(directory)
-        return len(paths) + len(ready)
+        return self._garbage.collect()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Any, NamedTuple, TypeAlias
@@ -48,6 +49,14 @@ class MergeRequest(IntEnum):
     FULL = 2
 
 
+class FileExtent(NamedTuple):
+    """The size of a shard's file or file part, and the time of its first row."""
+
+    shard: ShardId
+    bytes: int
+    first_time: int
+
+
 class FileInfo(NamedTuple):
     """The manifest entry of one immutable file. `low` and `high` are the positions of its first and last write.
 
@@ -76,6 +85,13 @@ class FileInfo(NamedTuple):
     def is_shared(self) -> bool:
         """Whether the file has rows of other shards. A part can also be the only one of its file."""
         return self.bytes != self.whole_bytes
+
+    def whole_file(self) -> FileInfo:
+        """Return the description of the file at `path`, which is this one unless it describes a part."""
+        if self.part_of is None:
+            return self
+        positions = NO_POSITION, NO_POSITION, NO_POSITION
+        return FileInfo(posixpath.basename(self.path), self.path, self.whole_bytes, self.crc32c, *positions, 0, 0)
 
     def check_size(self, actual: int) -> None:
         """Check that the file's actual size matches the manifest, or raise CorruptData."""

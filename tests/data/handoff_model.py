@@ -62,6 +62,7 @@ from iotdb_cluster.data.outcomes import EntryResult
 from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ShardId, StagedShard
+from tests.support.store_contents import copy_of
 
 PATHS = {5: "root.a", 6: "root.b"}
 SHAPE = shape_of(("s",), (DataType.INT64,))
@@ -512,12 +513,12 @@ class History:
         if source.group.store.corrupt:
             return
         source.checkpoint()
-        copy = source.group.copy(source.group.read_checkpoint())
+        copy = copy_of(source.group.store, *source.group.read_checkpoint())
         directory = f"{replica.base}.{copy.index:020d}"
         if directory == replica.directory or source.random.random() < 0.3:
             copy.release()
             return
-        for copied_file in copy.files:
+        for copied_file in copy.snapshot_files():
             path = f"{directory}/{copied_file.path}"
             parent = path.rpartition("/")[0]
             replica.files.make_directories(parent)

@@ -598,7 +598,7 @@ def _always_new(self: RequestWindow, request: RequestId) -> Admission:
 
 def _unnumbered(entry: EntryContext, body: Any) -> Any:
     HANDLERS[EntryKind.OPEN_SHARD].apply(entry, body.opening)
-    entry.state.shards[entry.shard_id].last_intent = 0
+    entry.state.change_shard(entry.shard_id, last_intent=0)
     return _DELETE.apply(entry, body.__class__(body.number, 0, body.delete, body.opening))
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import random
 from collections.abc import Sequence
 from typing import Any
@@ -15,6 +14,7 @@ from iotdb_cluster.common.blocks import RowBlock, Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Moved, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.packing import pack_sliced, unpack
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.data.bodies import EntryBody
@@ -569,15 +569,15 @@ def test_slot_states_survive_a_json_round_trip(seed: int) -> None:
     state = DataGroupState()
     for slot in rng.sample(range(60), rng.randint(0, 60)):
         state.slots[slot] = SlotState(rng.choice((1, 1, 1, 2)), rng.choice((7, 7, 9)))
-    restored = DataGroupState.from_json(json.loads(json.dumps(state.to_json())), [], [])
+    restored = DataGroupState.from_json(unpack(pack_sliced(state.capture()))[0], [], [])
     assert restored.slots == state.slots
-    assert len(state.to_json()["slots"]) <= len(state.slots)
+    assert len(state.capture()["slots"]) <= len(state.slots)
 
 
 def test_consecutive_equal_slots_are_serialized_as_one_range() -> None:
     state = DataGroupState()
     state.slots.update(dict.fromkeys(range(10, 5_000), SlotState(1, 7)))
-    assert state.to_json()["slots"] == [[10, 4_999, 1, 7]]
+    assert state.capture()["slots"] == [[10, 4_999, 1, 7]]
 
 
 def test_series_delete_is_rejected_if_it_matches_a_template_series(log: Log) -> None:

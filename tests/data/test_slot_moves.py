@@ -14,7 +14,7 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, CorruptData, Moved
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.packing import unpack
+from iotdb_cluster.common.packing import pack_sliced, unpack
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.bodies import EntryBody, EntryKind
@@ -444,7 +444,7 @@ def test_group_state_loads_the_previous_format_and_rejects_a_newer_one(source: M
     older = {**head, "version": 2}
     del older["imports"], older["dissolved"]
     trees = [SchemaTree.load(blob) for blob in blobs]
-    assert DataGroupState.from_json(older, trees, []).to_json().items() <= head.items()
+    assert unpack(pack_sliced(DataGroupState.from_json(older, trees, []).capture()))[0].items() <= head.items()
     with pytest.raises(CorruptData, match="version 4"):
         DataGroupState.from_json({**head, "version": 4}, trees, [])
 

@@ -14,6 +14,7 @@ from tests.support.http_calls import HttpCaller
 from tests.support.mqtt_packets import Link, connect
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
+from tests.support.store_contents import all_files
 from tests.support.write_interfaces import Interface, Mqtt, Point, Records, Rest, SqlInsert, StringRecords, Target
 
 
@@ -36,7 +37,7 @@ def test_disk_use_is_reported_by_table_and_tree_database() -> None:
         assert not any(sizes("memory_bytes").values())
         assert stored["plant", "large"] > stored["plant", "small"] > 0
         stores = [machine.data.store for node in trial.nodes.values() for machine in node.context.machines.values()]
-        assert sum(stored.values()) == sum(info.bytes for store in stores for _, info in store.all_files())
+        assert sum(stored.values()) == sum(info.bytes for store in stores for _, info in all_files(store))
         sql("DROP TABLE large")
         assert set(sizes("file_bytes")) == {("plant", "small"), ("root.a", None)}
 

@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import HOTTEST_WATCHED_MS
 from iotdb_cluster.operations.load import bytes_per_day
-from iotdb_cluster.storage import FileInfo, ShardId
+from iotdb_cluster.storage import FileExtent, ShardId
 from tests.support.doctor import findings
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -25,17 +25,12 @@ def test_daily_disk_growth_is_estimated_from_file_sizes_and_ttl() -> None:
     sizes = {}
     for number in range(40):
         sizes[number * day // week] = sizes.get(number * day // week, 0) + 1_000_000
-    files = [(ShardId(1, week_of), file_of(size, max(0, week_of * week))) for week_of, size in sizes.items()]
+    files = [FileExtent(ShardId(1, week_of), size, max(0, week_of * week)) for week_of, size in sizes.items()]
     for ttl, wanted in ((None, 1_000_000), (60 * day, 1_000_000), (39 * day, 0)):
         growth = bytes_per_day(files, now, week, day, {1: ttl})
         assert growth == pytest.approx(wanted, rel=0.01)
-    young = [(ShardId(1, 5), file_of(500_000, now - day // 2))]  # began half a day ago
+    young = [FileExtent(ShardId(1, 5), 500_000, now - day // 2)]  # began half a day ago
     assert bytes_per_day(young, now, week, day, {}) == pytest.approx(1_000_000)
-
-
-def file_of(size: int, first_time: int) -> FileInfo:
-    nowhere = (0, 0)
-    return FileInfo("", "", size, 0, nowhere, nowhere, nowhere, first_time, first_time + 1)
 
 
 def load(trial: Trial) -> dict[int, dict[str, Any]]:

@@ -13,6 +13,7 @@ from iotdb_cluster.meta import command_codec, commands
 from iotdb_cluster.simulation.client import InsertRow
 from iotdb_cluster.simulation.nodes import PARTITION_MS, SERVES_AGAIN_MS, send_nodetool_command, until_serving
 from tests.simulation.test_shards import DEVICES, Cluster, cluster_of
+from tests.support.store_contents import all_files
 
 
 def schema_nodes(cluster: Cluster) -> list[str]:
@@ -146,7 +147,7 @@ def test_corrupt_shards_are_repaired_from_other_replicas(caplog: pytest.LogCaptu
         cluster.fill(range(2))
         cluster.execute("FLUSH")
         stores = [machine.data.store for machine in cluster.nodes["node2"].context.machines.values()]
-        files = [(shard, info.path) for store in stores for shard, info in store.all_files()]
+        files = [(shard, info.path) for store in stores for shard, info in all_files(store)]
         assert any(key_bucket(shard.shard_key) for shard, _ in files)
         cluster.fill(range(2))  # stays in memory
         content = cluster.nodetool("content")

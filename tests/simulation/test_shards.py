@@ -33,6 +33,7 @@ from iotdb_cluster.simulation.nodes import (
 )
 from iotdb_cluster.simulation.world import Simulation
 from tests.support.fast_path import set_fast_path
+from tests.support.store_contents import all_files
 
 DEVICES = [f"root.f.d{number:02}" for number in range(24)]
 
@@ -286,7 +287,7 @@ def test_shards_in_one_store_share_no_file_and_no_cached_result(monkeypatch: pyt
         assert cluster.select(sql)[0][f"count({device}.v)"] == 1
 
         def check_shared_files() -> None:
-            files = cluster.nodes["node1"].context.machines[1].data.store.all_files()
+            files = all_files(cluster.nodes["node1"].context.machines[1].data.store)
             shared = {(info.path, key_bucket(shard.shard_key)) for shard, info in files if info.part_of}
             assert len(shared) == len({path for path, _ in shared}) >= 3
 

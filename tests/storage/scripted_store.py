@@ -23,6 +23,7 @@ from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, AnyF
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
 from iotdb_cluster.storage.types import ExpectedShard
 from tests.storage.store_model import MAX, MIN
+from tests.support.store_contents import all_files
 
 SHARDS = [ShardId(1, 0), ShardId(1, 1)]
 SHAPE = shape_of(("s",), (DataType.INT64,))
@@ -148,10 +149,10 @@ class ScriptedStore:
 
     def restart(self) -> None:
         """Open the store again, and check that its manifests list the files that it had in memory."""
-        files = sorted(self.store.all_files())
+        files = sorted(all_files(self.store))
         self.reopen()
         assert self.store.corrupt == {}
-        assert sorted(self.store.all_files()) == files
+        assert sorted(all_files(self.store)) == files
 
     def check(self) -> None:
         assert self.store.shards() == list(self.points)

@@ -19,6 +19,7 @@ from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.maintenance import compaction_policy, jobs
 from iotdb_cluster.storage.read.device_scan import scan_devices
 from tests.storage.store_model import flush
+from tests.support.store_contents import all_files
 
 CURRENT_PARTITION = 100
 FLUSH_ROWS = 12_000  # above the lowest size tier
@@ -84,10 +85,10 @@ class Replica:
 
     def passes(self) -> float:
         """Return the bytes that compaction has written, as a multiple of those that are stored."""
-        return sum(job.written for job in self.jobs) / sum(info.bytes for _, info in self.store.all_files())
+        return sum(job.written for job in self.jobs) / sum(info.bytes for _, info in all_files(self.store))
 
     def versions(self) -> list[int]:
-        paths = {info.path for _, info in self.store.all_files()}
+        paths = {info.path for _, info in all_files(self.store)}
         return sorted(layout.HEADER.unpack_from(read_file(self.disk, path))[1] for path in paths)
 
     def check_values(self) -> None:
@@ -234,7 +235,7 @@ def test_old_files_are_converted_newest_first_in_one_pass_once_the_version_allow
     store.file_version = layout.SUMMARIES_VERSION
     replica.wait(24 * HOUR_MS)
     assert not replica.jobs
-    assert store.compaction.outdated_bytes == sum(info.bytes for _, info in store.all_files())
+    assert store.compaction.outdated_bytes == sum(info.bytes for _, info in all_files(store))
     assert store.compaction.pick_conversion(room_bytes=1_000) is None
     replica.write(CURRENT_PARTITION)
     while replica.run(store.compaction.pick_conversion()):

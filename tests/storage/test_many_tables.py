@@ -17,6 +17,7 @@ from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, scan_
 from iotdb_cluster.storage.maintenance import scheduler, shared_jobs
 from iotdb_cluster.storage.maintenance.compaction_policy import IDLE_MS
 from tests.storage.store_model import flush
+from tests.support.store_contents import all_files
 
 TABLES = range(1, 21)
 
@@ -105,7 +106,7 @@ def test_weekly_files_are_merged_and_unchanged_shards_are_not_visited() -> None:
         flush(store)
         compact(store, 4 * week * IDLE_MS)
         compact(store, (4 * week + 2) * IDLE_MS)
-    assert len({info.path for _, info in store.all_files()}) == 3 * len(TABLES)
+    assert len({info.path for _, info in all_files(store)}) == 3 * len(TABLES)
     with patch.object(scheduler, "choose_files") as visits:
         compact(store, 100 * IDLE_MS)
     assert not visits.called

@@ -21,6 +21,7 @@ from iotdb_cluster.storage.maintenance.standalone import separate_shards
 from tests.storage.store_model import flush
 from tests.storage.test_consolidation import HOUR_MS, MINUTE_MS, Replica
 from tests.support.simulated_backups import files_below
+from tests.support.store_contents import all_files
 from tests.support.stored_values import stored_doubles
 
 SHAPE = shape_of(("kw",), (DataType.DOUBLE,))
@@ -84,7 +85,7 @@ def test_load_by_meter_ends_in_one_file_per_shard(meters: int, rows: int, value:
     replica.wait(500)
     for _ in range(2):
         assert replica.shared_files() == []
-        assert len(replica.store.all_files()) == 4
+        assert len(all_files(replica.store)) == 4
         replica.restart()
         replica.wait(HOUR_MS)
     assert replica.passes() <= passes_max

@@ -15,12 +15,12 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import SHARED_SHARDS_MAX
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.data.copies import copy_of
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ExpectedShard, ShardId, Store, StoreOptions
 from iotdb_cluster.storage.maintenance import shared_jobs, sharing
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
+from tests.support.store_contents import all_files, copy_of
 
 MANIFESTS = ("manifest", "manifest.copy")
 WIDTH = 100  # the length of a time partition
@@ -220,7 +220,7 @@ def run_history(seed: int) -> None:
         history.check()
         store_model.flush(history.store)
         history.store.collect_garbage()
-        named = {info.path for _, info in history.store.all_files()}
+        named = {info.path for _, info in all_files(history.store)}
         actual = {
             f"/data/store/{directory}/{name}"
             for directory in disk.list("/data/store")
@@ -274,7 +274,7 @@ def test_store_snapshot_includes_its_shared_files(seed: int) -> None:
         history.step()  # pinned files survive any operation
         history.check()
         log, models = list(history.log), dict(history.models)
-        for file in copy.files:
+        for file in copy.snapshot_files():
             path = f"/data/copy/{file.path.removeprefix('units/')}"
             disk.make_directories(path.rpartition("/")[0])
             disk.open(path, create=True).write(0, file.read(disk, 0, file.size))
@@ -319,9 +319,9 @@ def test_corrupt_shared_file_affects_only_the_shards_stored_in_it() -> None:
     history.write_some()
     store_model.flush(history.store)
     store = history.store
-    (broken, other), shards = {info.path for _, info in store.all_files()}, store.shards()
+    (broken, other), shards = {info.path for _, info in all_files(store)}, store.shards()
     disk.flip(broken, 40)
-    affected = {shard for shard, info in store.all_files() if info.path == broken}
+    affected = {shard for shard, info in all_files(store) if info.path == broken}
     readers = [store.reader(shard) for shard in shards]
     refused = 0
     for reader in readers:

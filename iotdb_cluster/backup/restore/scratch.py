@@ -19,7 +19,7 @@ from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage import FileInfo, ShardId, ShardReader, Store, StoreOptions
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
-from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, SharedFile
+from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 
 COPIES_PER_DOWNLOAD = 3  # the download, its rewritten form, and this node's replica
 
@@ -173,7 +173,7 @@ def _open_readers(
             whole = local._replace(bytes=info.whole_bytes, part_of=None)
             whole.check_size(download.source.size)
             whole_files[download] = opened.enter_context(closing(ChunkFile(store.files, whole, store.cache)))
-        return FilePart(SharedFile(whole_files[download]), local) if info.is_shared else whole_files[download]
+        return FilePart.detached(whole_files[download], local) if info.is_shared else whole_files[download]
 
     readers = []
     for number, (shard, downloads) in enumerate(zip(shards, by_shard, strict=True)):

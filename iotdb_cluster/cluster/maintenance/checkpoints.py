@@ -35,6 +35,7 @@ from iotdb_cluster.cluster.transport.messages import FLUSH, FlushRequest
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault, check
 from iotdb_cluster.common.histogram import Durations
 from iotdb_cluster.common.limits import MAINTENANCE_THREADS, MIB
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.query.requests import FlushTasksInfo
@@ -42,6 +43,7 @@ from iotdb_cluster.raft import ConfState, RaftSnapshot
 from iotdb_cluster.runtime.job_activity import note_failure, note_progress
 from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import World, disk_is_full, is_file_damage
 from iotdb_cluster.storage import AnyFlushJob, PinnedShard, ShardId, Store
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
@@ -72,6 +74,7 @@ SMALL_FLUSH_BYTES = 64 * 1024  # a flush job is small if its memtables are no la
 MEMORY_RELEASE_BYTES = 32 * MIB  # free memory is returned to the system after this much has been flushed
 CATCH_UP_MS_MAX = 1_000  # how long FLUSH waits for a replica to apply all acknowledged writes
 UNREACHABLE_MS = 3_000  # a member counts as unreachable after this long without a message to its leader
+PINNED_PER_TURN = tunable(200, tests=(1,))  # sections and unpacked shards of a copy: a few milliseconds
 STALL_MS = 15_000  # much longer than the largest flush takes
 
 
@@ -541,7 +544,7 @@ class Checkpointer:
 
         async def seal_and_flush() -> None:  # together, because a job that never runs blocks its memtable's flush
             store = self._node.machines[group_id].data.store
-            await self._flush(store.seal(filter(matches, store.shards())))
+            await self._flush(store.seal(filter(matches, store.unpacked_shards())))
 
         async with self._status(group_id).lock:
             return group_id not in self._node.machines or await self._try_flush(group_id, seal_and_flush())
@@ -552,7 +555,7 @@ class Checkpointer:
         Returns immediately if the shards are already flushed.
         """
         store = self._node.machines[group_id].data.store
-        existing = set(store.shards()).intersection(shards)
+        existing = filter(store.has_shard, shards)
         if all(store.oldest_unflushed(shard) is None and not store.uses_shared_files(shard) for shard in existing):
             return True
         async with self._status(group_id).lock:
@@ -573,7 +576,7 @@ class Checkpointer:
 
     async def _flush_existing(self, group_id: int, shards: Sequence[ShardId]) -> bool:
         store = self._node.machines[group_id].data.store
-        existing = sorted(set(store.shards()).intersection(shards))
+        existing = sorted(filter(store.has_shard, set(shards)))
         return await self._try_flush(group_id, self._flush_to_own_files(store, existing))
 
     async def _flush_to_own_files(self, store: Store, shards: Sequence[ShardId]) -> None:
@@ -600,9 +603,9 @@ class Checkpointer:
             if machine is None:
                 raise CorruptData(f"this node no longer has a replica of group {group_id}")
             store = machine.data.store
-            if shard in store.shards():
+            if store.has_shard(shard):
                 await self._flush_to_own_files(store, [shard])
-            if shard not in store.shards():
+            if not store.has_shard(shard):
                 raise CorruptData(f"shard {shard} has been dropped")
             if store.uses_shared_files(shard):
                 raise CallerError(Status.PARTITION_NOT_READY, f"shard {shard} is being compacted, try again")
@@ -657,7 +660,7 @@ class Checkpointer:
                 stored[0],
                 checkpointed[0],
             )
-            copy = data.copy(stored)
+            copy = await _pin_copy(data.store, stored)
         return RaftSnapshot(copy.index, copy.term, checkpointed[1]), copy
 
     async def _read_checkpoint(self, data: DataGroup) -> tuple[int, int, list[tuple[str, bytes]]]:
@@ -765,6 +768,18 @@ class Checkpointer:
             await wait_until_current(self._node.driver, [group_id], self._node.patient_deadline(CATCH_UP_MS_MAX))
         except CallerError as error:  # a group without a quorum must not keep a node from flushing
             logger.info("group %d is flushed only up to this replica's applied index: %s", group_id, error.message)
+
+
+async def _pin_copy(store: Store, checkpoint: tuple[int, int, list[tuple[str, bytes]]]) -> GroupCopy:
+    copy = GroupCopy(*checkpoint)
+    turn = TurnBudget(PINNED_PER_TURN)
+    try:
+        for section in copy.pin(store):
+            await turn.spend(1 + section.unpacked_count)
+    except BaseException:
+        copy.release()
+        raise
+    return copy
 
 
 def _is_member(members: ConfState, replica: int) -> bool:

@@ -30,6 +30,7 @@ from iotdb_cluster.query.requests import MergeInfo
 from iotdb_cluster.runtime.job_activity import note_failure, note_progress
 from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.time_share import TimeShare
+from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import disk_is_full, is_file_damage
 from iotdb_cluster.storage import AnyCompactionJob, MergeRequest, ShardId, Store
 
@@ -45,6 +46,7 @@ STEP_BYTES = 1 * MIB
 SURVEY_SHARE = 0.1  # of the time, for each group's surveys of deletions
 BACKUP_WAIT_MS_MAX = 240_000  # well within the time for which a backup waits for a group, and keeps the others pinned
 BACKUP_POLL_MS = 100
+PACKING_STEPS_MAX = 32  # for each group in a round
 BACKUP_STEP_SHARDS = 256  # examined at a time on the event loop
 
 
@@ -104,7 +106,11 @@ class Compaction:
             await self._shorten_manifests(group_id, store)
         if store.has_garbage:  # also after drops, and after the last reader of a replaced file has closed
             await self._checkpoints.collect_garbage(group_id)
-        return job is not None or store.compaction.is_search_incomplete
+        for _ in range(PACKING_STEPS_MAX):
+            if not store.pack_idle():
+                break
+            await next_turn()
+        return job is not None or store.compaction.is_search_incomplete or store.has_unexamined
 
     def _update_current_partition(self, store: Store) -> None:
         settings = self._node.settings
@@ -250,7 +256,7 @@ class Compaction:
         In that case `copy` is released, and the caller must pin the group again.
         """
         machine = self._node.machines.get(group_id)
-        if machine is None or not (waiting := await self._hasten(group_id, machine.data.store, copy)):
+        if machine is None or not (waiting := await self._hasten(group_id, machine.data.store)):
             return False
         copy.release()
         self._requested.set()
@@ -262,13 +268,14 @@ class Compaction:
                 waiting.pop()
         return True
 
-    async def _hasten(self, group_id: int, store: Store, copy: GroupCopy) -> list[ShardId]:
+    async def _hasten(self, group_id: int, store: Store) -> list[ShardId]:
         """Request the merges that should precede a backup, and return their shards."""
         self._update_current_partition(store)
         waiting = []
-        for begin in range(0, len(copy.shards), BACKUP_STEP_SHARDS):
+        shards = sorted(store.unpacked_shards())  # the others have at most one file
+        for begin in range(0, len(shards), BACKUP_STEP_SHARDS):
             await self._survey(group_id, store)  # of the files that were just flushed
-            for shard_id, *_ in copy.shards[begin : begin + BACKUP_STEP_SHARDS]:
+            for shard_id in shards[begin : begin + BACKUP_STEP_SHARDS]:
                 store.compaction.hasten_for_backup(shard_id)
                 if store.compaction.delays_backup(shard_id):
                     waiting.append(shard_id)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import logging
-from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -118,19 +118,21 @@ class Scrubber:
             self.progress = replace(self.progress, began_ms=began_ms, last_item=LOG_ITEM)
         for group_id in (META_GROUP, *sorted(node.machines)):
             await self._advance(ScrubItem(group_id))
-            shards = self._remaining_shards(group_id)
-            for start in range(0, len(shards), SHARDS_PER_COMPARISON):
+            remaining = self._remaining_shards(group_id)
+            while shards := list(islice(remaining, SHARDS_PER_COMPARISON)):
                 if not node.settings.scrub_interval_ms:
                     return
-                await self._scrub_shards(group_id, shards[start : start + SHARDS_PER_COMPARISON])
+                await self._scrub_shards(group_id, shards)
         self.progress = replace(self.progress, completed_ms=node.world.clock.wall_ms(), last_item=None)
         logger.info("scrubbing has verified all files; %d are still damaged", len(self.progress.unrepaired))
 
-    def _remaining_shards(self, group_id: int) -> list[ShardId]:
+    def _remaining_shards(self, group_id: int) -> Iterator[ShardId]:
         machine = self._node.machines.get(group_id)
-        shards = [] if machine is None else machine.data.store.shards()
         last_item = self.progress.last_item or LOG_ITEM
-        return shards[bisect_right(shards, last_item, key=lambda shard: ScrubItem(group_id, *shard)) :]
+        if machine is None or last_item.group > group_id:
+            return iter(())
+        start = ShardId(last_item.database_id, last_item.shard_key + 1) if last_item.group == group_id else None
+        return machine.data.store.iterate(start)
 
     async def _scrub_shards(self, group_id: int, shards: Sequence[ShardId]) -> None:
         began_ms = self._node.world.clock.monotonic_ms()

@@ -123,7 +123,7 @@ def _check_repairable(node: NodeContext, store: Store, damage: str) -> bool:
 async def _shards_by_file(store: Store, paths: Collection[str]) -> dict[str, dict[ShardId, FileInfo]]:
     users: dict[str, dict[ShardId, FileInfo]] = {}
     turn = TurnBudget(SHARDS_PER_TURN)
-    for shard in list(store.shards()):
+    for shard in store.iterate():
         if store.is_readable(shard):
             for info in store.files_of(shard):
                 if info.path in paths:

@@ -8,28 +8,33 @@ from __future__ import annotations
 
 import logging
 import posixpath
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
+from functools import lru_cache
 from itertools import count
 
 from crc32c import crc32c
 
 from iotdb_cluster.cluster.replicas.staging import LocalFiles, SnapshotFile
 from iotdb_cluster.cluster.transport import MatchedShards, OfferedShard
+from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.data.copies import SHARED_DIRECTORY, chunk_path, manifest_path
+from iotdb_cluster.data.copies import SHARED_DIRECTORY, SHARED_MANIFEST, chunk_path, manifest_path
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.storage import FileInfo, ShardId, Store
 from iotdb_cluster.storage.disk.filenames import parse_chunk_name
-from iotdb_cluster.storage.disk.manifest import ManifestState, manifest_bytes
+from iotdb_cluster.storage.disk.manifest import manifest_bytes
 from iotdb_cluster.storage.disk.verification import verify_chunk_file
 from iotdb_cluster.storage.read.flushed_shard import FlushedShard
+from iotdb_cluster.storage.read.pinned_section import PinnedSection
 from iotdb_cluster.storage.read.point_count import count_points
+from iotdb_cluster.storage.sections import SectionKey, section_of
 from iotdb_cluster.storage.shards.fingerprint import file_fingerprint
+from iotdb_cluster.storage.shared.files import SharedManifestWriter
 
 logger = logging.getLogger(__name__)
 
@@ -119,31 +124,33 @@ class KeptShards:
         self._data = data
         self._verified = verified
         self._damaged: set[str] = set()  # paths; a shared file would otherwise be read for each of its shards
-        self._pinned: list[FlushedShard] = []
-        self._matched: dict[str, ManifestState] = {}  # by the shard's name in the snapshot
+        self._pinned: list[PinnedSection] = []
+        self._matched: dict[str, tuple[PinnedSection, ShardId]] = {}  # by the shard's name in the snapshot
         self._identical: dict[str, str] = {}  # local paths of files, by their paths in the snapshot
 
     async def match(self, shards: Iterable[OfferedShard]) -> MatchedShards:
         """Compare offered shards with the local ones, and pin those that can contribute."""
         store = self._data.store
+        sections = Memo[SectionKey, PinnedSection](store.pin_section)
         candidates = []
         for offered in shards:
-            if not store.is_readable(offered.fingerprint.shard):
-                continue
-            own = store.pin_flushed(offered.fingerprint.shard)
-            self._pinned.append(own)
-            store.kept_for_snapshot.add(own.id)
-            is_equal = own.fingerprint == offered.fingerprint and own.state.opened == offered.opened
-            candidates.append((offered, own, is_equal and _has_same_history(self._data, offered)))
+            shard_id = offered.fingerprint.shard
+            if store.is_readable(shard_id):
+                store.kept_for_snapshot.add(shard_id)
+                candidates.append((offered, sections[section_of(shard_id)], _has_same_history(self._data, offered)))
+        self._pinned += sections.values()
         return await self._world.workers.run(self._inspect, candidates, pool=Pool.LONG)
 
-    def _inspect(self, candidates: Iterable[tuple[OfferedShard, FlushedShard, bool]]) -> MatchedShards:
+    def _inspect(self, candidates: Iterable[tuple[OfferedShard, PinnedSection, bool]]) -> MatchedShards:
         point_counts = {}
-        for offered, own, is_equal in candidates:
+        shards_by_id = _last_decoded()
+        for offered, section, has_same_history in candidates:
+            own = shards_by_id(section)[offered.fingerprint.shard]
+            is_equal = has_same_history and (own.fingerprint, own.state.opened) == (offered.fingerprint, offered.opened)
             infos = own.state.files.values()
             if is_equal and all(map(self._is_intact, infos)) and (points := _count_points(own)) is not None:
                 point_counts[offered.name] = points
-                self._matched[offered.name] = own.state
+                self._matched[offered.name] = section, own.id
             own_files = {file_fingerprint(own.id, info): info for info in infos}
             for path, fingerprint in offered.files.items():
                 if (info := own_files.get(fingerprint)) is not None and self._is_intact(info):
@@ -162,7 +169,7 @@ class KeptShards:
                 self._verified.add((info.path, info.crc32c))
         return info.path not in self._damaged
 
-    def local_files(self, offered: Sequence[SnapshotFile], kept: Iterable[str]) -> LocalFiles:
+    def local_files(self, offered: Sequence[SnapshotFile], kept: Collection[str]) -> LocalFiles:
         """Return the files of the `kept` shards, and the offered ones that exist here. May be called on a worker.
 
         Raises CorruptData if one of these shards was not matched.
@@ -172,9 +179,13 @@ class KeptShards:
         # Each replica numbers its shared files by itself, so the local ones get numbers that the offer does not use.
         numbers = {source: number for file, source in links.items() if (number := _shared_number(file))}
         unused_numbers = count(max(map(_shared_number, offered), default=0) + 1)
-        for name in kept:
-            if (state := self._matched.get(name)) is None:
-                raise CorruptData(f"a snapshot omits the shard {name}, which this replica does not have")
+        if missing := set(kept).difference(self._matched):
+            raise CorruptData(f"a snapshot omits the shard {min(missing)}, which this replica does not have")
+        shared_manifest = SharedManifestWriter()  # an offer that omits shards has none
+        shards_by_id = _last_decoded()
+        for name in sorted(kept, key=lambda name: self._matched[name][1]):
+            section, shard_id = self._matched[name]
+            state = shards_by_id(section)[shard_id].state
             infos = dict(state.files)
             for key, info in state.files.items():
                 if info.part_of is not None:
@@ -182,21 +193,28 @@ class KeptShards:
                         numbers[info.path] = next(unused_numbers)
                     infos[key] = info._replace(part_of=(numbers[info.path], info.whole_bytes))
                 links[SnapshotFile(chunk_path(name, infos[key]), info.whole_bytes, info.crc32c)] = info.path
-            manifest = manifest_bytes(replace(state, files=infos))
-            manifests[SnapshotFile(manifest_path(name), len(manifest), crc32c(manifest))] = manifest
-        return LocalFiles(links, manifests)
+            if not shared_manifest.take(name, replace(state, files=infos)):
+                manifests[manifest_path(name)] = manifest_bytes(replace(state, files=infos))
+        manifests[SHARED_MANIFEST] = shared_manifest.content()
+        contents = {SnapshotFile(path, len(data), crc32c(data)): data for path, data in manifests.items() if data}
+        return LocalFiles(links, contents)
 
     def unpin(self) -> None:
         """Release the files, which have been linked or are not needed. Their compaction stays paused."""
         self._matched.clear()
         self._identical.clear()
         while self._pinned:
-            self._pinned.pop().reader.close()
+            self._pinned.pop().release()
 
     def close(self) -> None:
         """Release the files, and resume their compaction."""
         self.unpin()
         self._data.store.kept_for_snapshot.clear()
+
+
+def _last_decoded() -> Callable[[PinnedSection], dict[ShardId, FlushedShard]]:
+    """Return a function that decodes the shards of a section, and keeps only those of the last one."""
+    return lru_cache(1)(lambda section: {shard.id: shard for shard in section.shards()})
 
 
 def _shared_number(file: SnapshotFile) -> int:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -175,17 +175,19 @@ class SnapshotSender:
             await self._comparison.confirm_group(group.id, recipient=node)
             snapshot, copy = await self._pin_copy(group.id, message.to)
 
-            size = sum(file.size for file in copy.files)
+            listing = await self._node.world.workers.run(_list_files, copy, ())
             transfer = _Transfer(group, message, node, snapshot, self._node.world.random.getrandbits(63))
             progress = SnapshotProgress(
-                group.id, node, snapshot.index, 0, 0, size, self._node.world.clock.monotonic_ms()
+                group.id, node, snapshot.index, 0, 0, listing.size, self._node.world.clock.monotonic_ms()
             )
             self._progress[group.id, node] = progress
 
             # Matching shards has its own timeouts, so that it cannot use up the time for sending files.
             kept = await self._find_kept(transfer, copy)
+            if kept:
+                listing = await self._node.world.workers.run(_list_files, copy, kept)
             async with asyncio.timeout(self._timeout_s):
-                await self._transfer(transfer, copy, kept, progress)
+                await self._transfer(transfer, listing, progress)
             logger.info("group %d: node %d has snapshot %d", group.id, node, snapshot.index)
         except TimeoutError:
             # The member keeps what it has received, so an attempt that made progress does not count as a failure.
@@ -235,13 +237,12 @@ class SnapshotSender:
             return await self._call(transfer, SNAPSHOT_MATCH, request, VERIFY_TIMEOUT_MS)
 
         data = self._node.machines[transfer.group.id].data
-        return await find_unchanged(self._node.world, data, copy.shards, ask_member)
+        return await find_unchanged(self._node.world, data, copy.shards(), ask_member)
 
-    async def _transfer(self, transfer: _Transfer, copy: GroupCopy, kept: set[str], progress: SnapshotProgress) -> None:
-        files = await self._node.world.workers.run(copy.files_without, kept) if kept else copy.files
-        listed = [(file.path, file.size, file.crc32c) for file in files]
+    async def _transfer(self, transfer: _Transfer, listing: _Listing, progress: SnapshotProgress) -> None:
+        files, listed, kept = listing.files, listing.offered, listing.kept
         if kept:
-            partial_offer = PartialOffer(**transfer.common_fields(), files=listed, kept=sorted(kept))
+            partial_offer = PartialOffer(**transfer.common_fields(), files=listed, kept=kept)
             response = await self._call(transfer, SNAPSHOT_PARTIAL_OFFER, partial_offer, VERIFY_TIMEOUT_MS)
         else:
             offer = messages.SnapshotOffer(**transfer.common_fields(), files=listed)
@@ -249,7 +250,7 @@ class SnapshotSender:
         if not response.wanted:
             return
         self.kept_shards += len(kept)
-        missing_bytes = sum(file.size for file in files) - sum(response.have)
+        missing_bytes = listing.size - sum(response.have)
         progress.done = progress.total - missing_bytes
         logger.info(
             "group %d: sending snapshot %d to node %d: %d bytes; it keeps %d of %d shards",
@@ -258,7 +259,7 @@ class SnapshotSender:
             progress.node,
             missing_bytes,
             len(kept),
-            len(copy.shards),
+            listing.shard_count,
         )
         await self._send_pieces(transfer, self._batches(files, response.have), progress)
         # Use the snapshot message's connection to make sure that it is open. Otherwise the message would be lost.
@@ -372,6 +373,22 @@ class _Transfer:
             "index": self.snapshot.index,
             "term": self.snapshot.term,
         }
+
+
+class _Listing(NamedTuple):
+    """The files that a transfer offers, their total size, and the names of the shards that it omits."""
+
+    files: list[CopiedFile]
+    offered: list[tuple[str, int, int]]
+    size: int
+    kept: list[str]
+    shard_count: int
+
+
+def _list_files(copy: GroupCopy, kept: Collection[str]) -> _Listing:
+    files = copy.snapshot_files(kept)
+    offered = [(file.path, file.size, file.crc32c) for file in files]
+    return _Listing(files, offered, sum(file.size for file in files), sorted(kept), sum(map(len, copy.sections)))
 
 
 def _is_still_leader(group: RaftGroup, message: Message) -> bool:
@@ -520,9 +537,9 @@ class SnapshotReceiver:
             if kept is None:
                 return messages.SnapshotOfferResponse(False)
             previous = machine.drop_candidate()
-            files = [SnapshotFile(*file) for file in request.files]
 
             def begin() -> list[int]:
+                files = [SnapshotFile(*file) for file in request.files]
                 if previous is not None:
                     previous.close()
                     reopen_stage(self._node.world.files, incoming.base, previous.directory)

@@ -275,7 +275,7 @@ class ShardRepair:
         await wait_until_applied(self._node.driver, group, request.index, patience)
         await self._comparison.confirm(group.id, [shard])
         data = self._node.machines[group.id].data
-        if shard not in data.store.shards() or shard in data.store.corrupt:
+        if not data.store.has_shard(shard) or shard in data.store.corrupt:
             raise CallerError(Status.PARTITION_NOT_READY, f"shard {shard} is missing or corrupt on this node too")
         try:
             pinned = await self._checkpointer.flush_and_pin(group.id, shard)

@@ -223,7 +223,7 @@ class ShardSalvage:
         # The files must stay until they are fetched, so the copy takes over the pins. A part of a shared file is
         # offered with the size of the whole file, which its checksum covers.
         with ExitStack() as pins:
-            remains = await self._inspect(group.id, shard, pins) if shard in store.shards() else None
+            remains = await self._inspect(group.id, shard, pins) if store.has_shard(shard) else None
             files = [
                 (0, CopiedFile(info.path, info.part_of[1] if info.part_of else info.bytes, info.crc32c, info.path))
                 for info in (remains.files if remains else ())

@@ -64,9 +64,8 @@ class NodeListings:
             wanted = set(request.database_ids)
             sizes = Counter[tuple[int, int, int]]()
             for group, store in stores.items():
-                for shard, file in store.all_files():
-                    if shard.database_id in wanted:
-                        sizes[shard.database_id, group, key_partition(shard.shard_key)] += file.bytes
+                for shard, size, _ in store.file_extents(wanted):
+                    sizes[shard.database_id, group, key_partition(shard.shard_key)] += size
             return [PartitionSize(*key, size) for key, size in sizes.items()]
 
         return await self._node.world.workers.run(measure, pool=Pool.SHORT)

@@ -105,8 +105,9 @@ class FieldReader:
 class PageReader:
     """Reads, verifies and decodes the pages of a chunk file, which it opens on first use. Thread-safe."""
 
-    def __init__(self, files: FileSystem, path: str, cache: FileCache) -> None:
+    def __init__(self, files: FileSystem, path: str, cache: FileCache, *, keeps_descriptor: bool = True) -> None:
         self.path = path
+        self._keeps_descriptor = keeps_descriptor
         self.cache = cache
         self.files = files
         self._lock = threading.Lock()
@@ -121,7 +122,7 @@ class PageReader:
 
     def _open_and_read(self, offset: int, length: int) -> bytes:
         with self._lock:
-            if self._file is None and len(self.cache.open_files) < OPEN_FILES_MAX:
+            if self._file is None and self._keeps_descriptor and len(self.cache.open_files) < OPEN_FILES_MAX:
                 self._file = self.files.open(self.path)
                 self.cache.open_files.add(id(self))
             kept = self._file

@@ -37,12 +37,12 @@ class ChunkFile:
     `pins` counts the readers that may still use the file, plus one for its shard. Only `Store` changes it.
     """
 
-    def __init__(self, files: FileSystem, info: FileInfo, cache: FileCache) -> None:
+    def __init__(self, files: FileSystem, info: FileInfo, cache: FileCache, *, keeps_descriptor: bool = True) -> None:
         self.info = info
         self.pins = 1
         self._files = files
         self.cache = cache
-        self._pages = PageReader(files, info.path, cache)
+        self._pages = PageReader(files, info.path, cache, keeps_descriptor=keeps_descriptor)
         self._index: FileIndex | None = None
 
     def __repr__(self) -> str:
@@ -51,6 +51,14 @@ class ChunkFile:
     def close(self) -> None:
         self._pages.close()
         self.cache.evict((self.info.path, "directory"))
+
+    def close_descriptor(self) -> None:
+        """Close the file until its next read, but keep what is cached of it."""
+        self._pages.close()
+
+    @property
+    def has_index(self) -> bool:
+        return self._index is not None
 
     @property
     def index(self) -> FileIndex:

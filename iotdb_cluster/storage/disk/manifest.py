@@ -14,7 +14,7 @@ from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.disk.durable import disk_faults
 from iotdb_cluster.storage.disk.filenames import MANIFEST, chunk_name, shared_path
-from iotdb_cluster.storage.disk.record_file import RecordFile, checkpoint_file_bytes, replay
+from iotdb_cluster.storage.disk.record_file import RecordExtent, RecordFile, checkpoint_file_bytes, replay
 from iotdb_cluster.storage.lineage import initial_lineage
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo, Position
@@ -107,7 +107,7 @@ class Manifest:
     def __init__(self, files: FileSystem, directory: str, state: ManifestState) -> None:
         self.state = state
         self._files = files
-        self._directory = directory
+        self.directory = directory
         self._records = RecordFile(files, f"{directory}/{MANIFEST}", HEADER)
 
     @classmethod
@@ -125,6 +125,17 @@ class Manifest:
         if manifest._records.is_long:
             manifest.rewrite()
         return manifest
+
+    @classmethod
+    def resume(cls, files: FileSystem, directory: str, state: ManifestState, extent: RecordExtent) -> Manifest:
+        """Open a manifest without reading it, given the state and `extent` of its previous object."""
+        manifest = cls(files, directory, state)
+        manifest._records.resume(extent)
+        return manifest
+
+    @property
+    def extent(self) -> RecordExtent | None:
+        return self._records.extent
 
     @staticmethod
     def read(directory: str, data: bytes) -> ManifestState:
@@ -169,8 +180,8 @@ class Manifest:
         with disk_faults(self._records.path):
             if self._files.exists(self._records.path):
                 self._files.remove(self._records.path)
-            if self._files.exists(self._directory):  # an earlier attempt may have failed after the removal
-                self._files.sync_directory(self._directory)
+            if self._files.exists(self.directory):  # an earlier attempt may have failed after the removal
+                self._files.sync_directory(self.directory)
 
     def close(self) -> None:
         self._records.close()

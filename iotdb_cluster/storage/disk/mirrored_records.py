@@ -13,7 +13,7 @@ from typing import Any
 from iotdb_cluster.common.errors import SystemFault
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.disk.durable import disk_faults
-from iotdb_cluster.storage.disk.record_file import RecordFile, parsing_records
+from iotdb_cluster.storage.disk.record_file import RecordDecoder, RecordFile, parsing_records
 
 logger = logging.getLogger("iotdb_cluster.storage.shared.mirrored_records")
 
@@ -30,7 +30,7 @@ class MirroredRecordFile:
         """Return the paths of the copies that exist."""
         return [path for path in self.paths if self._files.exists(path)]
 
-    def load(self, apply: Callable[[dict[str, Any]], None]) -> None:
+    def load(self, apply: Callable[[dict[str, Any]], None], decode: RecordDecoder) -> None:
         """Apply the records of the more complete copy. Raises SystemFault if there is none or the disk fails."""
         with disk_faults(self.paths[0]):
             existing = self.existing()
@@ -40,7 +40,7 @@ class MirroredRecordFile:
             loaded: list[dict[str, Any]] = []
             try:
                 if file.path in existing:
-                    file.load(loaded.append)
+                    file.load(loaded.append, decode)
             except SystemFault as error:
                 failure = failure or error
                 loaded = []

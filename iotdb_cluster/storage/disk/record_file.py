@@ -16,7 +16,7 @@ import posixpath
 import struct
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 from crc32c import crc32c
 
@@ -29,6 +29,17 @@ RECORD = struct.Struct("<III")
 MARK = 0x5AC3_96E1
 REWRITE_BYTES = 1 * MIB  # a file is rewritten once it exceeds this size ...
 REWRITE_FACTOR = 4  # ... and this multiple of its checkpoint's size
+
+
+class RecordExtent(NamedTuple):
+    """What a `RecordFile` must know in order to verify its file and to append to it."""
+
+    size: int
+    crc: int
+    checkpoint_bytes: int
+
+
+RecordDecoder = Callable[[bytes], Any]  # returns a dictionary, or raises ValueError
 
 
 def _frame(payload: bytes) -> bytes:
@@ -65,7 +76,9 @@ def parsing_records(path: str) -> Iterator[None]:
         raise CorruptData(f"{path}: a record is malformed: {error!r}") from error
 
 
-def replay(path: str, header: bytes, data: bytes, apply: Callable[[dict[str, Any]], None]) -> tuple[int, int]:
+def replay(
+    path: str, header: bytes, data: bytes, apply: Callable[[dict[str, Any]], None], decode: RecordDecoder = json.loads
+) -> tuple[int, int]:
     """Pass each record to `apply`. Return the end offsets of the last valid record and of the checkpoint.
 
     Raises CorruptData if anything but the tail is invalid.
@@ -75,7 +88,7 @@ def replay(path: str, header: bytes, data: bytes, apply: Callable[[dict[str, Any
     offset, checkpoint_end = len(header), 0
     with parsing_records(path):
         while (payload := _read_record(data, offset)) is not None:
-            record = json.loads(payload)
+            record = decode(payload)
             if record["kind"] != "close":
                 apply(record)
             offset += RECORD.size + len(payload)
@@ -106,11 +119,11 @@ class RecordFile:
         self._crc = 0  # of the whole file, while it is appendable
         self._checkpoint_bytes = 0  # without its `close` record
 
-    def load(self, apply: Callable[[dict[str, Any]], None]) -> None:
+    def load(self, apply: Callable[[dict[str, Any]], None], decode: RecordDecoder = json.loads) -> None:
         """Apply the records of an existing file, and repair an unfinished end. Raises CorruptData."""
         with open_file(self._files, self.path) as file:
             data = file.read(0, file.size())
-            self._size, self._checkpoint_bytes = replay(self.path, self._header, data, apply)
+            self._size, self._checkpoint_bytes = replay(self.path, self._header, data, apply, decode)
             # A process may have ended right after the rename of a rewrite, which a power cut could still undo.
             self._files.sync_directory(posixpath.dirname(self.path))
             if self._size == len(data) and data.endswith(_CLOSE):
@@ -130,6 +143,16 @@ class RecordFile:
                 return  # the next change rewrites the file
         self._crc = crc32c(_CLOSE, crc32c(memoryview(data)[: self._size]))
         self._size += len(_CLOSE)
+        self._appendable = True
+
+    @property
+    def extent(self) -> RecordExtent | None:
+        """The state with which another object can `resume`; None if the content on disk is unknown."""
+        return RecordExtent(self._size, self._crc, self._checkpoint_bytes) if self._appendable else None
+
+    def resume(self, extent: RecordExtent) -> None:
+        """Take over a file from the object that has last loaded or changed it."""
+        self._size, self._crc, self._checkpoint_bytes = extent
         self._appendable = True
 
     @property

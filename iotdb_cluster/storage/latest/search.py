@@ -67,7 +67,7 @@ def latest_points(read: ShardRead, *, earliest: bool = False) -> list[SeriesPoin
     for index, reader in enumerate(ordered):
         if not search.missing_count or read.low > read.high:
             break
-        partitions.add(key_partition(reader.snapshot.shard.shard_key))
+        partitions.add(key_partition(reader.shard_id.shard_key))
         if len(partitions) > RECENT_PARTITIONS and search.missing_count <= CACHED_SERIES_MAX:
             return points + search.search_history(ordered[index:])
         points += search.search_shard(reader)
@@ -115,7 +115,7 @@ class _Search:
         bounds, cache = self._bounds, readers[0].latest_cache
         digest = sha256(repr((self._names.digest(), self._wanted, len(self._devices))).encode())
         digest.update(np.packbits(self._done).tobytes() + self._positions.tobytes())
-        cache_key = readers[0].snapshot.instance_id, bounds.earliest, digest.digest()
+        cache_key = readers[0].version[0], bounds.earliest, digest.digest()
         versions = [reader.version for reader in readers]
         score_max = (
             bounds.score_max

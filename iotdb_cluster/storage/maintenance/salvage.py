@@ -25,7 +25,7 @@ from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.shards.latest_cache import LatestCache
 from iotdb_cluster.storage.shards.remains import LAST_POSITION, Hole, Remains
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
-from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, SharedFile
+from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.tombstones import ALL_SERIES, Tombstone
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo, Position, ShardId
 
@@ -207,8 +207,4 @@ def _overlapping(infos: Sequence[FileInfo]) -> list[list[FileInfo]]:
 
 def _open(store: JobStore, cache: FileCache, info: FileInfo, stack: ExitStack) -> ShardFile:
     info = info._replace(folded=NO_POSITION)  # the deletions of doubtful points have old positions, but must apply
-    if info.part_of is None:
-        return stack.enter_context(closing(ChunkFile(store.files, info, cache)))
-    whole = FileInfo(info.name, info.path, info.part_of[1], info.crc32c, NO_POSITION, NO_POSITION, NO_POSITION, 0, 0)
-    shared = SharedFile(stack.enter_context(closing(ChunkFile(store.files, whole, cache))))
-    return FilePart(shared, info)
+    return FilePart.detached(stack.enter_context(closing(ChunkFile(store.files, info.whole_file(), cache))), info)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import weakref
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Protocol
 
@@ -21,8 +21,8 @@ from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, Shar
 from iotdb_cluster.storage.maintenance.sharing import has_grown, stranded_parts
 from iotdb_cluster.storage.maintenance.survey import SURVEY_SHARDS_MAX, CompactionSurvey, SurveyTarget, unsurveyed_files
 from iotdb_cluster.storage.read.reader import ShardReader
-from iotdb_cluster.storage.shards.backlog import CompactionBacklog
 from iotdb_cluster.storage.shards.shard import Shard
+from iotdb_cluster.storage.shards.table import ShardTable
 from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
 from iotdb_cluster.storage.types import MergeRequest, ShardId
 
@@ -62,8 +62,8 @@ class ScheduledStore(JobStore, Protocol):
 class CompactionScheduler:
     """The source of a store's compactions, conversions and surveys. `shards` are the store's open shards."""
 
-    def __init__(self, store: ScheduledStore, shards: Mapping[ShardId, Shard]) -> None:
-        self.backlog = CompactionBacklog()
+    def __init__(self, store: ScheduledStore, shards: ShardTable) -> None:
+        self.backlog = shards.backlog
         self.is_search_incomplete = False  # the last `pick` left shards for the next call
         self._store_ref = weakref.ref(store)  # a cycle would keep the memtables and caches of a closed store
         self._shards = shards
@@ -93,10 +93,11 @@ class CompactionScheduler:
 
     def abandon(self, is_dropped: Callable[[int], bool]) -> None:
         """Let compaction delete the files of databases whose drop is committed but not yet applied by this replica."""
-        for shard in self._shards.values():
-            if not shard.abandoned and is_dropped(shard.id.database_id):
-                shard.abandoned = True
-                shard.mark_changed()
+        for database_id in filter(is_dropped, self._shards.database_ids()):
+            for shard in map(self._shards.__getitem__, self._shards.ids_of(database_id)):
+                if not shard.abandoned:
+                    shard.abandoned = True
+                    shard.mark_changed()
 
     @property
     def outdated_bytes(self) -> int:
@@ -130,9 +131,7 @@ class CompactionScheduler:
         shared files is combined across the shards of a database. A search ends after `VISITED_SHARDS_MAX` shards
         without work; see `is_search_incomplete`. Merges that can wait use at most `room_bytes` of disk space.
         """
-        for shard in map(self._shards.get, self._store.shared.take_stranded()):
-            if shard is not None:
-                shard.mark_changed()
+        self._wake_stranded()
         conditions = Conditions(
             self._store.options, now_ms, room_bytes, self._store.first_open_partition, self._store.writes_latest_version
         )
@@ -148,6 +147,11 @@ class CompactionScheduler:
                 return job
         self.is_search_incomplete = self.backlog.next_due_ms <= now_ms
         return None
+
+    def _wake_stranded(self) -> None:
+        for shard in map(self._shards.get, self._store.shared.take_stranded()):
+            if shard is not None:
+                shard.mark_changed()
 
     def _database_job(self, database_id: int, conditions: Conditions) -> AnyCompactionJob | None:
         """Return a job for some of a database's ready shards, or end the database's turn."""
@@ -269,24 +273,24 @@ class CompactionScheduler:
         """Request a MERGE or FULL MERGE of all shards. `pick` then returns the necessary jobs."""
         if request is MergeRequest.FULL:
             self._store.shared.hasten_rewrites()
-        for shard in self._shards.values():
+        for shard in self._shards.unpacked.copy().values():  # a packed shard has nothing to merge
             shard.merge = max(shard.merge, request)
             shard.mark_changed()
 
     def hasten_for_backup(self, shard_id: ShardId) -> None:
         """Let compaction merge a shard without its usual wait, if its present files would be slow to restore."""
-        shard = self._shards.get(shard_id)
+        shard = self._shards.unpacked.get(shard_id)
         if shard is not None and is_scattered(shard, self._store.first_open_partition):
             shard.delays_backup = True
             shard.mark_changed()
 
     def delays_backup(self, shard_id: ShardId) -> bool:
         """Return whether the work of `hasten_for_backup` is unfinished, and not blocked."""
-        shard = self._shards.get(shard_id)
+        shard = self._shards.unpacked.get(shard_id)
         return shard is not None and shard.delays_backup and (shard.compacting or self._store.may_compact(shard))
 
     def pending_merges(self) -> list[ShardId]:
         """Return the sorted ids of the shards with an unfinished MERGE request."""
-        return sorted(
-            shard.id for shard in self._shards.values() if _awaits_merge(shard) and shard.id not in self._store.corrupt
-        )
+        self._wake_stranded()
+        shards = self._shards.unpacked.copy().values()
+        return sorted(shard.id for shard in shards if _awaits_merge(shard) and shard.id not in self._store.corrupt)

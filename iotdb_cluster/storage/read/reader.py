@@ -58,6 +58,10 @@ class ShardReader:
         self.close()
 
     @property
+    def shard_id(self) -> ShardId:
+        return self.snapshot.shard
+
+    @property
     def version(self) -> tuple[int, int]:
         """The version of the shard's content, which changes with every write or deletion and with nothing else."""
         return self.snapshot.instance_id, self.snapshot.sequence
@@ -70,7 +74,7 @@ class ShardReader:
 
     @contextmanager
     def _guard(self) -> Iterator[None]:
-        check(not self._closed, "a reader of shard %s is used after it was closed", self.snapshot.shard)
+        check(not self._closed, "a reader of shard %s is used after it was closed", self.shard_id)
         try:
             yield
         except CorruptData as error:

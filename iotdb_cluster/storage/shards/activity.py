@@ -23,6 +23,11 @@ class ShardActivity:
     _position: Position | None = None
     _file_bytes: int = 0
 
+    @property
+    def is_observed(self) -> bool:
+        """Whether a search for work has examined the shard."""
+        return self._position is not None
+
     def observe(self, now_ms: float, position: Position, file_bytes: int, *, has_unflushed_rows: bool) -> None:
         """Record the state of the shard at the beginning of a search for work."""
         if position != self._position:

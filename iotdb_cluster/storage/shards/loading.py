@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from iotdb_cluster.common.errors import CorruptData, SystemFault
@@ -36,14 +36,13 @@ _OUTVOTED_BY_0_7 = re.compile(r"it has \d+ points, but ")
 
 @dataclass(slots=True)
 class StoredShards:
-    """The shards that were found on disk, with the reason for each corrupt one.
+    """What a start has found on disk besides the shards, with the reason for each corrupt one.
 
-    `next_directory` has a number above those of each shard's directories. `leftovers` are directories without a
-    manifest that may hold the files of a corrupt or missing shard. `disputed` are those that release 0.7.0 has
-    outvoted.
+    `next_directory` has a number above those of a shard's directories, if it has others than its current one.
+    `leftovers` are directories without a manifest that may hold the files of a corrupt or missing shard. `disputed` are
+    the shards that release 0.7.0 has outvoted.
     """
 
-    shards: list[Shard] = field(default_factory=list)
     corrupt: dict[ShardId, str] = field(default_factory=dict)
     next_directory: dict[ShardId, int] = field(default_factory=dict)
     leftovers: list[str] = field(default_factory=list)
@@ -60,22 +59,31 @@ class ShardLoader:
         self._cache = cache
 
     def load_all(
-        self, names: Iterable[str], expected: Mapping[ShardId, ExpectedShard], spills: Mapping[ShardId, Spill]
+        self,
+        names: Iterable[str],
+        expected: Mapping[ShardId, ExpectedShard],
+        spills: Mapping[ShardId, Spill],
+        accept: Callable[[Shard, int], None],
     ) -> StoredShards:
-        """Load the shards of the directories with these names, and those of the shared manifest."""
+        """Load the shards of the directories with these names, and those of the shared manifest.
+
+        Each is passed to `accept` at once, with the number of shards, so that they need not all be in memory.
+        """
         stored = StoredShards()
         listed = set(names)
         names_by_shard: dict[ShardId, list[str]] = {}
-        for name in sorted(listed | self._shared.states.keys()):
+        for name in sorted(listed.union(self._shared.states)):
             if (parsed := parse_shard_name(name)) is not None:
                 names_by_shard.setdefault(parsed[0], []).append(name)
         for shard_id, shard_names in names_by_shard.items():
             numbers = [directory_number(name) % (1 << GENERATION_SHIFT) for name in shard_names]
-            stored.next_directory[shard_id] = max(numbers) + 1
             leftovers = [name for name in shard_names if name in listed and not self._has_manifest(name)]
             usable = [name for name in shard_names if name not in leftovers or name in self._shared.states]
+            if len(shard_names) > 1 or not usable:
+                stored.next_directory[shard_id] = max(numbers) + 1
             if usable:
-                self._load_newest(stored, shard_id, usable, expected.get(shard_id), spills.get(shard_id))
+                shard = self._load_newest(stored, shard_id, usable, expected.get(shard_id), spills.get(shard_id))
+                accept(shard, len(names_by_shard))
                 # A shard of the shared manifest gets one of its own when its spill is appended.
                 leftovers = [name for name in leftovers if not self._has_manifest(name)]
             is_missing = not usable and shard_id in expected
@@ -107,7 +115,7 @@ class ShardLoader:
         names: list[str],
         expected: ExpectedShard | None,
         spill: Spill | None,
-    ) -> None:
+    ) -> Shard:
         """Load a shard from its newest directory. It has older ones if a repair was interrupted."""
         *older, newest = sorted(names, key=directory_number)
         self._shared.forget(older)
@@ -128,7 +136,7 @@ class ShardLoader:
             stored.corrupt[shard_id] = str(error)
             shard = Shard(shard_id, path, None, ManifestState())
             shard.required = required
-        stored.shards.append(shard)
+        return shard
 
     def _lift_marker(self, path: str) -> str:
         """Remove a marker that an earlier release may have put on an intact shard, and return its reason, if any.

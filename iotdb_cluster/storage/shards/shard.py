@@ -12,7 +12,7 @@ from typing import NamedTuple
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.runtime.world import FileSystem
-from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number
+from iotdb_cluster.storage.disk.filenames import GENERATION_SHIFT, directory_number, parse_chunk_name
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.shards.activity import ShardActivity
@@ -21,7 +21,7 @@ from iotdb_cluster.storage.shards.fingerprint import ShardFingerprint, fingerpri
 from iotdb_cluster.storage.shards.spill import Spill
 from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
-from iotdb_cluster.storage.types import NO_POSITION, FileInfo, MergeRequest, Position, ShardId
+from iotdb_cluster.storage.types import NO_POSITION, FileExtent, FileInfo, MergeRequest, Position, ShardId
 
 
 def applied_position(info: FileInfo) -> Position:
@@ -97,7 +97,8 @@ class Shard:
         self.id = shard_id
         self.directory = directory
         self.name = posixpath.basename(directory)
-        self.generation = directory_number(directory) >> GENERATION_SHIFT
+        self.directory_number = directory_number(directory)
+        self.generation = self.directory_number >> GENERATION_SHIFT
         self.log_generation = self.generation  # lower while the log replays entries for a retired predecessor
         self.manifest = manifest  # guarded by lock; None until the first flush
         self.state = state  # guarded by lock; the durable state, or the initial one before the first flush
@@ -111,6 +112,7 @@ class Shard:
         self.activity = ShardActivity(consolidations=1 if state.files else 0)
         self.job_count = 0  # jobs that may touch the directory
         self.readers = 0
+        self.worker_holds = 0  # workers without a job that need it unpacked; guarded by the lock of its `ShardTable`
         self.adopted_index: int | None = None  # index of the entry that moved it here; replayed until it has a manifest
         self.opened = state.opened
         self.flushed = state.flushed
@@ -153,6 +155,25 @@ class Shard:
         kept = active_tombstones(tombstones, files.values()) if tombstones else []
         return ManifestState(state.opened, flushed_position, state.next_file, files, kept, state.before_move, lineage)
 
+    def flushed_state(self) -> ManifestState:
+        """Return the manifest of a copy of the shard's files, as the event loop sees them."""
+        infos = {parse_chunk_name(file.info.name) or 0: file.info for file in self.files}
+        durable = [tombstone for tombstone in self.tombstones if tombstone.position <= self.flushed]
+        tombstones = active_tombstones(durable, infos.values())
+        next_file = max(infos, default=0) + 1
+        return ManifestState(
+            self.opened, self.flushed, next_file, infos, tombstones, self.state.before_move, self.lineage
+        )
+
+    def position_after_flush(self) -> Position:
+        """Return the position that the files must reach once the memtables are flushed, or the shard is repaired."""
+        if self.log_generation < self.generation:  # the log has not reached the shard that is stored
+            return NO_POSITION
+        position = max(self.flushed, self.required, self.active.high)
+        for sealed in self.sealed:
+            position = max(position, sealed.memtable.high)
+        return position
+
     def fingerprint(self) -> ShardFingerprint:
         """Return the fingerprint that the shard has once its memtables are flushed."""
         state = ManifestState(
@@ -162,6 +183,10 @@ class Shard:
             state.recorded_lineage = memtable.changes.extend_lineage(state.lineage, state.flushed)
             state.flushed = max(state.flushed, memtable.high)
         return fingerprint_of(self.id, self.name, state)
+
+    def file_extents(self) -> list[FileExtent]:
+        """Return the sizes of the files. May be called from any thread."""
+        return [FileExtent(self.id, file.info.bytes, file.info.first_time) for file in list(self.files)]
 
     def memtables(self) -> list[Memtable]:
         """Return the sealed memtables and the active one, in write order."""

@@ -36,6 +36,9 @@ class SnapshotReader(Protocol):
     latest_cache: LatestCache
 
     @property
+    def shard_id(self) -> ShardId: ...
+
+    @property
     def version(self) -> tuple[int, int]: ...
 
     @property

@@ -11,14 +11,14 @@ import math
 import struct
 import threading
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, NotRequired, TypedDict
 
 import msgspec
 
 from iotdb_cluster.common.errors import CorruptData, SystemFault
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk.caches import FileCache
-from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage.chunk.pool import FilePool
 from iotdb_cluster.storage.disk.durable import disk_faults, make_directory, open_listed_file
 from iotdb_cluster.storage.disk.filenames import (
     MANIFEST,
@@ -30,13 +30,45 @@ from iotdb_cluster.storage.disk.filenames import (
 )
 from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.disk.mirrored_records import MirroredRecordFile
+from iotdb_cluster.storage.disk.record_file import checkpoint_file_bytes
 from iotdb_cluster.storage.shared.parts import FilePart, SharedFile
-from iotdb_cluster.storage.types import NO_POSITION, FileInfo, ShardId
+from iotdb_cluster.storage.shared.states import REMOVED, Entries, SharedStates, encode_state
+from iotdb_cluster.storage.types import FileInfo, ShardId
 
 logger = logging.getLogger(__name__)
 
 VERSION = 1
 HEADER = struct.pack("<8sHxx", b"ITSHARED", VERSION)
+
+
+class _Record(TypedDict):
+    kind: str
+    units: NotRequired[msgspec.Raw]  # left encoded, because the objects of all shards would take much memory
+
+
+_decode_record = msgspec.json.Decoder(_Record).decode
+
+
+def _state_record(members: Iterable[bytes]) -> bytes:
+    return b'{"kind":"state","units":{%b}}' % b",".join(members)
+
+
+class SharedManifestWriter:
+    """Builds the shared manifest of a copy of a store, which spares its small shards a directory each."""
+
+    def __init__(self) -> None:
+        self._members: list[bytes] = []
+
+    def take(self, name: str, state: ManifestState) -> bool:
+        """Add a shard if all its files are shared, and return whether it was added."""
+        if not state.files or not all(info.part_of for info in state.files.values()):
+            return False
+        self._members.append(b'"%b":%b' % (name.encode(), bytes(encode_state(state))))
+        return True
+
+    def content(self) -> bytes:
+        """Return the bytes of the file, or none if no shard was added."""
+        return checkpoint_file_bytes(HEADER, _state_record(self._members)) if self._members else b""
 
 
 class SharedFiles:
@@ -49,40 +81,40 @@ class SharedFiles:
         self.directory = f"{store}/{SHARED}"
         self.publishing = threading.Lock()
         self.corruption = ""  # why the manifest cannot be read; shards without a directory are unknown then
-        self.states: dict[str, ManifestState] = {}  # by the names of the shards' directories, which need not exist
-        self._recorded: set[str] = set()  # shards that may have a state, even an outdated one, in the manifest on disk
+        self.states = SharedStates(store)
+        self.pool = FilePool(files, cache)
+        # Other shards that may have a state in the manifest on disk: those that got their own manifest since the last
+        # rewrite began, and, guarded by `publishing`, earlier ones and those of failed changes.
+        self._superseded: set[str] = set()
+        self._in_doubt: set[str] = set()
         self._files = files
-        self._cache = cache
         self._has_directory = False  # whether this process has made the directory durable
         paths = f"{self.directory}/{MANIFEST}", f"{self.directory}/{MANIFEST_COPY}"
         self._records = MirroredRecordFile(files, paths, HEADER)
-        self._lock = threading.Lock()  # guards the following attributes
+        self._lock = threading.Lock()  # guards `_superseded` and the following attributes
         self._shared: dict[int, SharedFile] = {}
         self._next_number = 1
         self._shrunk: dict[SharedFile, None] = {}  # files in use that have lost a part
 
-    @classmethod
-    def open(cls, files: FileSystem, store: str, cache: FileCache) -> SharedFiles:
-        """Load the shared manifest of a store. If it is unreadable, record the reason in `corruption`.
+    def load(self) -> None:
+        """Read the shared manifest. If it is unreadable, record the reason in `corruption`.
 
         Raises SystemFault if the directory cannot be read.
         """
-        shared = cls(files, store, cache)
-        with disk_faults(shared.directory):
-            if not files.exists(shared.directory):
-                return shared
-            numbers = [parse_chunk_name(name) or 0 for name in files.list(shared.directory)]
-            has_manifest = bool(shared._records.existing())
-        shared._next_number = max(numbers, default=0) + 1
+        with disk_faults(self.directory):
+            if not self._files.exists(self.directory):
+                return
+            numbers = [parse_chunk_name(name) or 0 for name in self._files.list(self.directory)]
+            has_manifest = bool(self._records.existing())
+        self._next_number = max(numbers, default=0) + 1
         if has_manifest:
             try:
-                shared._records.load(shared._apply)
+                self._records.load(self._apply, _decode_record)
             except SystemFault as error:
-                shared.corruption = str(error)
-                shared.states.clear()
+                self.corruption = str(error)
+                self.states.clear()
             else:
-                shared._repair()
-        return shared
+                self._repair()
 
     def _repair(self) -> None:
         """Rewrite both copies of the manifest if one is unusable, before the other can become corrupt too."""
@@ -103,35 +135,30 @@ class SharedFiles:
         self.corruption = ""
 
     def _apply(self, record: dict[str, Any]) -> None:
-        for name, change in record["units"].items():
-            if change is None:
-                self.states.pop(name, None)
-                self._recorded.discard(name)
-            else:
-                state = ManifestState()
-                state.apply(change, f"{self.directory[: -len(SHARED)]}{name}")
-                self.states[name] = state
-                self._recorded.add(name)
+        self.states.update(msgspec.json.decode(record["units"], type=Entries))
 
     # --- the manifest -------------------------------------------------------------------------------------------------
 
     def publish(self, changes: Mapping[str, ManifestState | None]) -> None:
         """Durably record new shard states; None removes a shard. After a SystemFault the old states still apply."""
-        self._recorded.update(changes)  # first, because a write that fails may still reach the disk
+        self._record({name: encode_state(state) for name, state in changes.items()})
+
+    def _record(self, changes: Entries) -> None:
+        self._in_doubt.update(changes)  # first, because a write that fails may still reach the disk
         if self._records.needs_rewrite:
-            states = {**self.states, **changes}
+            with self._lock:
+                self._in_doubt |= self._superseded
+                self._superseded = set()
             make_directory(self._files, self.directory)
-            kept = {name: state for name, state in states.items() if state is not None}
-            self._records.rewrite(_encode_record("state", kept))
-            self._recorded = set(kept)
+            self._records.rewrite(_state_record(self.states.members_with(changes)))
+            self.states.update(changes)
+            self._in_doubt = set()
         else:
-            self._records.append(_encode_record("edit", changes))
-        for name, state in changes.items():
-            if state is None:
-                self.states.pop(name, None)
-                self._recorded.discard(name)
-            else:
-                self.states[name] = state
+            self._records.append(b'{"kind":"edit","units":%b}' % msgspec.json.encode(changes))
+            self.states.update(changes)
+            self._in_doubt.difference_update(changes)
+        with self._lock:
+            self._superseded.difference_update(changes)
 
     def verify_manifest(self) -> int:
         """Check both copies of the manifest on disk, and return their size. Raises CorruptData or SystemFault."""
@@ -146,11 +173,15 @@ class SharedFiles:
 
     def supersede(self, name: str) -> None:
         """Ignore a shard's entry in the shared manifest from now on, because it has its own manifest."""
-        self.states.pop(name, None)
+        with self._lock:  # so that a rewrite either omits the entry or finds it noted
+            if name in self.states:
+                self._superseded.add(name)
+                self.states.update({name: REMOVED})
 
     def has_entry(self, name: str) -> bool:
         """Return whether the shared manifest on disk may list a shard, so that removing it needs a write."""
-        return name in self._recorded
+        with self._lock:
+            return name in self._superseded or name in self._in_doubt or name in self.states
 
     def forget(self, names: Iterable[str]) -> None:
         """Durably remove shards from the shared manifest.
@@ -158,9 +189,8 @@ class SharedFiles:
         Call this before deleting their own manifests, or the outdated shared entries would take effect again.
         """
         with self.publishing:
-            removed = self._recorded.intersection(names)
-            if removed:
-                self.publish(dict.fromkeys(removed))
+            if removed := dict.fromkeys(filter(self.has_entry, names), REMOVED):
+                self._record(removed)
 
     # --- the files ----------------------------------------------------------------------------------------------------
 
@@ -179,32 +209,37 @@ class SharedFiles:
         with self._lock:
             shared = self._shared.get(number)
             if shared is None:
-                whole = FileInfo(
-                    chunk_name(number), info.path, size, info.crc32c, NO_POSITION, NO_POSITION, NO_POSITION, 0, 0
-                )
                 with open_listed_file(self._files, info.path) as file:
-                    whole.check_size(file.size())
-                shared = self._shared[number] = SharedFile(ChunkFile(self._files, whole, self._cache))
-            elif shared.file.info.bytes != size:
+                    info.whole_file().check_size(file.size())
+                shared = self._shared[number] = SharedFile(size)
+            elif shared.size != size:
                 raise CorruptData(f"{info.path}: two manifests disagree on its size")
-            shared.users += 1
-            shared.shards.append(shard_id)
-            shared.live_bytes += info.bytes
-        return FilePart(shared, info)
+            shared.add_part(shard_id, info)
+        return FilePart(shared, self.pool.acquire(info), info)
 
-    def release_part(self, part: FilePart) -> list[str]:
-        """Release a part of a shared file. Return the paths to delete: the file's if this was its last part."""
+    def close_part(self, part: FilePart) -> None:
+        """Give up the object of a part. Its shard uses the file until `release_part`."""
+        self.pool.release(part.info.path)
+
+    def reopen_part(self, info: FileInfo) -> FilePart:
+        """Return a new object for a part that was closed, but not released."""
+        number, _ = info.part_of or (0, 0)
+        return FilePart(self._shared[number], self.pool.acquire(info), info)
+
+    def release_part(self, info: FileInfo) -> list[str]:
+        """Release a closed part of a shared file. Return the paths to delete: the file's if this was its last part."""
+        number, _ = info.part_of or (0, 0)
         with self._lock:
-            part.shared.live_bytes -= part.info.bytes
-            self._shrunk[part.shared] = None
-            part.shared.users -= 1
-            if part.shared.users:
+            shared = self._shared[number]
+            shared.live_bytes -= info.bytes
+            self._shrunk[shared] = None
+            shared.users -= 1
+            if shared.users:
                 return []
-            number, _ = part.info.part_of or (0, 0)
             del self._shared[number]
-            self._shrunk.pop(part.shared, None)
-        part.shared.file.close()
-        return [part.shared.file.info.path]
+            del self._shrunk[shared]
+        self.pool.forget(info.path)
+        return [info.path]
 
     def take_stranded(self) -> list[ShardId]:
         """Return the shards that may have a part in a file that has lost another part since the last call."""
@@ -217,6 +252,8 @@ class SharedFiles:
         with self._lock:
             for shared in self._shared.values():
                 shared.rewrite_from_ms = -math.inf
+                if shared.has_dead_parts:  # its shards may be packed since the start
+                    self._shrunk[shared] = None
 
     def unused_files(self) -> list[str]:
         """Return the paths of the files that no shard uses. Call this at startup, once all shards are open."""
@@ -230,15 +267,4 @@ class SharedFiles:
 
     def close(self) -> None:
         self._records.close()
-        with self._lock:
-            for shared in self._shared.values():
-                shared.file.close()
-
-
-def _encode_record(kind: str, shards: Mapping[str, ManifestState | None]) -> bytes:
-    """Serialize a record of the shared manifest, shard by shard so that other threads can run in between."""
-    entries = (
-        b'"%b":%b' % (name.encode(), b"null" if state is None else msgspec.json.encode(state.to_json()))
-        for name, state in shards.items()
-    )
-    return b'{"kind":"%b","units":{%b}}' % (kind.encode(), b",".join(entries))
+        self.pool.close()

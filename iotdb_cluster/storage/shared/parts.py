@@ -8,6 +8,7 @@ data in the file, its *file part*, is identified by its first and last timestamp
 from __future__ import annotations
 
 import math
+from array import array
 from collections.abc import Collection, Iterator, Sequence
 from typing import TypeAlias
 
@@ -23,17 +24,29 @@ DEAD_SHARE_MIN = 0.25  # of a file that is rewritten at once; all such rewrites 
 
 
 class SharedFile:
-    """A chunk file that holds parts of several shards.
+    """The use of a chunk file of `size` bytes that holds parts of several shards.
 
     `users` is the number of parts in use and `live_bytes` their size. `SharedFiles` maintains both.
     """
 
-    def __init__(self, file: ChunkFile) -> None:
-        self.file = file
+    __slots__ = ("_shard_numbers", "live_bytes", "rewrite_from_ms", "size", "users")
+
+    def __init__(self, size: int) -> None:
+        self.size = size
         self.users = 0
-        self.shards: list[ShardId] = []  # those that have had a part
         self.live_bytes = 0
         self.rewrite_from_ms = math.inf  # set by compaction: the time from which it may keep no dead part
+        self._shard_numbers = array("q")  # database id and key, in turn
+
+    def add_part(self, shard_id: ShardId, info: FileInfo) -> None:
+        self.users += 1
+        self.live_bytes += info.bytes
+        self._shard_numbers.extend(shard_id)
+
+    @property
+    def shards(self) -> list[ShardId]:
+        """The shards that have had a part."""
+        return list(map(ShardId, self._shard_numbers[::2], self._shard_numbers[1::2]))
 
     @property
     def has_dead_parts(self) -> bool:
@@ -41,28 +54,34 @@ class SharedFile:
 
         The sizes of its parts add up to its own. Releases up to 0.7.0 rounded them, so their files are rewritten once.
         """
-        return self.live_bytes != self.file.info.bytes
+        return self.live_bytes != self.size
 
     @property
     def is_largely_dead(self) -> bool:
         """Whether dead parts take up enough of the file to pay for rewriting the others."""
-        return self.live_bytes <= (1 - DEAD_SHARE_MIN) * self.file.info.bytes
+        return self.live_bytes <= (1 - DEAD_SHARE_MIN) * self.size
 
 
 class FilePart:
     """One shard's data in a shared file. Readers and compaction use it like a `ChunkFile`."""
 
-    def __init__(self, shared: SharedFile, info: FileInfo) -> None:
+    def __init__(self, shared: SharedFile, whole: ChunkFile, info: FileInfo) -> None:
         self.info = info
         self.shared = shared
+        self.whole = whole
         self.pins = 1
+
+    @classmethod
+    def detached(cls, whole: ChunkFile, info: FileInfo) -> ShardFile:
+        """Return what `info` describes of a file, for reading only. That is the file itself unless it is a part."""
+        return whole if info.part_of is None else cls(SharedFile(whole.info.bytes), whole, info)
 
     def __repr__(self) -> str:
         return f"FilePart({self.info.path}, {self.info.first_time} to {self.info.last_time})"
 
     def has_device(self, device: str) -> bool:
         """Return whether the shared file has rows of a device, though not necessarily in this part."""
-        return self.shared.file.has_device(device)
+        return self.whole.has_device(device)
 
     def last_span(self, device: str) -> tuple[int, int] | None:
         """Return this part's time range, or None if the shared file has no rows of the device."""
@@ -70,7 +89,7 @@ class FilePart:
 
     def shapes(self, device: str) -> Iterator[tuple[Collection[SeriesKey], int, int]]:
         """Yield (series, row count, value count) of a device's groups. The whole file approximates this part."""
-        return self.shared.file.shapes(device)
+        return self.whole.shapes(device)
 
     def row_sources(
         self,
@@ -86,7 +105,7 @@ class FilePart:
         if low > high:
             return
         row_sets = list(
-            merge_sources(list(self.shared.file.row_sources(device, wanted, hidden, low, high, counters)), low, high)
+            merge_sources(list(self.whole.row_sources(device, wanted, hidden, low, high, counters)), low, high)
         )
         if row_sets:
             yield MemorySource(concat_row_sets(row_sets))
@@ -97,4 +116,4 @@ ShardFile: TypeAlias = ChunkFile | FilePart
 
 def whole_file(file: ShardFile) -> ChunkFile:
     """Return the chunk file on disk that a shard's file is, or is a part of."""
-    return file.shared.file if isinstance(file, FilePart) else file
+    return file.whole if isinstance(file, FilePart) else file

@@ -20,6 +20,7 @@ from iotdb_cluster.runtime.world import FileSystem, Pool, make_durable_directori
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.world import SimulatedWorkers
 from tests.support.simulated_cluster import Trial
+from tests.support.store_contents import copy_of
 
 LOG_BYTES_MAX = 512 * KIB
 LOG_SEGMENT_BYTES = 128 * KIB
@@ -293,11 +294,13 @@ class Source:
             machine = trial.machines(1)[1]
             machine.data.checkpoint_now()
             checkpoint = machine.data.read_checkpoint()
-            copy = machine.data.copy(checkpoint)
+            copy = copy_of(machine.data.store, *checkpoint)
             files = trial.disk(1).mount()
             self.index, self.term = copy.index, copy.term
             self.digest = machine.data.digest()
-            self.files = [(SnapshotFile(f.path, f.size, f.crc32c), f.read(files, 0, f.size)) for f in copy.files]
+            self.files = [
+                (SnapshotFile(f.path, f.size, f.crc32c), f.read(files, 0, f.size)) for f in copy.snapshot_files()
+            ]
             copy.release()
         assert any(file.path.endswith(".chunk") for file, _ in self.files)
 

@@ -9,6 +9,7 @@ from iotdb_cluster.common.postgres.queries import BackendActivity
 from tests.coordinator.views.support import create_meters, create_user, insert, refuses
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
+from tests.support.store_contents import all_files
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +30,7 @@ def test_disk_usage_adds_up_to_the_files_and_needs_select(trial: Trial) -> None:
     partitions = f"SELECT DISTINCT table_name, time_partition {usage} WHERE database = 'plant' ORDER BY 1, 2"
     assert sql(partitions) == [("meters", -1), ("meters", 3), ("other", 0)]
     for number, node in trial.nodes.items():
-        files = [file for machine in trial.machines(number).values() for _, file in machine.data.store.all_files()]
+        files = [file for machine in trial.machines(number).values() for _, file in all_files(machine.data.store)]
         total = sql(f"SELECT sum(size_in_bytes) {usage} WHERE datanode_id = {node.context.id}")
         assert total == [(sum(file.bytes for file in files),)]
     user = create_user(trial, "analyst", "SELECT ON plant.other", "INSERT ON plant.meters")
