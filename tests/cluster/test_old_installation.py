@@ -1,0 +1,88 @@
+"""No maintenance job or command visits all shards in one turn of the event loop."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from iotdb_cluster.dialects import V0_12
+from iotdb_cluster.simulation.thresholds import use_thresholds
+from tests.support.loop_lines import most_runs_per_turn
+from tests.support.simulated_backups import run_job
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
+
+pytestmark = pytest.mark.slow
+
+TABLES = 10
+OLD_PARTITIONS = 120
+DAY_MS = 86_400_000
+REPORTS = ("status", "host", "snapshots", "placement", "clients", "load", "hottest", "checkup", "groups", "health")
+DIGESTS = ("digest", "content")
+STATEMENTS = (
+    "SHOW TABLES DETAILS",
+    "SHOW DATABASES DETAILS",
+    "SELECT * FROM information_schema.table_disk_usage",
+    "FLUSH",
+)
+TREE_STATEMENTS = ("MERGE", "FULL MERGE", "SHOW MERGE", "CLEAR CACHE", "SHOW FLUSH TASK INFO")
+SETTINGS = {
+    "replication": 2,
+    "partition_interval_ms": DAY_MS,
+    "memtable_flush_bytes": 1 << 26,
+    "scrub_interval_ms": 3_600_000,
+    "scrub_bytes_per_s": 1 << 40,
+    "cleanup_interval_ms": 5_000,
+}
+
+
+def fill(trial: Trial, partitions: int) -> None:
+    sql = SqlSession(trial)
+    sql("CREATE DATABASE plant")
+    for table in range(TABLES):
+        sql(f"CREATE TABLE t{table} (meter TAG, kw DOUBLE) WITH (TTL={100_000 * DAY_MS})")
+        sql(
+            f"INSERT INTO t{table} (time, meter, kw) VALUES "
+            + ",".join(f"({day * DAY_MS}, 'm', 1)" for day in range(partitions))
+        )
+    sql("CREATE MATERIALIZED VIEW daily AS SELECT date_bin(1d, time) AS time, avg(kw) AS kw FROM t0 GROUP BY 1")
+    sql("FLUSH")
+
+
+def operate(trial: Trial) -> None:
+    """Let all maintenance jobs run after a restart, and use each command that concerns the whole node."""
+    trial.restart_all()
+    trial.simulation.run_until(12_000)
+    sql = SqlSession(trial)
+    for _ in range(2):
+        sql("INSERT INTO t1 (time, meter, kw) VALUES (5, 'm', 2)")
+        assert not run_job(trial, "backup", repository="/repository").get("error")
+    for command in REPORTS + DIGESTS:
+        assert "error" not in trial.send_command(1, command)
+    for statement in STATEMENTS:
+        sql(statement)
+    for statement in TREE_STATEMENTS:
+        SqlSession(trial, tables=False, dialect=V0_12)(statement)
+    sql("DROP TABLE t2")
+    trial.simulation.run_until(3_000)
+
+
+def busiest_lines(partitions: int) -> Counter[str]:
+    with Trial(1, nodes=2, **SETTINGS) as trial:
+        fill(trial, partitions)
+        with most_runs_per_turn() as runs:
+            operate(trial)
+        return runs
+
+
+def test_no_turn_visits_all_shards() -> None:
+    with use_thresholds({"storage.maintenance.packing.UNPACKED_SHARDS_MAX": 2}):
+        young = busiest_lines(2)
+        old = busiest_lines(OLD_PARTITIONS)
+    shards = TABLES * OLD_PARTITIONS
+    # Each of the two groups has about half of the shards.
+    growing = {
+        line.partition(":")[0]: count for line, count in sorted(old.items()) if count - young[line] > 0.4 * shards
+    }
+    assert not growing, "\n".join(f"{function} repeats a line {count} times" for function, count in growing.items())
