@@ -246,7 +246,7 @@ class Store:
 
         Call this regularly on the event loop. Returns whether another call could do more at once.
         """
-        return self._packing.step(self.may_compact)
+        return self._packing.step()
 
     @property
     def has_unexamined(self) -> bool:

@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.thresholds import use_thresholds
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
+from iotdb_cluster.storage.maintenance import packing
 from tests.storage import store_model
 from tests.storage.test_shared_files import WIDTH, History, blocks_of, growth_limit, open_store
 from tests.support.store_contents import all_files, copy_of
@@ -245,6 +246,19 @@ def test_compaction_examines_the_shards_that_start_packed() -> None:
     history.maintain()
     assert info.path not in chunk_paths(history.disk)
     history.check()
+
+
+def test_shards_that_may_not_be_compacted_are_not_all_unpacked(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(packing, "EXAMINED_SHARDS_MAX", 1)
+    history = started_history(1)
+    store = history.store = open_store(history.disk)
+    store.kept_for_snapshot = set(store.shards())
+    history.maintain()
+    assert len(store.unpacked_shards()) == 1
+    store.kept_for_snapshot.clear()
+    for _ in store.shards():
+        history.maintain()
+    assert not store.has_unexamined
 
 
 def test_each_attribute_of_a_shard_is_considered_by_packing() -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Container
+from collections.abc import Container
 from itertools import islice
 
 from iotdb_cluster.common.tunables import tunable
@@ -44,12 +44,9 @@ class ShardPacking:
     def has_unexamined(self) -> bool:
         return bool(self._unexamined or self._unexamined_sections)
 
-    def step(self, may_compact: Callable[[Shard], bool]) -> bool:
-        """Pack some shards, and hand some to compaction. Return whether another step could do more at once.
-
-        `may_compact` tells whether compaction would examine a shard now.
-        """
-        return self._pack_some() | self._examine_some(may_compact)
+    def step(self) -> bool:
+        """Pack some shards, and hand some to compaction. Return whether another step could do more at once."""
+        return self._pack_some() | self._examine_some()
 
     def _pack_some(self) -> bool:
         unpacked = self._table.unpacked
@@ -68,13 +65,13 @@ class ShardPacking:
         is_waiting = shard.id in backlog.unsurveyed or shard.id in backlog.settled
         return shard.is_compacted and not is_waiting and shard.id not in self._corrupt and is_packable(shard)
 
-    def _examine_some(self, may_compact: Callable[[Shard], bool]) -> bool:
-        unsurveyed = self._table.backlog.unsurveyed
-        self._being_examined = [
-            shard
-            for shard in self._being_examined
-            if not shard.dropped and may_compact(shard) and (shard.id in unsurveyed or not shard.activity.is_observed)
-        ]
+    def _awaits_examination(self, shard: Shard) -> bool:
+        """Return whether compaction has yet to see a shard. If a copy blocks it, the others must wait."""
+        is_unseen = shard.id in self._table.backlog.unsurveyed or not shard.activity.is_observed
+        return is_unseen and not shard.dropped and shard.id not in self._corrupt
+
+    def _examine_some(self) -> bool:
+        self._being_examined = list(filter(self._awaits_examination, self._being_examined))
         for _ in range(min(STEP_SHARDS, EXAMINED_SHARDS_MAX - len(self._being_examined))):
             while self._unexamined_sections and not self._unexamined:
                 self._unexamined.extend(self._table.ids_in(self._unexamined_sections.popleft()))
