@@ -211,10 +211,6 @@ class Store:
         """Return the ids of the databases that have an open shard."""
         return self._shards.database_ids()
 
-    def database_ids(self) -> list[int]:
-        """Return the sorted ids of the databases that have open shards."""
-        return sorted(self._by_partition)
-
     def shards_of(self, database_id: int) -> list[ShardId]:
         """Return the ids of a database's open shards, by ascending time partition."""
         return self._shards.ids_of(database_id)

@@ -121,10 +121,11 @@ def test_file_of_an_earlier_version_is_rewritten_without_a_match() -> None:
     weeks.write(["d0"], "a", [0])
     with old_files(OldFormat.drawn(1)):
         flush(weeks.store)
-    before = weeks.store.all_files()
+    before = weeks.files()
     weeks.delete("none")
     weeks.settle()
-    assert weeks.store.all_files()[0][1].path != before[0][1].path
+    assert weeks.files().keys().isdisjoint(before)
+    check_erased(weeks)
 
 
 @own_and_shared

@@ -19,6 +19,8 @@ from iotdb_cluster.storage import MergeRequest, ShardId, Store, StoreOptions, ro
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.disk.record_file import MARK, RECORD
 from iotdb_cluster.storage.maintenance.compaction_policy import choose_files
+from iotdb_cluster.storage.maintenance.deletion_check import DeletionCheck
+from iotdb_cluster.storage.maintenance.jobs import CompactionJob
 from iotdb_cluster.storage.statistics.states import stored_needs
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
@@ -366,10 +368,11 @@ def test_deleted_space_is_reclaimed_once_the_shard_is_idle() -> None:
     store.delete(SHARD, 1, 3, r".*", 0, 5)
     store_model.flush(store)
     assert store.compaction.pick(62_000.0) is None
-    job = store.compaction.pick(62_000.0 + 61_000.0)
-    assert job is not None
-    job.run()
-    job.finish()
+    for kind in (DeletionCheck, CompactionJob):
+        job = store.compaction.pick(62_000.0 + 61_000.0)
+        assert isinstance(job, kind)
+        job.run()
+        job.finish()
     store.collect_garbage()
     assert store.tombstones_of(SHARD) == []
     assert sum(info.bytes for info in store.files_of(SHARD)) < before / 10

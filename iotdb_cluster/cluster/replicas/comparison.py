@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.links import PeerLinks
-from iotdb_cluster.cluster.replicas.local_counts import OPENED_SHARDS_PER_TURN, LocalCounter
+from iotdb_cluster.cluster.replicas.local_counts import EXAMINED_SHARDS_PER_TURN, LocalCounter
 from iotdb_cluster.cluster.replicas.point_counts import CountPair, PointCounter
 from iotdb_cluster.cluster.transport import (
     CONFIRM_SHARDS,
@@ -119,9 +119,7 @@ class ReplicaComparison:
 
     async def confirm_group(self, group_id: int, recipient: int = 0) -> None:
         """Confirm all shards of this node's replica of a group, as `confirm` does."""
-        store = self._node.machines[group_id].data.store
-        shards = (shard for database_id in store.database_ids() for shard in store.shards_of(database_id))
-        await self.confirm(group_id, shards, recipient=recipient)
+        await self.confirm(group_id, self._node.machines[group_id].data.store.iterate(), recipient=recipient)
 
     def _check_differences(self, group_id: int, shards: Iterable[ShardId]) -> None:
         for shard in shards:
@@ -283,7 +281,7 @@ def _unconfirmed(store: Store, shards: Iterable[ShardId]) -> list[ShardId]:
 async def _batches(store: Store, shards: Iterable[ShardId]) -> AsyncIterator[list[ShardId]]:
     batch: list[ShardId] = []
     batch_bytes = 0
-    async for shard in paced(shards, OPENED_SHARDS_PER_TURN):
+    async for shard in paced(shards, EXAMINED_SHARDS_PER_TURN):
         if not store.is_readable(shard):
             continue
         batch.append(shard)

@@ -18,7 +18,7 @@ from iotdb_cluster.storage.shard_history import ShardHistory
 
 logger = logging.getLogger("iotdb_cluster.cluster.replicas.comparison")
 
-OPENED_SHARDS_PER_TURN = 50
+EXAMINED_SHARDS_PER_TURN = 100  # whose manifests are decoded, or which are pinned
 SWEPT_SHARDS_MAX = 1_000  # entries of the cache whose shards are looked up in one round
 
 
@@ -48,7 +48,7 @@ class LocalCounter:
         history.last_index = max((state.log_index for state in wanted), default=0)
         contents: dict[ShardId, ShardContent] = {}
         flushed = []
-        async for states in paced_batches(wanted, OPENED_SHARDS_PER_TURN):
+        async for states in paced_batches(wanted, EXAMINED_SHARDS_PER_TURN):
             check_store()
             for state in states:
                 is_current = history.covers(state.shard) and not history.has_changed_after(*state)
@@ -59,7 +59,7 @@ class LocalCounter:
         counts = {state: known[state.shard] for state in flushed if state.shard in known}
 
         readers: dict[ShardAt, ShardReader] = {}
-        async for states in paced_batches([state for state in wanted if state not in counts], OPENED_SHARDS_PER_TURN):
+        async for states in paced_batches([state for state in wanted if state not in counts], EXAMINED_SHARDS_PER_TURN):
             check_store()
             readers |= {state: reader for state in states if (reader := history.reader_at(*state)) is not None}
         if readers:
@@ -117,7 +117,7 @@ def count_readable(readers: Sequence[ShardReader]) -> dict[ShardReader, int]:
         try:
             counts.update(zip(batch, count_each(batch), strict=True))
         except SystemFault as error:
-            logger.warning("cannot count the points of shard %s: %s", batch[0].snapshot.shard, error)
+            logger.warning("cannot count the points of shard %s: %s", batch[0].shard_id, error)
             if len(batch) > 1:  # some of them may not use the file that has failed
                 batches += [[reader] for reader in batch]
             elif is_file_damage(error):
