@@ -15,6 +15,7 @@ from itertools import count
 
 from crc32c import crc32c
 
+from iotdb_cluster.cluster.replicas.local_counts import count_readable
 from iotdb_cluster.cluster.replicas.staging import LocalFiles, SnapshotFile
 from iotdb_cluster.cluster.transport import MatchedShards, OfferedShard
 from iotdb_cluster.common.cache import Memo
@@ -31,7 +32,6 @@ from iotdb_cluster.storage.disk.manifest import manifest_bytes
 from iotdb_cluster.storage.disk.verification import verify_chunk_file
 from iotdb_cluster.storage.read.flushed_shard import FlushedShard
 from iotdb_cluster.storage.read.pinned_section import PinnedSection
-from iotdb_cluster.storage.read.point_count import count_points
 from iotdb_cluster.storage.sections import SectionKey, section_of
 from iotdb_cluster.storage.shards.fingerprint import file_fingerprint
 from iotdb_cluster.storage.shared.files import SharedManifestWriter
@@ -42,12 +42,10 @@ MATCHED_SHARDS_MAX = tunable(100, tests=(1, 3))  # in one request
 MATCHED_BYTES = 512 * MIB  # a request ends with the shard that reaches this size, since the member reads the files
 
 
-def _count_points(shard: FlushedShard) -> int | None:
-    try:
-        return count_points(shard.reader)
-    except SystemFault as error:
-        logger.warning("shard %s is copied, because its points cannot be counted: %s", shard.id, error)
-        return None
+def _count_points(shards: Sequence[FlushedShard]) -> list[int | None]:
+    """Return the number of each shard's points, or None if it cannot be read and must therefore be copied."""
+    counts = count_readable([shard.reader for shard in shards])
+    return [counts.get(shard.reader) for shard in shards]
 
 
 # --- the leader -------------------------------------------------------------------------------------------------------
@@ -64,7 +62,7 @@ async def find_unchanged(
     for batch in _batches(shards):
         theirs = (await ask_member([_describe(data, shard) for shard in batch])).point_counts
         matched = [shard for shard in batch if shard.name in theirs]
-        ours: list[int | None] = await world.workers.run(list, map(_count_points, matched), pool=Pool.LONG)
+        ours = await world.workers.run(_count_points, matched, pool=Pool.LONG)
         for shard, points in zip(matched, ours, strict=True):
             if points == theirs[shard.name]:
                 unchanged.add(shard.name)
@@ -142,19 +140,25 @@ class KeptShards:
         return await self._world.workers.run(self._inspect, candidates, pool=Pool.LONG)
 
     def _inspect(self, candidates: Iterable[tuple[OfferedShard, PinnedSection, bool]]) -> MatchedShards:
-        point_counts = {}
+        equal: dict[str, tuple[PinnedSection, FlushedShard]] = {}  # by the shard's name in the snapshot
         shards_by_id = _last_decoded()
         for offered, section, has_same_history in candidates:
             own = shards_by_id(section)[offered.fingerprint.shard]
             is_equal = has_same_history and (own.fingerprint, own.state.opened) == (offered.fingerprint, offered.opened)
             infos = own.state.files.values()
-            if is_equal and all(map(self._is_intact, infos)) and (points := _count_points(own)) is not None:
-                point_counts[offered.name] = points
-                self._matched[offered.name] = section, own.id
+            if is_equal and all(map(self._is_intact, infos)):
+                equal[offered.name] = section, own
             own_files = {file_fingerprint(own.id, info): info for info in infos}
             for path, fingerprint in offered.files.items():
                 if (info := own_files.get(fingerprint)) is not None and self._is_intact(info):
                     self._identical[path] = info.path
+
+        point_counts = {}
+        counts = _count_points([own for _, own in equal.values()])
+        for (name, (section, own)), points in zip(equal.items(), counts, strict=True):
+            if points is not None:
+                point_counts[name] = points
+                self._matched[name] = section, own.id
         return MatchedShards(point_counts)
 
     def _is_intact(self, info: FileInfo) -> bool:
