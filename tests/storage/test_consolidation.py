@@ -74,11 +74,17 @@ class Replica:
         """Run the compactions that are due now, and those that are due after a time."""
         for step_ms in (0, duration_ms):
             self.now_ms += step_ms
-            if (survey := self.store.compaction.survey()) is not None:
-                survey.run()
-                assert not survey.finish()
-            while self.run(self.store.compaction.pick(self.now_ms, room_bytes)):
-                pass
+            self._run_round(room_bytes)
+            while self.store.has_unexamined:
+                self.store.pack_idle()
+                self._run_round(room_bytes)
+
+    def _run_round(self, room_bytes: float) -> None:
+        if (survey := self.store.compaction.survey()) is not None:
+            survey.run()
+            assert not survey.finish()
+        while self.run(self.store.compaction.pick(self.now_ms, room_bytes)):
+            pass
 
     def sizes(self, partition: int) -> list[int]:
         return [info.bytes for info in self.store.files_of(ShardId(1, partition))]

@@ -13,7 +13,9 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.thresholds import use_thresholds
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
+from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.maintenance import packing
+from iotdb_cluster.storage.shards.shard import Shard
 from tests.storage import store_model
 from tests.storage.test_shared_files import WIDTH, History, blocks_of, growth_limit, open_store
 from tests.support.store_contents import all_files, copy_of
@@ -269,6 +271,4 @@ def test_each_attribute_of_a_shard_is_considered_by_packing() -> None:
     preventing |= {"worker_holds", "required", "spill", "is_new", "delays_backup", "abandoned", "active", "sealed"}
     preventing |= {"tombstones", "outdated"}
     forgotten = {"lock", "flushing", "backlog", "activity", "hidden", "rows"}
-    store = open_store(SimulatedDisk())
-    store.open_shard(ShardId(1, 1), (1, 1))
-    assert vars(store._shard(ShardId(1, 1))).keys() == kept | preventing | forgotten
+    assert vars(Shard(ShardId(1, 1), "/store/1.1.1", None, ManifestState())).keys() == kept | preventing | forgotten

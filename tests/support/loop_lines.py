@@ -20,10 +20,9 @@ SIMULATION = f"{SERVER}/simulation"
 
 @contextmanager
 def most_runs_per_turn() -> Iterator[Counter[str]]:
-    """Yield the highest count of each line, by "function:line", as the block runs. The work of workers does not count."""
+    """Yield the highest count of each line, by "function:line", as the block runs. Workers do not count."""
     highest = Counter[str]()
     current = Counter[tuple[CodeType, int]]()
-    run_once = VirtualLoop._run_once
     run_later = VirtualLoop.run_later
 
     def count_line(frame: FrameType, event: str, _: Any) -> Any:
@@ -32,12 +31,12 @@ def most_runs_per_turn() -> Iterator[Counter[str]]:
         return count_line
 
     def enter(frame: FrameType, *_: Any) -> Any:
+        if frame.f_code.co_qualname == "VirtualLoop._run_once":
+            end_turn()
         file = frame.f_code.co_filename
         return count_line if file.startswith(SERVER) and not file.startswith(SIMULATION) else None
 
-    def traced_turn(loop: VirtualLoop) -> None:
-        with _tracing(enter):
-            run_once(loop)
+    def end_turn() -> None:
         for (code, line), count in current.items():
             name = f"{code.co_filename.removeprefix(SERVER)} {code.co_qualname}:{line}"
             highest[name] = max(highest[name], count)
@@ -50,7 +49,7 @@ def most_runs_per_turn() -> Iterator[Counter[str]]:
 
         return run_later(loop, untraced, **options)
 
-    with patch.object(VirtualLoop, "_run_once", traced_turn), patch.object(VirtualLoop, "run_later", run_untraced):
+    with patch.object(VirtualLoop, "run_later", run_untraced), _tracing(enter):
         yield highest
 
 
