@@ -255,6 +255,9 @@ bench-stream: env ## 100,000 devices that keep sending, with their views: PARTS=
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
 	$(PY) -m bench.stream --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
 
+bench-years: env ## years of history against a young installation: DATA=dir; PARTS="delete drop_column stalls increment memory restart latest scenario"; ARGS=--help
+	$(PY) -m bench.years --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(DATA),--data $(DATA)) $(ARGS)
+
 bench-rollup: env ## the CPU time that an hourly materialized view adds to a load: WEEKS=52; ARGS=--help
 	$(PY) -m bench.history.rollup --seed $(SEED) $(if $(WEEKS),--weeks $(WEEKS)) $(ARGS)
 
