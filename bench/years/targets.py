@@ -24,8 +24,11 @@ def _erasure(part: Figures) -> Iterator[Target]:
 
 def _stalls(part: Figures) -> Iterator[Target]:
     names = ("first_backup", "next_backup", "checkpoint")
+    longest_ms = {age: max(figures[f"{name}_stall_ms"] for name in names) for age, figures in part.items()}
+    yield "longest, old to young", longest_ms["old"] / longest_ms["young"], 3
+    # The probes often miss a young node's short stalls of one kind, so these ratios vary too much for a target.
     for name in names:
-        yield f"{name}, old to young", _ratio(part, f"{name}_stall_ms"), 3
+        yield f"{name}, old to young", _ratio(part, f"{name}_stall_ms"), None
 
 
 def _memory(part: Figures) -> Iterator[Target]:
