@@ -12,7 +12,7 @@ import msgspec
 from iotdb_cluster.cli.client.admin_client import AdminTlsRefused, AdminUnreachable, NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.common import nodetool
-from iotdb_cluster.common.wording import count_of, rounded_duration
+from iotdb_cluster.common.wording import count_of, format_size, rounded_duration
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.findings import findings
 
@@ -34,6 +34,14 @@ class _Scrub(msgspec.Struct):
 
     node: str
     completed_ms: int | None
+
+
+class _Store(msgspec.Struct):
+    """The shards of a node and the size of their files. The field names are those of the JSON output."""
+
+    node: str
+    shards: int
+    file_bytes: int
 
 
 def _send(client: NodetoolClient, request: nodetool.Request[nodetool.ResponseT]) -> nodetool.ResponseT:
@@ -74,6 +82,15 @@ def _hosts(nodes: Iterable[nodetool.PlacedNode]) -> list[_Host]:
     return [_Host(host, zone, ids) for (zone, host), ids in sorted(members.items())]
 
 
+def _stores(members: Iterable[nodetool.MemberCheckup]) -> list[_Store]:
+    """Return the sizes of the nodes that report them, which those of 0.8.0 do not."""
+    return [
+        _Store(row.node, row.report.shards, row.report.file_bytes or 0)
+        for row in members
+        if row.report and row.report.shards is not msgspec.UNSET
+    ]
+
+
 def _describe_scrubs(scrubs: Iterable[_Scrub]) -> str:
     """Describe the last complete scrub of the node whose files have gone unverified the longest."""
     oldest = min(scrubs, key=lambda row: row.completed_ms or 0, default=None)
@@ -111,15 +128,20 @@ def doctor(host: str, port: int, as_json: bool) -> int:
     has_problems = any(finding.wrong for finding in report)
     hosts = _hosts(checkup.placement.nodes if checkup.placement else ())
     scrubs = [_Scrub(row.node, row.report.scrubbed_ms or None) for row in checkup.nodes if row.report]
+    stores = _stores(checkup.nodes)
     replication = checkup.replication or nodetool.LinkCheckup()
     if as_json:
         summary = {"ok": not has_problems, "findings": report, "hosts": hosts, "scrubs": scrubs}
-        summary |= {"links": replication.links, "sites": replication.sites}
+        summary |= {"links": replication.links, "sites": replication.sites, "stores": stores}
         click.echo(json.dumps(msgspec.to_builtins(summary)))
     else:
         for row in hosts:
             zone = f", zone {row.zone}" if row.zone else ""
             click.echo(f"host {row.host}{zone}: nodes {', '.join(map(str, row.nodes))}")
+        for store in stores:
+            click.echo(
+                f"node {store.node}: {count_of(store.shards, 'shards')}, {format_size(store.file_bytes)} in files"
+            )
         click.echo(_describe_scrubs(scrubs))
         for kind, ends in (("link", replication.links), ("site", replication.sites)):
             for end in ends:

@@ -561,6 +561,8 @@ class CheckupReport(Struct, frozen=True, rename={"findings": "line_findings"}):
     scrubbed_ms: int = 0  # the Unix time at which its last complete pass of scrubbing ended; 0 if there was none
     local_zone: str = ""  # the region that `localtime` stands for; 0.6.0 reports none
     outliers: Sequence[OutlierFinding] | UnsetType = UNSET
+    shards: int | UnsetType = UNSET  # in all its replicas; 0.8.0 reports neither this nor the size of their files
+    file_bytes: int | UnsetType = UNSET
 
 
 class MemberCheckup(Struct):

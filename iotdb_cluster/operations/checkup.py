@@ -12,7 +12,7 @@ from msgspec import UNSET
 
 from iotdb_cluster.auth import GroupedPrivilege
 from iotdb_cluster.cluster.config import comparable_values
-from iotdb_cluster.cluster.maintenance import Maintenance
+from iotdb_cluster.cluster.maintenance import Maintenance, scrub_duration_findings
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common import nodetool
@@ -28,6 +28,7 @@ from iotdb_cluster.operations.future_devices import FutureDevices
 from iotdb_cluster.operations.link_health import check_links
 from iotdb_cluster.operations.overdue_jobs import overdue_job_findings
 from iotdb_cluster.operations.sickness_report import SicknessReport
+from iotdb_cluster.operations.stored_shards import measure_shards, shard_memory_findings
 from iotdb_cluster.rpc.published_messages import PublishedMessages
 from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.runtime.tasks import completes_within
@@ -98,8 +99,11 @@ class Checkup:
 
     async def _serve_report(self, _: None, __: Deadline) -> nodetool.CheckupReport:
         node, settings = self._node, self._node.settings
-        sync_ms, kept, is_searched = await asyncio.gather(
-            self._sync_ms(), self._kept_findings(), completes_within(self._future_devices.refresh(), MEASUREMENT_MS_MAX)
+        sync_ms, kept, is_searched, stored = await asyncio.gather(
+            self._sync_ms(),
+            self._kept_findings(),
+            completes_within(self._future_devices.refresh(), MEASUREMENT_MS_MAX),
+            measure_shards(node),
         )
         others = [member.id for member in node.meta.state.nodes if member.id != node.id]
         problems = {other: problem for other in others if (problem := self._peers.problem(other)) is not None}
@@ -132,6 +136,8 @@ class Checkup:
                 *(finding for machine in node.machines.values() for finding in machine.damage.findings()),
                 *node.copy_failures.findings(),
                 *self._maintenance.scrubber.findings(),
+                *scrub_duration_findings(stored.shards, stored.file_bytes, settings),
+                *shard_memory_findings(stored.shards, node.memory.limit_bytes),
                 *self._maintenance.compaction.findings(),
                 *overdue_job_findings(node),
             ],
@@ -139,6 +145,8 @@ class Checkup:
             local_zone=local_region_name(),
             scrubbed_ms=self._maintenance.scrubber.progress.completed_ms,
             outliers=self._maintenance.comparison.outliers() or UNSET,
+            shards=stored.shards,
+            file_bytes=stored.file_bytes,
         )
 
     async def _sync_ms(self) -> float | None:

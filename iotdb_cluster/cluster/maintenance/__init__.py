@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.maintenance.freezing import (
     source_databases,
     without_erased_windows,
 )
+from iotdb_cluster.cluster.maintenance.scrub_duration import scrub_duration_findings
 
 __all__ = [
     "Checkpointer",
@@ -23,6 +24,7 @@ __all__ = [
     "erased_cutoffs",
     "freeze_before_drop",
     "freeze_erased_windows",
+    "scrub_duration_findings",
     "source_databases",
     "without_erased_windows",
 ]
