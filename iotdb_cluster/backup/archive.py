@@ -7,12 +7,15 @@ import posixpath
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Protocol
+from itertools import chain
+from typing import Protocol, TypeVar
 
 import msgspec
+import zstandard
 
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.data.copies import SHARED_DIRECTORY
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import MetaState
@@ -20,6 +23,7 @@ from iotdb_cluster.storage import FileInfo, ShardId
 from iotdb_cluster.storage.disk.filenames import MANIFEST, parse_shard_name
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 
+T = TypeVar("T")
 _SCHEMA_FILE = re.compile(r"schema-(\d+)-\d+\.ckpt")
 
 
@@ -83,14 +87,14 @@ class ArchiveIndex(msgspec.Struct, omit_defaults=True):
     def files(self) -> list[ArchivedFile]:
         """Return the distinct files."""
         chunks = (file for shard in self.shards for file in shard.files.values())
-        return list(dict.fromkeys([*self.schemas.values(), *chunks]))
+        return list(dict.fromkeys(chain(self.schemas.values(), chunks)))
 
 
 @dataclass(slots=True)
 class ArchiveDamage:
     """The parts of a backup that are known to be unreadable, each with the reason.
 
-    The index lacks the shards of lost `manifests`, and everything of the groups with lost `indexes`.
+    The index lacks the shards of lost `manifests`, and an unknown set of shards if it has lost `indexes`.
     """
 
     files: dict[ArchivedFile, str] = field(default_factory=dict)
@@ -116,6 +120,11 @@ class Archive(Protocol):
         ...
 
 
+def is_shared_path(path: str) -> bool:
+    """Return whether a file of a group's copy may belong to several shards."""
+    return path.startswith(f"{SHARED_DIRECTORY}/")
+
+
 def manifest_paths(paths: Iterable[str]) -> list[str]:
     return [path for path in paths if path.endswith(f"/{MANIFEST}")]
 
@@ -131,6 +140,16 @@ def index_group(files: Mapping[str, ArchivedFile], shards: Iterable[ArchivedShar
     """Index the copy of a data group, given its files by path and its shards. Empty shards are left out."""
     schemas = {int(match[1]): file for path, file in files.items() if (match := _SCHEMA_FILE.fullmatch(path))}
     return ArchiveIndex(schemas, sorted((shard for shard in shards if shard.files), key=lambda shard: shard.directory))
+
+
+def pack(value: object) -> bytes:
+    """Encode the description of a section compactly, to send it or to keep it in memory."""
+    return zstandard.ZstdCompressor(level=1, write_checksum=True).compress(msgspec.msgpack.encode(value))
+
+
+def unpack(packed: bytes, kind: type[T]) -> T:
+    """Reverse `pack`."""
+    return msgspec.msgpack.decode(zstandard.decompress(packed), type=kind)
 
 
 def with_checksum(body: bytes) -> bytes:

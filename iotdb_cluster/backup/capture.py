@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass
+from typing import TypeVar
 
 from msgspec import structs
 
-from iotdb_cluster.backup.archive import ArchivedFile
-from iotdb_cluster.backup.dead_values import find_without_overwrites
 from iotdb_cluster.backup.jobs import Job
+from iotdb_cluster.backup.offered_group import OfferedGroup
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.maintenance import corrupt_replica_error
 from iotdb_cluster.cluster.membership import pending_slot_decisions
@@ -29,14 +29,19 @@ from iotdb_cluster.cluster.replicas import (
     wait_until_current,
 )
 from iotdb_cluster.cluster.slot_moves import ChecksumMismatch, CopyServer, FileFetcher
+from iotdb_cluster.cluster.slot_moves.file_copy import ListedFile
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import (
     BACKUP_IS_PINNING,
     BACKUP_OPEN,
+    BACKUP_SECTION,
+    BACKUP_WITHOUT_OVERWRITES,
     COPY_PIECE,
     BackedUpGroup,
     FileRangeRequest,
     OpenBackup,
+    SectionRequest,
+    SectionsRequest,
 )
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import MIB, SNAPSHOT_PIECE_BYTES
@@ -45,7 +50,7 @@ from iotdb_cluster.coordinator.corrections.findings import corrections_of
 from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.data.shards import ShardMap, SpreadPartition
+from iotdb_cluster.data.shards import Sharding, ShardMap, SpreadPartition
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.raft import RaftSnapshot
 from iotdb_cluster.runtime.tasks import cancel_and_wait, gather_all
@@ -53,6 +58,7 @@ from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger(__name__)
 
+T = TypeVar("T")
 OPEN_MS = 600_000  # includes flushing the group
 BARRIER_MS = 30_000
 READ_MS = 120_000
@@ -66,8 +72,9 @@ PIECE_BYTES = 8 * MIB  # files are copied in pieces of this size, each of which 
 class CorruptPinnedFile(ChecksumMismatch):
     """A file of the pinned `copy` does not match its checksum."""
 
-    def __init__(self, copy: PinnedCopy, path: str) -> None:
-        super().__init__(0, path, f"node {copy.node}, group {copy.group}: {path} does not match its checksum")
+    def __init__(self, copy: PinnedCopy, file: ListedFile) -> None:
+        text = f"node {copy.node}, group {copy.group}: {file.name} does not match its checksum"
+        super().__init__(file.shard_index, file.name, text)
         self.copy = copy
 
 
@@ -79,20 +86,15 @@ class PinnedCopy:
     node: int
     listing: BackedUpGroup
 
-    def files(self) -> dict[str, ArchivedFile]:
-        """Return the files by path. The only part of each is that path."""
-        return {path: ArchivedFile(size, crc, (path,)) for _, path, size, crc in self.listing.files}
-
-    def pieces(self, file: ArchivedFile) -> Iterator[FileRangeRequest]:
+    def pieces(self, file: ListedFile) -> Iterator[FileRangeRequest]:
         for offset in range(0, file.size, PIECE_BYTES):
-            yield FileRangeRequest(
-                self.listing.copy, 0, file.parts[0], offset, min(PIECE_BYTES, file.size - offset), True
-            )
+            length = min(PIECE_BYTES, file.size - offset)
+            yield FileRangeRequest(self.listing.copy, file.shard_index, file.name, offset, length, True)
 
-    def check(self, file: ArchivedFile, crc: int) -> None:
+    def check(self, file: ListedFile, crc: int) -> None:
         """Raise CorruptPinnedFile unless `crc` is the listed checksum of a file."""
         if crc != file.crc32c:
-            raise CorruptPinnedFile(self, file.parts[0])
+            raise CorruptPinnedFile(self, file)
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +156,10 @@ class Capturer:
         self._open_copies = 0
         self._is_pinning = False  # a node runs one job at a time
         self._last_copies: dict[OpenBackup, int] = {}
+        self._offers: dict[int, OfferedGroup] = {}  # by the id of the copy
         self._node.calls.serve(BACKUP_OPEN, self._open)
+        self._node.calls.serve(BACKUP_SECTION, self._serve_section)
+        self._node.calls.serve(BACKUP_WITHOUT_OVERWRITES, self._serve_without_overwrites)
         self._node.calls.serve(BACKUP_IS_PINNING, self._serve_is_pinning)
 
     @asynccontextmanager
@@ -200,15 +205,14 @@ class Capturer:
 
     async def _pin(self, group: int, pinned: AsyncExitStack, job: Job, *, is_local: bool) -> PinnedCopy:
         node = self._node
+        request = OpenBackup(group, node.id, in_sections=node.meta.state.features.backup_sections)
 
         async def attempt(leader: int, deadline: Deadline) -> PinnedCopy:
-            return PinnedCopy(
-                group, leader, await node.calls.call(leader, BACKUP_OPEN, OpenBackup(group, node.id), deadline)
-            )
+            return PinnedCopy(group, leader, await node.calls.call(leader, BACKUP_OPEN, request, deadline))
 
         deadline = node.deadline(OPEN_MS)
         if is_local:
-            listing = await self._open(OpenBackup(group, node.id), deadline, leader_only=False)
+            listing = await self._open(request, deadline, leader_only=False)
             copy = PinnedCopy(group, node.id, listing)
         else:
             copy = await node.leaders.run(group, attempt, deadline, repeatable=False, search_ms=BARRIER_MS)
@@ -238,29 +242,42 @@ class Capturer:
             raise CallerError(
                 Status.WRITE_PROCESS_REJECT, f"node {self._node.id} is already serving {COPIES_MAX} copies, try again"
             )
+        listing = await self._offer(request, may_merge=leader_only)
+        self._last_copies[request] = listing.copy
+        return listing
+
+    async def _offer(self, request: OpenBackup, *, may_merge: bool) -> BackedUpGroup:
+        """Pin a new checkpoint of a group, and serve it until its copy is released."""
+        world = self._node.world
         with ExitStack() as until_released:
             self._open_copies += 1
             until_released.callback(self._on_release)
-            copy, corrections, shard_maps = await self._checkpoint(group.id, until_released)
-            if leader_only and await self._merge_for_backup(group.id, copy):
-                copy, corrections, shard_maps = await self._checkpoint(group.id, until_released)
-            without_overwrites = await self._without_overwrites(copy)
-            files, release = [(0, file) for file in copy.files], until_released.pop_all().close
-        shared = self._shared.share(files, release, idle_ms_max=COPY_IDLE_MS_MAX)
-        self._last_copies[request] = shared.copy
+            copy, corrections, shardings = await self._checkpoint(request.group, until_released)
+            if may_merge and await self._merge_for_backup(request.group, copy):
+                copy, corrections, shardings = await self._checkpoint(request.group, until_released)
+            shard_maps = await blocking(world, shard_maps_of, shardings)
+            offer = await blocking(world, OfferedGroup, copy, request.in_sections)
+            without_overwrites: tuple[ShardId, ...] = ()
+            if not request.in_sections:
+                without_overwrites = await blocking(world, offer.without_overwrites, offer.section_indexes)
+            held = until_released.pop_all()
+        copy_id = self._shared.share_unlisted(offer.find_file, held.close, COPY_IDLE_MS_MAX)
+        self._offers[copy_id] = offer
+        held.callback(self._offers.pop, copy_id)
         return BackedUpGroup(
-            copy=shared.copy,
-            files=shared.files,
+            copy=copy_id,
+            files=offer.listed,
             index=copy.index,
             term=copy.term,
             corrections=corrections,
             shard_maps=shard_maps,
             without_overwrites=without_overwrites,
+            sections=offer.listed_sections,
         )
 
     async def _checkpoint(
         self, group_id: int, until_released: ExitStack
-    ) -> tuple[GroupCopy, tuple[PartialCorrection, ...], dict[int, ShardMap]]:
+    ) -> tuple[GroupCopy, tuple[PartialCorrection, ...], dict[int, Sharding]]:
         """Pin a new checkpoint of a group, and return it with its half-done corrections and its buckets."""
         local_replica(self._node.driver, group_id)  # raises if the replica was removed during a wait
         earlier = corrections_of(self._node.machines[group_id].data)  # one may end before the checkpoint is taken
@@ -270,11 +287,20 @@ class Capturer:
             raise corrupt_replica_error(self._node.id, group_id, error) from None
         until_released.callback(copy.release)
         data = self._node.machines[group_id].data
-        return copy, _merge_corrections(earlier, corrections_of(data)), shard_maps_of(data)
+        return copy, _merge_corrections(earlier, corrections_of(data)), _copy_shardings(data)
 
-    async def _without_overwrites(self, copy: GroupCopy) -> tuple[ShardId, ...]:
-        snapshots = [shard.reader.snapshot for shard in copy.shards]
-        return await blocking(self._node.world, find_without_overwrites, snapshots)
+    async def _serve_section(self, request: SectionRequest, _: Deadline) -> memoryview:
+        return memoryview(await self._describe(request.copy, lambda offer: offer.packed_shards(request.index)))
+
+    async def _serve_without_overwrites(self, request: SectionsRequest, _: Deadline) -> tuple[ShardId, ...]:
+        return await self._describe(request.copy, lambda offer: offer.without_overwrites(request.indexes))
+
+    async def _describe(self, copy_id: int, read: Callable[[OfferedGroup], T]) -> T:
+        """Run `read` on a worker. Raises CallerError unless the copy stays pinned until its end."""
+        self._shared.renew(copy_id)
+        description = await blocking(self._node.world, read, self._offers[copy_id])
+        self._shared.renew(copy_id)
+        return description
 
     async def _serve_is_pinning(self, _: None, __: Deadline) -> bool:
         return self._is_pinning
@@ -283,15 +309,23 @@ class Capturer:
         self._open_copies -= 1
 
 
-def shard_maps_of(data: DataGroup) -> dict[int, ShardMap]:
-    """Return the buckets of the databases whose schemas are in a group, without slots: a restore assigns new ones."""
+def _copy_shardings(data: DataGroup) -> dict[int, Sharding]:
+    """Return the layouts and first devices of the databases with buckets whose schemas are in a group."""
     return {
-        database_id: ShardMap(
-            schema.sharding.first_devices,
-            {partition: SpreadPartition(*layout, {}) for partition, layout in schema.sharding.layouts.items()},
-        )
+        database_id: Sharding(dict(schema.sharding.layouts), schema.sharding.first_devices)
         for database_id, schema in sorted(data.schemas().items())
         if schema.sharding.spread
+    }
+
+
+def shard_maps_of(shardings: Mapping[int, Sharding]) -> dict[int, ShardMap]:
+    """Return the buckets of databases without their slots, because a restore assigns new ones. Blocks."""
+    return {
+        database_id: ShardMap(
+            sharding.first_devices,
+            {partition: SpreadPartition(*layout, {}) for partition, layout in sharding.layouts.items()},
+        )
+        for database_id, sharding in shardings.items()
     }
 
 

@@ -13,7 +13,7 @@ import errno
 import hashlib
 import json
 import posixpath
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from functools import partial
 from typing import Any
@@ -24,30 +24,83 @@ from crc32c import crc32c
 from iotdb_cluster.backup.archive import (
     ArchiveDamage,
     ArchivedFile,
+    ArchivedShard,
     ArchiveIndex,
     checked_body,
     index_group,
     index_shard,
+    is_shared_path,
     manifest_paths,
+    unpack,
     unreadable_metadata,
     with_checksum,
 )
 from iotdb_cluster.backup.capture import PIECE_BYTES, Capture, PinnedCopy, read_piece
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.mounts import backup_files
+from iotdb_cluster.backup.pinned_group import PinnedGroup, open_groups
 from iotdb_cluster.backup.workers import TRANSFERS_MAX, blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext, SpaceClaim
+from iotdb_cluster.cluster.slot_moves.file_copy import ListedFile
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.backups import CompletedBackup
 from iotdb_cluster.runtime.world import World, make_durable_directories, replace_file
-from iotdb_cluster.storage.disk.filenames import parse_shard_name
+from iotdb_cluster.storage.disk.filenames import MANIFEST, parse_shard_name
 
 BACKUP_FILE, META_FILE = "backup.json", "meta"
 SPARE_SUFFIX = ".spare"
 BACKUP_VERSION = 1
+
+
+class _GroupFiles:
+    """The files of a pinned group. Those of the checkpoint and the shared ones are `common`. The methods block."""
+
+    def __init__(self, group: PinnedGroup) -> None:
+        self.group = group
+        self.common = {path: group.listed(0, file) for path, file in group.checkpoint.items()}
+        self.sizes: list[int] = []
+        self._json_lines: list[bytes] = []  # the list of files, in pieces
+        self._list(self.common.values())
+
+    def add_section(self, index: int, packed_shards: bytes) -> None:
+        shared = {
+            path: self.group.listed(index, file)
+            for shard in unpack(packed_shards, list[ArchivedShard])
+            for path, file in shard.files.items()
+            if is_shared_path(path) and path not in self.common
+        }
+        self.common.update(shared)
+        self._list([*shared.values(), *(file for file, _ in self.own_files(index, packed_shards))])
+
+    def _list(self, files: Collection[ListedFile]) -> None:
+        self.sizes += (file.size for file in files)
+        if files:
+            self._json_lines.append(b",\n".join(msgspec.json.encode(file[1:]) for file in files))
+
+    def own_files(self, index: int, packed_shards: bytes) -> list[tuple[ListedFile, bytes]]:
+        """Return the files of a section that are not common, each with its content if it is a manifest."""
+        files = []
+        for shard in unpack(packed_shards, list[ArchivedShard]):
+            chunks = (file for path, file in shard.files.items() if not is_shared_path(path))
+            files += [(self.group.listed(index, file), b"") for file in chunks]
+            manifest = ListedFile(index, f"{shard.directory}/{MANIFEST}", len(shard.manifest), crc32c(shard.manifest))
+            files.append((manifest, shard.manifest))
+        return files
+
+    def description(self) -> dict[str, object]:
+        """Return the group's entry in `BACKUP_FILE`."""
+        copy = self.group.copy
+        return {
+            "group": copy.group,
+            "index": copy.listing.index,
+            "term": copy.listing.term,
+            "corrections": copy.listing.corrections,
+            "shard_maps": copy.listing.shard_maps,
+            "files": msgspec.Raw(b"[\n%b]" % b",\n".join(self._json_lines)),
+        }
 
 
 class FullCopyWriter:
@@ -69,15 +122,21 @@ class FullCopyWriter:
         make_durable_directories(self._files, self._directory)
 
     async def write(self, capture: Capture) -> CompletedBackup:
-        sizes = [size for copy in capture.copies for _, _, size, _ in copy.listing.files]
-        total = sum(sizes)
+        world = self._node.world
+        groups = [_GroupFiles(group) for group in await open_groups(self._node, capture.copies)]
+        await for_each(groups, self._survey, len(groups))
+        total = await blocking(world, lambda: sum(sum(files.sizes) for files in groups))
         self._job.begin_phase("copying", total, "bytes")
-        await blocking(self._node.world, self._remove_earlier_attempt)
+        await blocking(world, self._remove_earlier_attempt)
         with closing(self._node.copy_space.claim(self._directory)) as claim:
-            await blocking(self._node.world, claim.require, sizes)
-            await for_each(capture.copies, partial(self._copy_group, claim), len(capture.copies))
-        total += await blocking(self._node.world, self._commit, capture)
+            await blocking(world, claim.require, (size for files in groups for size in files.sizes))
+            await for_each(groups, partial(self._copy_group, claim), len(groups))
+        total += await blocking(world, self._commit, capture, groups)
         return CompletedBackup(capture.taken_ms, "", self._directory, total, total)
+
+    async def _survey(self, files: _GroupFiles) -> None:
+        for index in files.group.sections:
+            await blocking(self._node.world, files.add_section, index, await files.group.packed_shards(index))
 
     def _remove_earlier_attempt(self) -> None:
         for directory in self._group_directories:
@@ -85,15 +144,23 @@ class FullCopyWriter:
                 self._files.remove_tree(directory)
         self._group_directories.clear()
 
-    async def _copy_group(self, claim: SpaceClaim, copy: PinnedCopy) -> None:
-        self._group_directories.append(f"{self._directory}/group-{copy.group}")
-        await for_each(copy.files().values(), partial(self._copy_file, claim, copy))
+    async def _copy_group(self, claim: SpaceClaim, files: _GroupFiles) -> None:
+        copy = files.group.copy
 
-    async def _copy_file(self, claim: SpaceClaim, copy: PinnedCopy, file: ArchivedFile) -> None:
-        path, crc = f"{self._directory}/group-{copy.group}/{file.parts[0]}", 0
+        async def copy_section(index: int) -> None:
+            own_files = await blocking(self._node.world, files.own_files, index, await files.group.packed_shards(index))
+            await for_each(own_files, lambda item: self._copy_file(claim, copy, *item))
+
+        self._group_directories.append(f"{self._directory}/group-{copy.group}")
+        await for_each(files.common.values(), partial(self._copy_file, claim, copy))
+        await for_each(files.group.sections, copy_section)
+
+    async def _copy_file(self, claim: SpaceClaim, copy: PinnedCopy, file: ListedFile, content: bytes = b"") -> None:
+        """Write a file. It is read from the pinned copy unless its `content` is given."""
+        path, crc = f"{self._directory}/group-{copy.group}/{file.name}", 0
         for piece in copy.pieces(file):
             async with self._transfers:
-                data = await read_piece(self._node, copy.node, piece)
+                data = content[piece.offset :][: piece.length] or await read_piece(self._node, copy.node, piece)
                 crc = await blocking(self._node.world, self._append, claim, path, piece.offset, data, crc)
                 del data  # it would stay in memory while this file waits for its next turn
             self._job.done += piece.length
@@ -112,38 +179,34 @@ class FullCopyWriter:
             self._files.sync_directory(posixpath.dirname(path))
         return crc32c(data, crc)
 
-    def _commit(self, capture: Capture) -> int:
+    def _commit(self, capture: Capture, groups: list[_GroupFiles]) -> int:
         """Complete the backup by writing the meta state and the list of files. Return the meta state's size."""
         meta = capture.meta.dump(for_backup=True)
         for name in (META_FILE, META_FILE + SPARE_SUFFIX):
             replace_file(self._files, f"{self._directory}/{name}", meta)
 
-        groups = [
-            {
-                "group": copy.group,
-                "index": copy.listing.index,
-                "term": copy.listing.term,
-                "files": [file[1:] for file in copy.listing.files],
-                "corrections": msgspec.to_builtins(copy.listing.corrections),
-                "shard_maps": msgspec.to_builtins(copy.listing.shard_maps, str_keys=True),
-            }
-            for copy in capture.copies
-        ]
         description = {
             "version": BACKUP_VERSION,
             "settings": dict(capture.meta.settings),
             "nodes": len(capture.meta.nodes),
             "meta": {"bytes": len(meta), "crc32c": crc32c(meta)},
-            "groups": groups,
+            "groups": [files.description() for files in groups],
             "taken_ms": capture.taken_ms,
         }
 
         # The list marks the backup as complete, so it is written when all other files, including its
         # spare, are durable.
-        text = json.dumps(description, indent=1, sort_keys=True).encode()
+        text = msgspec.json.encode(description)
         replace_file(self._files, f"{self._directory}/{BACKUP_FILE}{SPARE_SUFFIX}", with_checksum(text))
         replace_file(self._files, f"{self._directory}/{BACKUP_FILE}", text)
         return len(meta)
+
+
+def _parse_description(text: bytes) -> Any:
+    def parse_int(digits: str) -> int:  # unlike `int` itself, it lets other threads run while a long list is parsed
+        return int(digits)
+
+    return json.loads(text, parse_int=parse_int)
 
 
 class FullCopy:
@@ -158,10 +221,11 @@ class FullCopy:
         spare = self._spare_description()
         self._is_list_trusted = spare is not None
         try:
-            description = json.loads(spare if spare and is_salvage else self._description())
+            text = spare if spare and is_salvage else self._description()
+            description = _parse_description(text)
             if (version := description.get("version")) != BACKUP_VERSION:
                 raise CorruptData(f"the backup has version {version}, this release supports {BACKUP_VERSION}")
-            if spare and json.loads(spare) != description:
+            if spare and spare != text and _parse_description(spare) != description:
                 reason = f"{BACKUP_FILE} differs from its spare copy"
                 raise CorruptData(f"the backup in {directory} cannot be read ({reason}): try --salvage")
             self.meta = self._read_meta(description["meta"]["bytes"], description["meta"]["crc32c"])
@@ -170,7 +234,10 @@ class FullCopy:
         except (AttributeError, KeyError, TypeError, ValueError) as error:
             advice = "use another backup" if is_salvage else "try --salvage"
             raise CorruptData(f"the backup in {directory} cannot be read ({error!r}): {advice}") from None
-        self.fingerprint = hashlib.sha256(json.dumps(description, sort_keys=True).encode()).hexdigest()
+        digest = hashlib.sha256()
+        for piece in json.JSONEncoder(sort_keys=True).iterencode(description):
+            digest.update(piece.encode())
+        self.fingerprint = digest.hexdigest()
 
     def _read_whole(self, name: str) -> bytes:
         with closing(self._world.files.open_read_only(f"{self._directory}/{name}")) as file:
@@ -241,7 +308,9 @@ class FullCopy:
         return ""
 
     async def check(self, files: list[ArchivedFile], job: Job) -> None:
-        job.begin_phase("verifying the backup", sum(file.size for file in files), "bytes")
+        job.begin_phase(
+            "verifying the backup", await blocking(self._world, sum, (file.size for file in files)), "bytes"
+        )
         for file in files:
             if problem := await blocking(self._world, self._problem, file):
                 self.damage.files[file] = problem

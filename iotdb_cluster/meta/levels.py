@@ -55,6 +55,7 @@ class Features(NamedTuple):
     login_history: bool  # a node remembers logins across restarts, and reports which ones the cluster may lack
     certified_hosts: bool  # a node reports whether its certificate for clients lists its host
     link_site_tags: bool  # a link records the column in which its center stores the site's name
+    backup_sections: bool  # a backup reads pinned groups section by section, and divides their indexes likewise
 
 
 FEATURE_LEVELS: Final = {
@@ -79,6 +80,7 @@ FEATURE_LEVELS: Final = {
     "login_history": 11,
     "certified_hosts": 11,
     "link_site_tags": 11,
+    "backup_sections": 11,
 }
 
 

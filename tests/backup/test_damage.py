@@ -74,7 +74,7 @@ def test_a_prune_removes_spares_and_keeps_the_data_of_a_lost_snapshot_file() -> 
         spares = plant.files("spares")
         plant.job("prune", keep_last=1)
         remaining = plant.files("spares")
-        assert len(remaining) == 3  # the snapshot, its meta state and its index
+        assert len(remaining) == 5  # the snapshot, its meta state, and the root, catalog and section of its index
         plant.put_files(spares)  # as a prune by release 0.4.0 leaves them
         assert plant.job("verify")["ok"]
         plant.job("prune")

@@ -126,7 +126,7 @@ class BackupSource(Capturer):
         def release() -> None:
             self.released += 1
 
-        return None, SimpleNamespace(shards=[], index=1, term=1, files=self.files, release=release)
+        return None, SimpleNamespace(sections=[], index=1, term=1, checkpoint=self.files, release=release)
 
     async def open(self, coordinator: int = 0) -> int:
         deadline = Deadline(self.context.world, 5_000)

@@ -105,7 +105,8 @@ def test_a_repository_is_written_with_the_released_names_and_bytes(released_file
         released = Repository(world, "/repository", RetryPolicy())
         copy = Repository(world, "/copy", RetryPolicy(), create=True)
         (snapshot,), _ = released.snapshots()
-        files = [snapshot.meta, *snapshot.indexes, *released.index(snapshot.indexes).files()]
+        indexes = {file: released.index_object(file).content() for file in snapshot.indexes}
+        files = [snapshot.meta, *indexes, *(file for index in indexes.values() for file in index.files())]
         for name in (name for file in files for name in file.parts):
             copy.put_object(released.get_object(name), released.generation(), ())
         copy.put_snapshot(SNAPSHOTS, snapshot)
@@ -115,7 +116,7 @@ def test_a_repository_is_written_with_the_released_names_and_bytes(released_file
         assert written == released_files
         for file in snapshot.indexes:
             stored = zstandard.decompress(b"".join(map(released.get_object, file.parts)))
-            assert msgspec.msgpack.encode(released.index([file])) == stored
+            assert msgspec.msgpack.encode(indexes[file]) == stored
 
 
 def test_a_released_repository_can_be_extended_pruned_and_verified(released_files: dict[str, bytes]) -> None:

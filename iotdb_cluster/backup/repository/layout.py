@@ -7,7 +7,7 @@ import errno
 import hashlib
 import logging
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -16,9 +16,10 @@ import numpy as np
 import zstandard
 from crc32c import crc32c
 
-from iotdb_cluster.backup.archive import ArchivedFile, ArchiveIndex, checked_body, with_checksum
+from iotdb_cluster.backup.archive import ArchivedFile, checked_body, with_checksum
 from iotdb_cluster.backup.capture import PIECE_BYTES
 from iotdb_cluster.backup.full_copy import BACKUP_FILE
+from iotdb_cluster.backup.repository.index import IndexObject, Inventory, object_key
 from iotdb_cluster.backup.repository.objects import ObjectFolder
 from iotdb_cluster.backup.repository.stores import OBJECT_NAME, RetryPolicy, is_shared, open_store
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
@@ -27,17 +28,18 @@ from iotdb_cluster.runtime.world import World
 logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.layout")
 
 FORMAT_FILE, FORMAT = "format", b"iotdb backup repository 1\n"
+DIVIDED_FORMAT = b"iotdb backup repository 2\n"  # may have indexes with catalogs; releases before 0.9.0 refuse it
 SNAPSHOTS = "snapshots"
 PENDING = "pending"  # snapshots that are being committed; they only protect their objects
 GENERATIONS = "generations"  # the highest name is the current generation, which every prune advances
 CORRUPT = "corrupt"  # the names of objects that failed a verification, and that backups must write again
-SPARES = "spares"  # second copies of snapshots and of their root objects, under the same names
+SPARES = "spares"  # second copies of snapshots and of the objects of their metadata, under the same names
 INCOMPLETE_COPY = "If this repository is a copy, it may be incomplete: copy it again first"
 _SNAPSHOT_ID = re.compile(r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{8}")
 
 
 class BackupSnapshot(msgspec.Struct, frozen=True):
-    """The root of a snapshot. `meta` and the `ArchiveIndex` of each group are compressed.
+    """The root of a snapshot. `meta` and the root of each group's index are compressed.
 
     `sequence` orders snapshots even if a clock is wrong. It is at least `taken_ms`, which orders those that were added
     to different copies of the repository. `last_loss` is the meta index of the cluster's last accepted data loss, after
@@ -59,10 +61,6 @@ class BackupSnapshot(msgspec.Struct, frozen=True):
         return [name for file in (self.meta, *self.indexes) for name in file.parts]
 
 
-def _key(name: str) -> int:
-    return int.from_bytes(hashlib.blake2b(name.encode(errors="replace"), digest_size=8).digest())
-
-
 class ObjectSet:
     """A set of object names that takes 8 bytes for each. False positives are negligible."""
 
@@ -71,10 +69,10 @@ class ObjectSet:
         self.update(names)
 
     def update(self, names: Iterable[str]) -> None:
-        self._keys = np.union1d(self._keys, np.fromiter(map(_key, names), np.uint64))
+        self._keys = np.union1d(self._keys, np.fromiter(map(object_key, names), np.uint64))
 
     def __contains__(self, name: str) -> bool:
-        key = np.uint64(_key(name))
+        key = np.uint64(object_key(name))
         return key in self._keys[self._keys.searchsorted(key) :][:1]
 
 
@@ -83,18 +81,19 @@ class ObjectListing:
 
     def __init__(self, repository: Repository) -> None:
         self._corrupt = set(repository.store.names(CORRUPT))
-        listed = ((_key(name), size, is_archived) for name, size, is_archived in repository.objects.listing())
+        listed = ((object_key(name), size, is_archived) for name, size, is_archived in repository.objects.listing())
         rows = np.fromiter(listed, [("key", np.uint64), ("size", np.int64), ("is_archived", np.bool_)])
         rows = rows[np.lexsort((-rows["size"], rows["key"]))]  # of two copies, a search finds the longer one
         self._keys = rows["key"].copy()  # a search would copy a strided array each time
         self._sizes = rows["size"]
+        self._is_corrupt = np.isin(self._keys, np.fromiter(map(object_key, self._corrupt), np.uint64))
         self.archived_count = int(rows["is_archived"].sum())
 
     def problem(self, file: ArchivedFile) -> str:
         """Return why a file cannot be intact: an object is missing or has another size. Otherwise return ""."""
         size = 0
         for name in file.parts:
-            key = np.uint64(_key(name))
+            key = np.uint64(object_key(name))
             position = int(self._keys.searchsorted(key))
             if key not in self._keys[position : position + 1]:
                 return f"object {name} is missing"
@@ -104,6 +103,14 @@ class ObjectListing:
     def is_usable(self, file: ArchivedFile) -> bool:
         """Return whether a file has no visible problem, and none of its objects has failed a verification."""
         return not self.problem(file) and self._corrupt.isdisjoint(file.parts)
+
+    def are_usable(self, files: Inventory) -> bool:
+        """Return whether `is_usable` holds for all files of an inventory."""
+        positions = self._keys.searchsorted(files.object_keys)
+        if (positions == len(self._keys)).any() or (self._keys[positions] != files.object_keys).any():
+            return False
+        sizes = files.sum_by_file(self._sizes[positions])
+        return np.array_equal(sizes, files.sizes) and not self._is_corrupt[positions].any()
 
 
 class Repository:
@@ -127,7 +134,7 @@ class Repository:
         except NotADirectoryError:
             text = f"{location} is not a directory: give --repository the directory that holds the backups"
             raise CallerError(Status.ILLEGAL_PARAMETER, text) from None
-        if marker == FORMAT:
+        if marker in (FORMAT, DIVIDED_FORMAT):
             return
 
         # Snapshots distinguish a repository that has lost its marker from a wrong location. A marker with other content
@@ -147,6 +154,11 @@ class Repository:
                 "`restore --salvage` ignores this file, and `backup` writes it again if it is missing. "
                 f"{INCOMPLETE_COPY}"
             )
+
+    def allow_divided_indexes(self) -> None:
+        """Make earlier releases refuse the repository."""
+        if self._get_record("", FORMAT_FILE) in (FORMAT, None):
+            self.store.put("", FORMAT_FILE, DIVIDED_FORMAT)
 
     def for_salvage(self) -> Repository:
         salvage = copy.copy(self)
@@ -227,18 +239,31 @@ class Repository:
     def get_compressed(self, file: ArchivedFile) -> bytes:
         return zstandard.decompress(b"".join(map(self.get_object, file.parts)))
 
-    def index(self, files: Iterable[ArchivedFile]) -> ArchiveIndex:
-        """Read and combine the indexes of some groups."""
-        index = ArchiveIndex({}, [])
-        for file in files:
-            index.extend(msgspec.msgpack.decode(self.get_compressed(file), type=ArchiveIndex))
-        return index
+    def index_object(self, file: ArchivedFile) -> IndexObject:
+        return msgspec.msgpack.decode(self.get_compressed(file), type=IndexObject)
 
-    def files_of(self, snapshot: BackupSnapshot) -> Iterator[ArchivedFile]:
-        yield snapshot.meta
-        for index in snapshot.indexes:
-            yield index
-            yield from self.index([index]).files()
+    def walk_index(
+        self,
+        files: Iterable[ArchivedFile],
+        on_corrupt: Callable[[ArchivedFile, CorruptData], None] | None = None,
+        skipped: Container[ArchivedFile] = (),
+    ) -> Iterator[tuple[ArchivedFile, IndexObject]]:
+        """Yield these parts of indexes with their content, each followed by those below it, unless it is `skipped`.
+
+        An unreadable part is passed to `on_corrupt`. Without that function, it raises CorruptData.
+        """
+        for file in files:
+            if file in skipped:
+                continue
+            try:
+                content = self.index_object(file)
+            except CorruptData as error:
+                if on_corrupt is None:
+                    raise
+                on_corrupt(file, error)
+            else:
+                yield file, content
+                yield from self.walk_index(content.children, on_corrupt, skipped)
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -265,13 +290,17 @@ class Repository:
                 corrupt.append(name)
         return sorted(snapshots, key=lambda snapshot: (snapshot.sequence, snapshot.taken_ms, snapshot.id)), corrupt
 
+    def renew_spare(self, name: str) -> None:
+        """Replace the spare of an intact object, if it is missing or corrupt."""
+        try:
+            self._get_spare(name)
+        except CorruptData:
+            self.store.put(SPARES, name, self.get_object(name))
+
     def renew_spares(self, snapshot: BackupSnapshot) -> None:
-        """Replace the missing and corrupt spares of a snapshot whose own metadata is intact."""
+        """Replace the missing and corrupt spares of a snapshot and its root objects, which must be intact."""
         for name in snapshot.root_objects:
-            try:
-                self._get_spare(name)
-            except CorruptData:
-                self.store.put(SPARES, name, self.get_object(name))
+            self.renew_spare(name)
         if _parse_snapshot(snapshot.id, self._get_record(SPARES, snapshot.id)) != snapshot:
             self.put_snapshot(SPARES, snapshot)
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple
 
+from iotdb_cluster.backup.archive import ArchivedFile
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.repository.layout import (
     CORRUPT,
@@ -84,6 +85,7 @@ class Pruning:
         self._dry_run = dry_run
         self._job = job
         self._needed = ObjectSet()
+        self._kept_indexes: set[ArchivedFile] = set()  # parts of indexes whose objects are all in `_needed`
         self._freed_bytes = 0
 
     async def run(self, holder: int) -> PruneResult:
@@ -161,21 +163,51 @@ class Pruning:
     def _objects_added(self, older: BackupSnapshot, newer: BackupSnapshot) -> list[str]:
         """Return the objects of a snapshot that an older one does not have, or that are not known to be in it."""
         shared = ObjectSet()
+        shared_indexes: set[ArchivedFile] = set()
         try:
-            shared.update([name for file in self._repository.files_of(older) for name in file.parts])
+            shared.update(name for file in self._files_of(older, (), shared_indexes) for name in file.parts)
         except CorruptData as error:
             logger.warning("cannot read snapshot %s: %s", older.id, error)
-        return sorted({name for file in self._repository.files_of(newer) for name in file.parts if name not in shared})
+            shared_indexes.clear()
+        names = (name for file in self._files_of(newer, shared_indexes, set()) for name in file.parts)
+        return list(dict.fromkeys(name for name in names if name not in shared))
+
+    def _files_of(
+        self, snapshot: BackupSnapshot, skipped: Container[ArchivedFile], index_files: set[ArchivedFile]
+    ) -> Iterator[ArchivedFile]:
+        """Yield a snapshot's files, except those of `skipped` parts of its index. Add the others to `index_files`."""
+        sections: set[ArchivedFile] = set()
+
+        def fail(file: ArchivedFile, error: CorruptData) -> None:
+            if file in sections and not self._dry_run:
+                self._repository.mark_corrupt(file.parts)  # backups reuse it without reading it
+            raise error
+
+        yield snapshot.meta
+        for file, content in self._repository.walk_index(snapshot.indexes, fail, skipped):
+            index_files.add(file)
+            sections.update(entry.file for entry in content.sections)
+            yield file
+            yield from dict.fromkeys(content.data_files())
 
     def _keep(self, snapshot: BackupSnapshot, listing: ObjectListing | None = None) -> bool:
         """Record a snapshot's objects as needed. Return False if they are unknown, or unusable by the `listing`."""
+        index_files: set[ArchivedFile] = set()
+        is_usable = True
+
+        def names() -> Iterator[str]:
+            nonlocal is_usable
+            for file in self._files_of(snapshot, self._kept_indexes if listing is None else (), index_files):
+                is_usable &= listing is None or listing.is_usable(file)
+                yield from file.parts
+
         try:
-            files = list(self._repository.files_of(snapshot))
+            self._needed.update(names())
         except CorruptData as error:
             logger.warning("cannot read snapshot %s: %s", snapshot.id, error)
             return False
-        self._needed.update(name for file in files for name in file.parts)
-        return listing is None or all(map(listing.is_usable, files))
+        self._kept_indexes |= index_files
+        return is_usable
 
     def _keep_pending(self) -> None:
         repository = self._repository
@@ -200,7 +232,8 @@ class Pruning:
 
     def _unused_objects(self, names: Iterable[str], generation: int) -> list[str]:
         matches = filter(None, map(OBJECT_NAME.fullmatch, names))
-        return sorted({match[0] for match in matches if int(match[1]) < generation and match[0] not in self._needed})
+        earlier = (match[0] for match in matches if int(match[1]) < generation)
+        return list(dict.fromkeys(name for name in earlier if name not in self._needed))
 
     async def _delete(self, name: str) -> None:
         world, objects = self._repository.world, self._repository.objects

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 
 from iotdb_cluster.backup.archive import ArchiveDamage, ArchivedFile, ArchiveIndex, unreadable_metadata
 from iotdb_cluster.backup.jobs import Job
+from iotdb_cluster.backup.repository.index import SectionEntry
 from iotdb_cluster.backup.repository.layout import BackupSnapshot, ObjectListing, Repository
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
@@ -81,12 +82,19 @@ class SnapshotArchive:
             self.meta = MetaState.load(repository.get_compressed(snapshot.meta))
         except CorruptData as error:
             raise unreadable_metadata(error, is_salvage=repository.is_salvage) from None
-        for file in snapshot.indexes:
-            try:
-                self.index.extend(repository.index([file]))
-            except CorruptData as error:
+        sections: dict[ArchivedFile, SectionEntry] = {}
+
+        def record_loss(file: ArchivedFile, error: CorruptData) -> None:
+            if file in sections:
+                repository.mark_corrupt_if_writable(file.parts)  # backups reuse it without reading it
+                self.damage.manifests.update(dict.fromkeys(sections[file].shard_ids(), str(error)))
+            else:
                 self.damage.indexes.append(str(error))
-                self.damage.may_hide_schemas = True
+                self.damage.may_hide_schemas |= file in snapshot.indexes
+
+        for _, content in repository.walk_index(snapshot.indexes, record_loss):
+            sections.update((entry.file, entry) for entry in content.sections)
+            self.index.extend(content.content())
 
     async def check(self, files: list[ArchivedFile], job: Job) -> None:
         world = self._repository.world
@@ -102,7 +110,7 @@ class SnapshotArchive:
                 self.damage.files[file] = str(error)
             job.done += file.size
 
-        job.begin_phase("verifying the backup", sum(file.size for file in files), "bytes")
+        job.begin_phase("verifying the backup", await blocking(world, sum, (file.size for file in files)), "bytes")
         await for_each(files, read_through)
 
     def _check_sizes(self, files: list[ArchivedFile]) -> None:

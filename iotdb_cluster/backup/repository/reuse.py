@@ -1,124 +1,138 @@
-"""Decides what a new snapshot can share with an earlier one.
+"""Decides which shards a new snapshot shares with an earlier one of the same history.
 
 Replicas have different files for the same points, and compaction replaces them. A shard is therefore compared by its
-fingerprint. That is valid only within one history: a copied or rolled back cluster can reach the
-same position with other data. Without that guarantee, only objects with the same SHA-256 are shared.
-
-Equal points are not equal bytes, so a stored shard is replaced once compaction has erased values that it still holds.
+fingerprint. Equal points are not equal bytes, so a stored shard is replaced once compaction has erased values that it
+still holds.
 """
 
 from __future__ import annotations
 
-import logging
-from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Container, Hashable, Iterable, Iterator
+from typing import Generic, TypeVar
+
+import msgspec
 
 from iotdb_cluster.backup.archive import ArchivedFile, ArchivedShard
 from iotdb_cluster.backup.dead_values import PendingErasures
-from iotdb_cluster.backup.repository.layout import BackupSnapshot, ObjectListing, Repository
-from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.storage import FileInfo, ShardId
+from iotdb_cluster.backup.repository.index import IndexObject, SharedUse
+from iotdb_cluster.backup.repository.layout import ObjectListing
+from iotdb_cluster.storage import ShardId
+from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.maintenance.file_runs import TIER_BYTES
-from iotdb_cluster.storage.shards.fingerprint import FileFingerprint, ShardFingerprint, file_fingerprint, fingerprint_of
+from iotdb_cluster.storage.shards.fingerprint import file_fingerprint, fingerprint_of
 
-logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reuse")
-
-
-class BaseSnapshot:
-    """The reusable content of an earlier snapshot. The constructor blocks.
-
-    `ancestors` are the snapshots that the cluster's own meta state records, and so belong to its history.
-    """
-
-    def __init__(self, repository: Repository, cluster_id: str, ancestors: Collection[str], last_loss: int) -> None:
-        snapshots, _ = repository.snapshots()
-        self.next_sequence = snapshots[-1].sequence + 1 if snapshots else 1
-        self.last_loss = last_loss
-        self.root_objects: list[str] = []
-        self.archived_count = 0  # objects of the repository in a storage class that cannot be read at once
-        self.without_overwrites: set[ShardId] = set()
-        self._shards: dict[ShardFingerprint, ArchivedShard] = {}
-        self._files: dict[FileFingerprint, ArchivedFile] = {}
-        self._similar: dict[tuple[int, int], ArchivedFile] = {}
-        if snapshots:
-            base = max(reversed(snapshots), key=lambda old: (old.id in ancestors, old.cluster_id == cluster_id))
-            self._load(repository, base, base.id in ancestors and base.last_loss == last_loss)
-
-    def _load(self, repository: Repository, base: BackupSnapshot, is_same_history: bool) -> None:
-        listing = ObjectListing(repository)
-        self.root_objects = base.root_objects
-        self.archived_count = listing.archived_count
-        for index_file in base.indexes:
-            try:
-                index = repository.index([index_file])
-            except CorruptData as error:
-                logger.warning("a group of snapshot %s cannot be reused: %s", base.id, error)
-                repository.mark_corrupt(index_file.parts)
-                continue
-            self._similar.update(((file.size, file.crc32c), file) for file in index.files())
-            self.without_overwrites.update(index.without_overwrites)
-            for shard in index.shards if is_same_history else ():
-                if all(map(listing.is_usable, shard.files.values())):
-                    self._shards[_fingerprint(shard)] = shard
-                    self._files.update(
-                        (file_fingerprint(shard.id, info), shard.files[info.path]) for info in shard.infos()
-                    )
-
-    def reusable_shards(
-        self, pinned: Iterable[ArchivedShard], without_overwrites: Collection[ShardId]
-    ) -> dict[ShardId, ArchivedShard]:
-        """Return the stored shards that can stand for pinned ones, whatever their files are. Blocks.
-
-        `pinned` are the shards of all groups, because those of one stored file may have moved apart.
-        """
-        reusable = {}
-        for shard in pinned:
-            if (stored := self._shards.get(_fingerprint(shard))) is None:
-                continue
-            if _pending_work(stored, self.without_overwrites) <= _pending_work(shard, without_overwrites):
-                reusable[shard.id] = stored
-        return _without_dead_parts(reusable)
-
-    def same_file(self, shard: ArchivedShard, info: FileInfo) -> ArchivedFile | None:
-        """Return the stored file that has the same writes of a shard in the same encoding."""
-        return self._files.get(file_fingerprint(shard.id, info))
-
-    def candidates(self, file: ArchivedFile) -> tuple[str, ...]:
-        """Return the objects of a file that is probably equal. Their SHA-256 decides."""
-        similar = self._similar.get((file.size, file.crc32c))
-        return () if similar is None else similar.parts
+UserT = TypeVar("UserT", bound=Hashable)
 
 
-def _pending_work(shard: ArchivedShard, without_overwrites: Collection[ShardId]) -> tuple[PendingErasures, bool]:
-    """Return what remains to be erased from a shard's files, and whether it has outgrown shared files that it uses."""
-    state = shard.state()
-    infos = state.files.values()
-    is_outgrown = sum(info.bytes for info in infos if info.is_shared) > TIER_BYTES
-    return PendingErasures.of(state, may_overwrite=shard.id not in without_overwrites), is_outgrown
+class ShardCopy(msgspec.Struct, frozen=True, array_like=True):
+    """A pinned or stored shard, with what a backup needs of its manifest, so that it is parsed only once."""
 
+    shard: ArchivedShard
+    shared_bytes: dict[str, int]  # of its parts of shared files, by path
+    is_without_overwrites: bool
 
-def _without_dead_parts(shards: Mapping[ShardId, ArchivedShard]) -> dict[ShardId, ArchivedShard]:
-    """Return the shards that use only shared files whose parts all belong to shards of the result.
-
-    Any other part may hold values that have been deleted since.
-    """
-    users: dict[tuple[str, ArchivedFile], list[ShardId]] = {}
-    used_bytes = Counter[tuple[str, ArchivedFile]]()
-    for shard_id, shard in shards.items():
-        for info in shard.infos():
+    @classmethod
+    def of(cls, shard: ArchivedShard, state: ManifestState, is_without_overwrites: bool) -> ShardCopy:
+        shared_bytes: dict[str, int] = {}
+        for info in state.files.values():
             if info.is_shared:
-                key = info.path, shard.files[info.path]
-                users.setdefault(key, []).append(shard_id)
-                used_bytes[key] += info.bytes
+                shared_bytes[info.path] = shared_bytes.get(info.path, 0) + info.bytes
+        return cls(shard, shared_bytes, is_without_overwrites)
 
-    kept = dict(shards)
-    incomplete = [(path, file) for (path, file), size in used_bytes.items() if size != file.size]
-    while incomplete:
-        for shard_id in users.pop(incomplete.pop(), ()):
-            if shard_id in kept:
-                incomplete += kept.pop(shard_id).files.items()
-    return kept
+    def pending_work(self, state: ManifestState) -> tuple[PendingErasures, bool]:
+        """Return what remains to be erased from the files, and whether the shard has outgrown shared files."""
+        is_outgrown = sum(self.shared_bytes.values()) > TIER_BYTES
+        return PendingErasures.of(state, may_overwrite=not self.is_without_overwrites), is_outgrown
 
 
-def _fingerprint(shard: ArchivedShard) -> ShardFingerprint:
-    return fingerprint_of(shard.id, shard.directory, shard.state())
+class ShardMatch(msgspec.Struct, frozen=True, array_like=True):
+    """A pinned shard, and what the base snapshot has of it.
+
+    `substitute` is a stored shard with other files that can stand for it, unless those have dead parts.
+    `same_files` are the stored files that have the same writes in the same encoding, by the pinned file's path.
+    """
+
+    pinned: ShardCopy
+    substitute: ShardCopy | None = None
+    same_files: dict[str, ArchivedFile] = {}
+
+    def uses(self) -> Iterator[SharedUse]:
+        """Yield the uses of the base snapshot's shared files, if the shard is taken from it."""
+        if self.substitute is not None:
+            yield from SharedUse.of(self.substitute.shard, self.substitute.shared_bytes, is_replaceable=True)
+        else:
+            stored = msgspec.structs.replace(self.pinned.shard, files=self.same_files)
+            shared_bytes = {path: size for path, size in self.pinned.shared_bytes.items() if path in self.same_files}
+            yield from SharedUse.of(stored, shared_bytes, is_replaceable=False)
+
+
+class StoredShards:
+    """The shards of some stored sections. The methods block."""
+
+    def __init__(self, sections: Iterable[IndexObject], listing: ObjectListing) -> None:
+        self._listing = listing
+        self._shards: dict[ShardId, ArchivedShard] = {}
+        self._without_overwrites: set[ShardId] = set()
+        for section in sections:
+            self._shards.update((shard.id, shard) for shard in section.decoded_shards())
+            self._without_overwrites.update(section.without_overwrites)
+
+    def match(self, shard: ArchivedShard, without_overwrites: Container[ShardId]) -> ShardMatch:
+        """Compare a pinned shard with the stored one. `without_overwrites` are pinned shards."""
+        shard_id = shard.id
+        state = shard.state()
+        pinned = ShardCopy.of(shard, state, shard_id in without_overwrites)
+        if (old := self._shards.get(shard_id)) is None:
+            return ShardMatch(pinned)
+
+        usable = {path: file for path, file in old.files.items() if self._listing.is_usable(file)}
+        was_without_overwrites = shard_id in self._without_overwrites
+        if (old.directory, old.manifest) == (shard.directory, shard.manifest):
+            is_without_overwrites = pinned.is_without_overwrites or was_without_overwrites
+            return ShardMatch(ShardCopy(shard, pinned.shared_bytes, is_without_overwrites), None, usable)
+
+        old_state = old.state()
+        stored = ShardCopy.of(old, old_state, was_without_overwrites)
+        old_files = {file_fingerprint(shard_id, info): usable.get(info.path) for info in old_state.files.values()}
+        same_files = {
+            info.path: file
+            for info in state.files.values()
+            if (file := old_files.get(file_fingerprint(shard_id, info)))
+        }
+        can_stand_in = (
+            len(usable) == len(old.files)
+            and fingerprint_of(shard_id, old.directory, old_state) == fingerprint_of(shard_id, shard.directory, state)
+            and stored.pending_work(old_state) <= pinned.pending_work(state)
+        )
+        return ShardMatch(pinned, stored if can_stand_in else None, same_files)
+
+
+class DeadParts(Generic[UserT]):
+    """Finds the users of stored shared files that have a part which no shard of the new snapshot refers to.
+
+    Such a part may hold values that have been deleted since. A user is a shard, or a section that has not been read.
+    """
+
+    def __init__(self) -> None:
+        self._unused_bytes: dict[int, int] = {}  # by file
+        self._users: dict[int, list[UserT]] = {}  # by file; only those that can do without it
+        self._files: dict[UserT, list[int]] = {}
+
+    def add(self, user: UserT, uses: Iterable[tuple[int, int, int, bool]]) -> None:
+        """Record the `SharedUse`s of a user."""
+        for key, file_bytes, used_bytes, is_replaceable in uses:
+            self._unused_bytes[key] = self._unused_bytes.get(key, file_bytes) - used_bytes
+            if is_replaceable:
+                self._users.setdefault(key, []).append(user)
+                self._files.setdefault(user, []).append(key)
+
+    def take_users_to_replace(self) -> list[UserT]:
+        """Return the users of files with dead parts. Replacing one leaves dead parts in its other files too."""
+        replaced = []
+        incomplete = [key for key, unused_bytes in self._unused_bytes.items() if unused_bytes]
+        while incomplete:
+            for user in self._users.pop(incomplete.pop(), ()):
+                if user in self._files:
+                    replaced.append(user)
+                    incomplete += self._files.pop(user)
+        return replaced

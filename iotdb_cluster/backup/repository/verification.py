@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Collection
 
+from iotdb_cluster.backup.archive import ArchivedFile
 from iotdb_cluster.backup.damage import describe_missing, find_missing
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.repository.layout import CORRUPT, BackupSnapshot, ObjectSet, Repository
@@ -24,6 +26,8 @@ class RepositoryVerification:
         self._repository = repository
         self._job = job
         self._checked = ObjectSet()
+        self._intact: set[ArchivedFile] = set()  # parts of indexes, including all that they refer to
+        self._index_objects: dict[str, None] = {}  # those below the roots
         self._problems: dict[str, str] = {}  # by object
         self._missing: dict[str, MissingItem] = {}  # by text, each with the snapshots that lack it
         self._objects = self._bytes = 0
@@ -84,32 +88,47 @@ class RepositoryVerification:
         for snapshot in snapshots:
             if self._problems.keys().isdisjoint(snapshot.root_objects):
                 self._repository.renew_spares(snapshot)
+        for name in self._index_objects:
+            if name not in self._problems:
+                self._repository.renew_spare(name)
         for name in list(self._repository.store.names(CORRUPT)):
             if name in self._checked and name not in self._problems:
                 self._repository.store.delete(CORRUPT, name)
 
     async def _is_intact(self, snapshot: BackupSnapshot) -> bool:
         is_intact = await self._check_all(snapshot.root_objects, f"verifying {snapshot.id}")
-        for number, index_file in enumerate(snapshot.indexes, 1):
-            try:
-                index = await blocking(self._repository.world, self._repository.for_salvage().index, [index_file])
-            except CorruptData as error:  # its spare is damaged too
-                self._problems.setdefault(index_file.parts[0], str(error))
-                is_intact = False
-                continue
-            parts = (name for file in await blocking(self._repository.world, index.files) for name in file.parts)
+        for number, root in enumerate(snapshot.indexes, 1):
+            names, index_files = await blocking(self._repository.world, self._objects_below, root)
             phase = f"verifying {snapshot.id}, group {number} of {len(snapshot.indexes)}"
-            is_intact &= await self._check_all(list(parts), phase)
+            if await self._check_all(names, phase):
+                self._intact.update(index_files)
+            else:
+                is_intact = False
         return is_intact
 
-    async def _check_all(self, names: list[str], phase: str) -> bool:
+    def _objects_below(self, root: ArchivedFile) -> tuple[Collection[str], list[ArchivedFile]]:
+        """Return the objects of a group that are not known to be intact, and the parts of its index among them."""
+        names: dict[str, None] = {}
+        index_files = []
+
+        def record_loss(file: ArchivedFile, error: CorruptData) -> None:  # its spare is damaged too
+            self._problems.setdefault(file.parts[0], str(error))
+            names.update(dict.fromkeys(file.parts))
+
+        for file, content in self._repository.for_salvage().walk_index([root], record_loss, self._intact):
+            index_files.append(file)
+            names.update((name, None) for each in (file, *content.data_files()) for name in each.parts)
+            self._index_objects.update((name, None) for child in content.children for name in child.parts)
+        return names, index_files
+
+    async def _check_all(self, names: Collection[str], phase: str) -> bool:
         """Read the objects that have not been read yet. Return whether all of `names` are intact."""
         world = self._repository.world
-        unchecked = await blocking(world, lambda: sorted({name for name in names if name not in self._checked}))
+        unchecked = await blocking(world, lambda: [name for name in dict.fromkeys(names) if name not in self._checked])
         self._job.begin_phase(phase, len(unchecked), "objects")
         await for_each(unchecked, self._check)
         await blocking(world, self._checked.update, unchecked)
-        return self._problems.keys().isdisjoint(names)
+        return await blocking(world, lambda: not any(name in names for name in self._problems))
 
     async def _check(self, name: str) -> None:
         try:

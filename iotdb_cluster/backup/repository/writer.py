@@ -2,36 +2,32 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections import ChainMap, deque
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import closing, nullcontext
 from datetime import UTC, datetime
+from functools import partial
 
-import msgspec
-from crc32c import crc32c
-from msgspec import structs
-
-from iotdb_cluster.backup.archive import (
-    ArchivedFile,
-    ArchivedShard,
-    ArchiveIndex,
-    index_group,
-    index_shard,
-    manifest_paths,
-)
-from iotdb_cluster.backup.capture import BARRIER_MS, Capture, PinnedCopy, kept_pinned, read_piece
+from iotdb_cluster.backup.archive import ArchivedFile, ArchiveIndex, index_group, is_shared_path
+from iotdb_cluster.backup.capture import BARRIER_MS, Capture, PinnedCopy, kept_pinned
 from iotdb_cluster.backup.jobs import Job
+from iotdb_cluster.backup.pinned_group import PinnedGroup, open_groups
+from iotdb_cluster.backup.repository.base_snapshot import BaseSnapshot
+from iotdb_cluster.backup.repository.comparison import Comparison, SectionPlan
+from iotdb_cluster.backup.repository.index import Inventory, SectionEntry
+from iotdb_cluster.backup.repository.index_writer import IndexWriter
 from iotdb_cluster.backup.repository.layout import PENDING, SNAPSHOTS, SPARES, BackupSnapshot, Repository
 from iotdb_cluster.backup.repository.locks import check_lock
-from iotdb_cluster.backup.repository.reuse import BaseSnapshot
+from iotdb_cluster.backup.repository.reuse import ShardMatch
 from iotdb_cluster.backup.repository.stores import is_shared
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext, SpaceClaim
+from iotdb_cluster.cluster.slot_moves.file_copy import ListedFile
 from iotdb_cluster.cluster.transport.messages import BACKUP_STORE, StoreObject
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.backups import CompletedBackup
-from iotdb_cluster.storage import ShardId
 
 # For one object, including the wait for its turn on a slow uplink. A node that hangs loses its connection much sooner.
 STORE_MS = 6 * HOUR_MS
@@ -46,47 +42,64 @@ def _last_loss(state: MetaState) -> int:
     return state.losses[-1].meta_index if state.losses else 0
 
 
-def _pinned_index(capture: Capture, copy: PinnedCopy, manifests: Mapping[str, bytes]) -> ArchiveIndex:
-    """Return the schemas and shards of a pinned group, without those of dropped databases."""
-    files = copy.files()
-    shards = [index_shard(files, path, manifest) for path, manifest in manifests.items()]
-    return index_group(files, shards).only(database.id for database in capture.meta.databases(hidden=True))
-
-
 class _GroupUpload:
-    """The index of one pinned group, and its files that the base snapshot lacks."""
+    """The files of one pinned group that the base snapshot lacks. The constructor and the methods block.
+
+    Schemas and shared files are `common`, and are stored first. Each other file is stored with its section.
+    """
 
     def __init__(
-        self, copy: PinnedCopy, pinned: ArchiveIndex, base: BaseSnapshot, reusable: Mapping[ShardId, ArchivedShard]
+        self, group: PinnedGroup, plans: Iterable[SectionPlan], database_ids: Collection[int], index: IndexWriter
     ) -> None:
-        self.copy = copy
-        self.stored: dict[ArchivedFile, ArchivedFile] = {}  # by pinned file
-        self._without_overwrites = [
-            shard.id
-            for shard in pinned.shards
-            if shard.id in (base.without_overwrites if shard.id in reusable else copy.listing.without_overwrites)
-        ]
-        self._unchanged, self._changed = [], ArchiveIndex(pinned.schemas, [])
-        for shard in pinned.shards:
-            if same_shard := reusable.get(shard.id):
-                self._unchanged.append(same_shard)
+        self.group = group
+        self.index = index
+        self.unchanged: list[SectionEntry] = []
+        self.compared: deque[SectionPlan] = deque()  # first those with missing files, before the copy counts as idle
+        self.stored: dict[str, ArchivedFile] = {}  # the common files, by path
+        self._schemas = index_group(group.checkpoint, ()).only(database_ids).schemas
+        common = {file.parts[0]: group.listed(0, file) for file in self._schemas.values()}
+        self.sizes: list[int] = []  # of all missing files
+        self.checksums: list[int] = []
+        for plan in plans:
+            if plan.unchanged:
+                self.unchanged.append(plan.unchanged)
                 continue
-            self._changed.shards.append(shard)
-            for info in shard.infos():
-                if same_file := base.same_file(shard, info):
-                    self.stored[shard.files[info.path]] = same_file
-        self.missing = [file for file in self._changed.files() if file not in self.stored]
+            matches = plan.matches()
+            if own_files := self.own_files(plan, matches):
+                self._count(own_files)
+                self.compared.appendleft(plan)
+            else:
+                self.compared.append(plan)
+            for match in matches:
+                for path in filter(is_shared_path, () if match.substitute else match.pinned.shard.files):
+                    if path in match.same_files:
+                        self.stored[path] = match.same_files[path]
+                    elif path not in common:
+                        common[path] = group.listed(plan.index, match.pinned.shard.files[path])
+        self.common = [file for path, file in common.items() if path not in self.stored]
+        self._count(self.common)
 
-    def index(self) -> ArchiveIndex:
-        """Return the group's index, once all missing files are stored."""
-        changed = [
-            structs.replace(shard, files={path: self.stored[file] for path, file in shard.files.items()})
-            for shard in self._changed.shards
+    def _count(self, files: Sequence[ListedFile]) -> None:
+        self.sizes += (file.size for file in files)
+        self.checksums += (file.crc32c for file in files)
+
+    def own_files(self, plan: SectionPlan, matches: Iterable[ShardMatch]) -> list[ListedFile]:
+        """Return the missing files of a section that are not common."""
+        return [
+            self.group.listed(plan.index, file)
+            for match in matches
+            if match.substitute is None
+            for path, file in match.pinned.shard.files.items()
+            if path not in match.same_files and not is_shared_path(path)
         ]
-        schemas = {database_id: self.stored[file] for database_id, file in self._changed.schemas.items()}
-        shards = sorted([*self._unchanged, *changed], key=lambda shard: shard.id)
-        listing = self.copy.listing
-        return ArchiveIndex(schemas, shards, list(listing.corrections), listing.shard_maps, self._without_overwrites)
+
+    def finish(self) -> ArchivedFile:
+        """Complete the group's index, once all sections are stored, and return its root."""
+        for entry in self.unchanged:
+            self.index.keep_section(entry)
+        listing = self.group.copy.listing
+        schemas = {database_id: self.stored[file.parts[0]] for database_id, file in self._schemas.items()}
+        return self.index.finish(ArchiveIndex(schemas, [], list(listing.corrections), listing.shard_maps))
 
 
 class SnapshotWriter:
@@ -112,21 +125,22 @@ class SnapshotWriter:
 
     @property
     def archived_count(self) -> int:
-        return self._base.archived_count
+        return self._base.listing.archived_count
 
     async def write(self, capture: Capture) -> CompletedBackup:
         world, repository, base = self._node.world, self._repository, self._base
         cluster_id, last_loss = cluster_id_of(self._node.meta.state), _last_loss(self._node.meta.state)
         if last_loss != base.last_loss:
             raise CallerError(Status.QUERY_PROCESS_ERROR, "data loss was accepted during the backup: start it again")
-        self._job.begin_phase("comparing with the repository", len(capture.copies), "groups")
         self._generation = await blocking(world, repository.generation)
-        uploads = await self._plan(capture)
-        self._job.begin_phase("copying", sum(file.size for upload in uploads for file in upload.missing), "bytes")
-        # An upload to S3 may be slow, but ends. A mount that hangs must not keep the files pinned forever.
+        is_divided = all(copy.listing.sections is not None for copy in capture.copies)
+        # A request to S3 may be slow, but ends. A mount that hangs must not keep the files pinned forever.
         async with kept_pinned(self._node, capture.copies) if is_shared(repository.location) else nullcontext():
+            uploads = await self._plan(capture, is_divided=is_divided)
             await self._store_missing(uploads)
         (meta, *indexes), total = await blocking(world, self._store_metadata, capture, uploads)
+        if is_divided:
+            await blocking(world, repository.allow_divided_indexes)
         name = (
             f"{datetime.fromtimestamp(capture.taken_ms // 1000, UTC):%Y%m%dT%H%M%SZ}-{world.random.getrandbits(32):08x}"
         )
@@ -137,77 +151,81 @@ class SnapshotWriter:
         await blocking(world, self._commit, snapshot)
         return CompletedBackup(capture.taken_ms, name, repository.location, total, self._added_bytes)
 
-    async def _plan(self, capture: Capture) -> list[_GroupUpload]:
-        """Compare the pinned groups with the base snapshot."""
+    async def _plan(self, capture: Capture, *, is_divided: bool) -> list[_GroupUpload]:
+        """Compare the pinned groups with the base snapshot, leaving out dropped databases."""
         world = self._node.world
-        groups: list[tuple[PinnedCopy, ArchiveIndex]] = []
+        database_ids = {database.id for database in capture.meta.databases(hidden=True)}
+        groups = await open_groups(self._node, capture.copies)
+        plans = await Comparison(world, self._base, self._job).run(groups, database_ids, may_skip=is_divided)
 
-        async def read_index(copy: PinnedCopy) -> None:
-            groups.append((copy, await blocking(world, _pinned_index, capture, copy, await self._manifests(copy))))
-            self._job.done += 1
+        def plan_upload(group: PinnedGroup) -> _GroupUpload:
+            index = IndexWriter(self._repository, self._base, self._generation, is_divided=is_divided)
+            return _GroupUpload(group, (plan for plan in plans if plan.group is group), database_ids, index)
 
-        def compare() -> list[_GroupUpload]:
-            shards = [shard for _, index in groups for shard in index.shards]
-            without_overwrites = {shard_id for copy, _ in groups for shard_id in copy.listing.without_overwrites}
-            reusable = self._base.reusable_shards(shards, without_overwrites)
-            return [_GroupUpload(copy, index, self._base, reusable) for copy, index in groups]
-
-        await for_each(capture.copies, read_index)
-        return await blocking(world, compare)
-
-    async def _manifests(self, copy: PinnedCopy) -> dict[str, bytes]:
-        files, manifests = await blocking(self._node.world, copy.files), {}
-
-        async def fetch(path: str) -> None:
-            manifests[path] = b"".join(
-                [await read_piece(self._node, copy.node, piece) for piece in copy.pieces(files[path])]
-            )
-            copy.check(files[path], crc32c(manifests[path]))
-
-        await for_each(manifest_paths(files), fetch)
-        return manifests
+        return [await blocking(world, plan_upload, group) for group in groups]
 
     async def _store_missing(self, uploads: list[_GroupUpload]) -> None:
         """Store the files that the repository lacks. Raises NoRoom if they would use this node's disk reserve."""
+        world = self._node.world
         location = self._repository.location
+        total = await blocking(world, lambda: sum(sum(upload.sizes) for upload in uploads))
+        self._job.begin_phase("copying", total, "bytes")
 
         async def copy_group(upload: _GroupUpload) -> None:
-            await for_each(upload.missing, lambda file: self._store(claim, upload, file))
+            await for_each(upload.common, partial(self._store, claim, upload.group.copy, upload.stored))
+            await for_each(upload.compared, partial(self._store_section, claim, upload))
 
         with closing(self._node.copy_space.claim(location)) as claim:
             if not is_shared(location):
-                sizes = (file.size for upload in uploads for file in upload.missing if not self._base.candidates(file))
-                await blocking(self._node.world, claim.require, sizes)
+                files = (file for upload in uploads for file in zip(upload.sizes, upload.checksums, strict=True))
+                await blocking(
+                    world, claim.require, (size for size, crc in files if not self._base.has_candidates(size, crc))
+                )
             await for_each(uploads, copy_group, len(uploads))
 
-    async def _store(self, claim: SpaceClaim, upload: _GroupUpload, file: ArchivedFile) -> None:
-        candidates = self._base.candidates(file)
-        node, source, location = self._node, upload.copy.node, self._repository.location
-        uploader = source if is_shared(location) else node.id
+    async def _store_section(self, claim: SpaceClaim, upload: _GroupUpload, plan: SectionPlan) -> None:
+        world = self._node.world
+        matches = await blocking(world, plan.matches)
+        stored: dict[str, ArchivedFile] = {}
+        await for_each(upload.own_files(plan, matches), partial(self._store, claim, upload.group.copy, stored))
+        await blocking(world, upload.index.add_section, plan, matches, ChainMap(stored, upload.stored))
+
+    async def _store(
+        self, claim: SpaceClaim, copy: PinnedCopy, stored: dict[str, ArchivedFile], file: ListedFile
+    ) -> None:
+        """Store a pinned file, and add it to `stored`."""
+        node, location = self._node, self._repository.location
+        candidates: tuple[str, ...] = ()
+        if self._base.has_candidates(file.size, file.crc32c):
+            candidates = await blocking(node.world, self._base.candidates, file.size, file.crc32c)
+        uploader = copy.node if is_shared(location) else node.id
         names, crc = [], 0
-        for number, piece in enumerate(upload.copy.pieces(file)):
+        for number, piece in enumerate(copy.pieces(file)):
             request = StoreObject(
-                location, self._lock, self._generation, source, piece, crc, candidates[number : number + 1]
+                location, self._lock, self._generation, copy.node, piece, crc, candidates[number : number + 1]
             )
             if not candidates:  # otherwise the repository has this content already
                 await blocking(node.world, claim.check, piece.length)
-            stored = await node.send(uploader, BACKUP_STORE, request, STORE_MS)
-            claim.consume(stored.added_bytes)
-            names.append(stored.name)
-            crc = stored.crc32c
-            self._added_bytes += stored.added_bytes
+            response = await node.send(uploader, BACKUP_STORE, request, STORE_MS)
+            claim.consume(response.added_bytes)
+            names.append(response.name)
+            crc = response.crc32c
+            self._added_bytes += response.added_bytes
             self._job.done += piece.length
-        upload.copy.check(file, crc)
-        upload.stored[file] = structs.replace(file, parts=tuple(names))
+        copy.check(file, crc)
+        stored[file.name] = ArchivedFile(file.size, file.crc32c, tuple(names))
 
     def _store_metadata(self, capture: Capture, uploads: list[_GroupUpload]) -> tuple[list[ArchivedFile], int]:
-        """Store the meta state and the indexes. Return their files, and the size of the whole snapshot."""
-        indexes, files = [upload.index() for upload in uploads], []
-        for data in (capture.meta.dump(for_backup=True), *map(msgspec.msgpack.encode, indexes)):
-            file, added_bytes = self._repository.put_compressed(data, self._generation, self._base.root_objects)
-            files.append(file)
-            self._added_bytes += added_bytes
-        return files, sum(file.size for file in set(files).union(*(index.files() for index in indexes)))
+        """Store the meta state and the roots of the indexes. Return their files, and the size of the whole snapshot."""
+        if any(entry.file in self._base.unreadable for upload in uploads for entry in upload.unchanged):
+            text = "a part of the previous snapshot's index is corrupt: run the backup again, which replaces it"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+        dump = capture.meta.dump(for_backup=True)
+        meta, added_bytes = self._repository.put_compressed(dump, self._generation, self._base.top_objects)
+        roots = [upload.finish() for upload in uploads]
+        self._added_bytes += added_bytes + sum(sum(upload.index.added_sizes) for upload in uploads)
+        inventory = Inventory(b"".join(encoded for upload in uploads for encoded in upload.index.inventories))
+        return [meta, *roots], meta.size + inventory.distinct_bytes()
 
     def _commit(self, snapshot: BackupSnapshot) -> None:
         """Publish the snapshot. A prune that removes the lock after the check finds the pending record. (R)"""

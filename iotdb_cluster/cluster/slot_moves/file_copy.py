@@ -77,18 +77,12 @@ def listed_files(listing: FileListing) -> list[ListedFile]:
 
 @dataclass(slots=True)
 class _OpenCopy:
-    """A set of pinned files that another node is fetching, by shard index and name. See `CopyServer.share`."""
+    """A set of pinned files that another node is fetching. See `CopyServer.share_unlisted`."""
 
-    files: dict[tuple[int, str], CopiedFile]
+    find_file: Callable[[int, str], CopiedFile | None]
     release: Callable[[], None]
     idle_ms_max: float
     used_ms: float
-
-    def file(self, piece: FileRangeRequest) -> CopiedFile:
-        file = self.files.get((piece.directory_index, piece.file))
-        if file is None:
-            raise CallerError(Status.ILLEGAL_PARAMETER, f"the copy has no file {piece.file!r}")
-        return file
 
 
 class CopyServer:
@@ -116,12 +110,23 @@ class CopyServer:
         The files are released when that node ends the copy, or has fetched nothing for `idle_ms_max`. If it reports a
         file that did not match the listing, or a file cannot be read, `verify_source` checks it.
         """
-        copy_id, self._next_id = self._next_id, self._next_id + 1
         by_name = {(shard_index, file.path): file for shard_index, file in files}
-        self._copies[copy_id] = _OpenCopy(by_name, release, idle_ms_max, self._world.clock.monotonic_ms())
+        copy_id = self.share_unlisted(lambda shard_index, name: by_name.get((shard_index, name)), release, idle_ms_max)
         return FileListing(
             copy=copy_id, files=[(shard_index, file.path, file.size, file.crc32c) for shard_index, file in files]
         )
+
+    def share_unlisted(
+        self, find_file: Callable[[int, str], CopiedFile | None], release: Callable[[], None], idle_ms_max: float
+    ) -> int:
+        """Offer pinned files like `share`, and return the copy's id. `find_file(index, name)` runs on a worker."""
+        copy_id, self._next_id = self._next_id, self._next_id + 1
+        self._copies[copy_id] = _OpenCopy(find_file, release, idle_ms_max, self._world.clock.monotonic_ms())
+        return copy_id
+
+    def renew(self, copy_id: int) -> None:
+        """Record that a copy is in use. Raises CallerError if it has been released."""
+        self._find(copy_id)
 
     def share_shards(self, shards: Sequence[tuple[ShardId, PinnedShard]]) -> FileListing:
         """Offer pinned shards to another node. Return the listing, which has their manifests as buffers."""
@@ -143,7 +148,7 @@ class CopyServer:
         now = self._world.clock.monotonic_ms()
         for copy_id, open_copy in list(self._copies.items()):
             if now - open_copy.used_ms > open_copy.idle_ms_max:
-                logger.info("copy %d of %d files was abandoned and has been released", copy_id, len(open_copy.files))
+                logger.info("copy %d was abandoned and has been released", copy_id)
                 self._release(copy_id)
 
     def _find(self, copy: int) -> _OpenCopy:
@@ -154,27 +159,34 @@ class CopyServer:
         return open_copy
 
     async def _handle_piece(self, request: FileRangeRequest, _: Deadline) -> bytes:
-        file = self._find(request.copy).file(request)
+        open_copy = self._find(request.copy)
         length = min(request.length, SNAPSHOT_PIECE_BYTES)
         if not request.urgent:
             await self._bandwidth.sending.wait(max(length, COPY_FILE_BYTES_MIN), self._bandwidth.bytes_per_s)
         self._find(request.copy)  # the copy may have been released in the meantime
         try:
-            return await self._world.workers.run(self._read, file, request.offset, length)
+            return await self._world.workers.run(self._read, open_copy, request, length)
         except SuspectSource as error:
             await verify_source(self._node, error.path)
             raise CallerError(error.code, f"node {self._node.id}: {error.message}") from None
 
-    def _read(self, file: CopiedFile, offset: int, length: int) -> bytes:
-        return pack(None, [read_source(self._world.files, file, offset, length)])
+    def _read(self, open_copy: _OpenCopy, request: FileRangeRequest, length: int) -> bytes:
+        if (file := open_copy.find_file(request.directory_index, request.file)) is None:
+            raise CallerError(Status.ILLEGAL_PARAMETER, f"the copy has no file {request.file!r}")
+        return pack(None, [read_source(self._world.files, file, request.offset, length)])
 
     async def _handle_end(self, request: EndOfCopy, _: Deadline) -> None:
         open_copy = self._find(request.copy)
-        self._release(request.copy)
-        if request.corrupt:
-            shard_index, name = request.corrupt
-            if file := open_copy.files.get((int(shard_index), str(name))):
-                await verify_source(self._node, file.source)
+        del self._copies[request.copy]
+        file = None
+        try:
+            if request.corrupt:
+                shard_index, name = request.corrupt
+                file = await self._world.workers.run(open_copy.find_file, int(shard_index), str(name), pool=Pool.SHORT)
+        finally:
+            open_copy.release()
+        if file is not None:
+            await verify_source(self._node, file.source)
 
     def _release(self, copy_id: int) -> None:
         self._copies.pop(copy_id).release()

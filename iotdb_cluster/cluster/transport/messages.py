@@ -319,6 +319,28 @@ class MoveProgress(msgspec.Struct, rename={"source": "giver", "target": "receive
     since_ms: float = 0.0  # by the clock of the node that drives the move
 
 
+class ListedSection(PeerMessage, frozen=True, array_like=True):
+    """The key and digest of a section of a pinned group. Its index is its position in the list, counted from 1."""
+
+    database_id: int
+    number: int
+    digest: bytes
+
+
+class SectionRequest(PeerMessage, frozen=True):
+    """A request about one section of the group that is pinned as `copy`."""
+
+    copy: int
+    index: int
+
+
+class SectionsRequest(PeerMessage, frozen=True):
+    """A request about several sections of the group that is pinned as `copy`."""
+
+    copy: int
+    indexes: Sequence[int]
+
+
 class BackedUpGroup(FileListing, frozen=True, kw_only=True, omit_defaults=True):
     """The files of a group's backup, as of log position (index, term), and its corrections that were half done."""
 
@@ -327,6 +349,7 @@ class BackedUpGroup(FileListing, frozen=True, kw_only=True, omit_defaults=True):
     corrections: tuple[PartialCorrection, ...] = ()
     shard_maps: dict[int, ShardMap] = msgspec.field(default_factory=dict)  # by database with buckets; since level 9
     without_overwrites: tuple[ShardId, ...] = ()  # shards whose overlapping files have no point twice; since level 10
+    sections: list[ListedSection] | None = None  # if requested; `files` then has only those of the checkpoint
 
 
 class OpenBackup(PeerMessage, frozen=True, omit_defaults=True):
@@ -334,6 +357,7 @@ class OpenBackup(PeerMessage, frozen=True, omit_defaults=True):
 
     group: int
     coordinator: int = 0
+    in_sections: bool = False  # since level 11
 
 
 class StoreObject(PeerMessage, frozen=True):
@@ -378,6 +402,10 @@ MOVE_FETCH = PeerMethod("move fetch", FetchMove, FetchProgress)
 MOVE_STAGED: PeerMethod[StagedMove, Any] = PeerMethod("move whole", StagedMove, object)  # the checksum, or null
 MOVES = PeerMethod("moves", NoneType, list[MoveProgress])
 BACKUP_OPEN = PeerMethod("backup open", OpenBackup, BackedUpGroup)
+BACKUP_SECTION = PeerMethod("backup section", SectionRequest, memoryview, needs=lambda flags: flags.backup_sections)
+BACKUP_WITHOUT_OVERWRITES = PeerMethod(
+    "backup without overwrites", SectionsRequest, tuple[ShardId, ...], needs=lambda flags: flags.backup_sections
+)
 BACKUP_STORE = PeerMethod("backup store", StoreObject, StoredObject)
 # The response has (shard key, checksum) pairs. A schema has key 0.
 RESTORE_CHECKSUMS = PeerMethod("restore checksums", ChecksumRequest, list[tuple[int, int]], read=True)

@@ -169,6 +169,9 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("move whole", '{"group":4,"index":57,"move":20}', m.StagedMove(4, 20, 57)),
     ("moves", "null", None),
     ("backup open", '{"group":4}', m.OpenBackup(4)),
+    ("backup open", '{"group":4,"coordinator":1,"in_sections":true}', m.OpenBackup(4, 1, in_sections=True)),
+    ("backup section", '{"copy":2,"index":1}', m.SectionRequest(2, 1)),
+    ("backup without overwrites", '{"copy":2,"indexes":[1,3]}', m.SectionsRequest(2, [1, 3])),
     (
         "backup store",
         '{"location":"/r","lock":"l","generation":1,"source":2,"crc32c":7,"candidates":["a"],'
@@ -436,6 +439,13 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '{"copy":2,"files":[],"index":65,"term":7,"without_overwrites":[[3,9]]}',
         m.BackedUpGroup(copy=2, files=[], index=65, term=7, without_overwrites=(ShardId(3, 9),)),
     ),
+    (
+        "backup open",
+        '{"copy":2,"files":[],"index":65,"term":7,"sections":[[3,-1,"YWJj"]]}',
+        m.BackedUpGroup(copy=2, files=[], index=65, term=7, sections=[m.ListedSection(3, -1, b"abc")]),
+    ),
+    ("backup section", b"shards", b"shards"),
+    ("backup without overwrites", "[[3,9]]", (ShardId(3, 9),)),
     ("snapshot offer", '{"have":[0,236],"wanted":true}', m.SnapshotOfferResponse(True, [0, 236])),
     ("snapshot offer", '{"wanted":false}', m.SnapshotOfferResponse(False)),
     (
