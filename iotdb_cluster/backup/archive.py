@@ -94,7 +94,7 @@ class ArchiveIndex(msgspec.Struct, omit_defaults=True):
 class ArchiveDamage:
     """The parts of a backup that are known to be unreadable, each with the reason.
 
-    The index lacks the shards of lost `manifests`, and an unknown set of shards if it has lost `indexes`.
+    The index lacks the shards of lost `manifests`, and everything of the groups with lost `indexes`.
     """
 
     files: dict[ArchivedFile, str] = field(default_factory=dict)

@@ -147,7 +147,19 @@ def test_salvage_without_spares_reports_what_lost_metadata_takes_with_it(source:
                 assert texts(plant.job("verify")) == (
                     ["all databases and tables"] if job["failure"] else texts(job["result"])
                 )
-        assert outcomes == {"nothing can be restored from it, so use another one", "root.t: points, at any time"}
+            for spare in plant.files("spares"):  # the verification has renewed those of the intact objects
+                plant.disk(1).remove(spare)
+        first_week = "from 1970-01-01T00:00:00.000Z to 1970-01-07T23:59:59.999Z"
+        assert outcomes == {
+            "nothing can be restored from it, so use another one",
+            "root.t: points, at any time",
+            "root.t: points from 1968-10-10T00:00:00.000Z to 1969-12-31T23:59:59.999Z",  # the catalogs
+            "root.t: points from 1970-01-01T00:00:00.000Z to 1971-03-24T23:59:59.999Z",
+            "plant.m: rows from 1969-12-25T00:00:00.000Z to 1969-12-31T23:59:59.999Z",  # the sections
+            "plant.m: rows from 1970-01-01T00:00:00.000Z to 1970-01-14T23:59:59.999Z",
+            f"other.n: rows {first_week}",
+            f"root.t: points {first_week}",
+        }
         for name in (b"schema-", b"/manifest", b".chunk", b"units/"):  # the list of files has no checksum
             with damaged(
                 plant, files, "/backup/backup.json", lambda data, old=name: data.replace(old, old[:-1] + b"_", 1)

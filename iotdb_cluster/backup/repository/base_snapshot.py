@@ -64,7 +64,7 @@ class BaseSnapshot:
         for root in map(self._read, base.indexes):
             self._schemas.update(((file.size, file.crc32c), file) for file in root.schemas.values())
             self._divide(root)
-            for file in root.catalogs:
+            for file in root.catalogs.values():
                 entries = self._read(file).sections
                 self.top_objects += file.parts
                 self._catalogs[tuple(entries)] = file

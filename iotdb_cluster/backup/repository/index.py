@@ -132,12 +132,12 @@ class IndexObject(msgspec.Struct, omit_defaults=True):
     corrections: list[PartialCorrection] = []
     shard_maps: dict[int, ShardMap] = {}
     without_overwrites: list[ShardId] = []
-    catalogs: list[ArchivedFile] = []
+    catalogs: dict[int, ArchivedFile] = {}  # by the number of their sections
     sections: list[SectionEntry] = []
 
     @property
     def children(self) -> list[ArchivedFile]:
-        return [*self.catalogs, *(section.file for section in self.sections)]
+        return [*self.catalogs.values(), *(section.file for section in self.sections)]
 
     def decoded_shards(self) -> Iterator[ArchivedShard]:
         for encoded in self.shards:

@@ -76,17 +76,18 @@ class IndexWriter:
             required = {"schemas": root.schemas, "shards": root.shards}
             optional = {name: value for name, value in structs.asdict(root).items() if value}
             file = self._put(required | optional, self._base.top_objects)
-        self.inventories.append(Inventory.encode([file, *root.catalogs, *root.schemas.values()]))
+        self.inventories.append(Inventory.encode([file, *root.catalogs.values(), *root.schemas.values()]))
         return file
 
-    def _put_catalogs(self) -> list[ArchivedFile]:
+    def _put_catalogs(self) -> dict[int, ArchivedFile]:
         by_number: dict[int, list[SectionEntry]] = {}
         for key in sorted(self._entries):
             by_number.setdefault(key.number, []).append(self._entries[key])
-        return [
-            self._base.unchanged_catalog(entries) or self._put(IndexObject(sections=entries), self._base.top_objects)
-            for _, entries in sorted(by_number.items())
-        ]
+        base = self._base
+        return {
+            number: base.unchanged_catalog(entries) or self._put(IndexObject(sections=entries), base.top_objects)
+            for number, entries in sorted(by_number.items())
+        }
 
     def _put(self, content: object, candidates: Sequence[str]) -> ArchivedFile:
         data = msgspec.msgpack.encode(content)

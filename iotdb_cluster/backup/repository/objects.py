@@ -6,7 +6,6 @@ repository keep the paths, so either kind of store may have an object at either 
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Iterable, Iterator
 
 from iotdb_cluster.backup.repository.stores import OBJECTS, ObjectStore
@@ -19,8 +18,8 @@ def _both_paths(name: str, *, is_nested_first: bool) -> tuple[str, str]:
 
 def _name_at(path: str) -> str:
     """Return the name of the object at a path, or "" if neither layout has that path."""
-    name = posixpath.basename(path)
-    return name if path in _both_paths(name, is_nested_first=True) else ""
+    subfolder, slash, name = path.rpartition("/")
+    return name if not slash or subfolder == name[:2] else ""
 
 
 class ObjectFolder:

@@ -11,8 +11,12 @@ from iotdb_cluster.backup.repository.index import SectionEntry
 from iotdb_cluster.backup.repository.layout import BackupSnapshot, ObjectListing, Repository
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.storage import ShardId
+from iotdb_cluster.storage.shards.sections import SECTION_SHARDS
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reader")
 
@@ -70,6 +74,14 @@ def find_snapshot(
     return None
 
 
+def _possible_shards(meta: MetaState, section_number: int) -> list[ShardId]:
+    """Return all shards that the sections with a number can have."""
+    first_key = section_number * SECTION_SHARDS
+    partitions = range(INT64_MIN // meta.partition_interval, INT64_MAX // meta.partition_interval + 1)
+    keys = [key for key in range(first_key, first_key + SECTION_SHARDS) if key_partition(key) in partitions]
+    return [ShardId(database.id, key) for database in meta.databases(hidden=True) for key in keys]
+
+
 class SnapshotArchive:
     """The `Archive` of a snapshot. The constructor blocks."""
 
@@ -82,19 +94,28 @@ class SnapshotArchive:
             self.meta = MetaState.load(repository.get_compressed(snapshot.meta))
         except CorruptData as error:
             raise unreadable_metadata(error, is_salvage=repository.is_salvage) from None
+        self._read_indexes(snapshot.indexes)
+
+    def _read_indexes(self, roots: Sequence[ArchivedFile]) -> None:
+        catalogs: dict[ArchivedFile, int] = {}  # each with the number of its sections
         sections: dict[ArchivedFile, SectionEntry] = {}
 
         def record_loss(file: ArchivedFile, error: CorruptData) -> None:
             if file in sections:
-                repository.mark_corrupt_if_writable(file.parts)  # backups reuse it without reading it
+                self._repository.mark_corrupt_if_writable(file.parts)  # backups reuse it without reading it
                 self.damage.manifests.update(dict.fromkeys(sections[file].shard_ids(), str(error)))
+            elif file in catalogs:
+                self.damage.manifests.update(dict.fromkeys(_possible_shards(self.meta, catalogs[file]), str(error)))
             else:
                 self.damage.indexes.append(str(error))
-                self.damage.may_hide_schemas |= file in snapshot.indexes
+                self.damage.may_hide_schemas = True
 
-        for _, content in repository.walk_index(snapshot.indexes, record_loss):
+        for _, content in self._repository.walk_index(roots, record_loss):
+            catalogs.update((file, number) for number, file in content.catalogs.items())
             sections.update((entry.file, entry) for entry in content.sections)
             self.index.extend(content.content())
+        for shard in self.index.shards if self.damage.manifests else ():
+            self.damage.manifests.pop(shard.id, None)  # it belongs to another group than the lost catalog
 
     async def check(self, files: list[ArchivedFile], job: Job) -> None:
         world = self._repository.world

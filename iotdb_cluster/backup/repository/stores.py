@@ -118,9 +118,19 @@ class DirectoryStore:
                 yield from (f"{name}/{each}" for each in self._files.list(f"{path}/{name}") if each.startswith(name))
 
     def listing(self, folder: str) -> Iterator[tuple[str, int, bool]]:
+        # Every backup lists all objects, so this loop avoids context managers and repeated lookups.
+        prefix = self._path(folder, "")
+        open_read_only = self._files.open_read_only
         for name in self.names(folder):
-            with suppress(FileNotFoundError), closing(self._files.open_read_only(self._path(folder, name))) as file:
-                yield name, file.size(), False
+            try:
+                file = open_read_only(prefix + name)
+            except FileNotFoundError:  # a prune has deleted it
+                continue
+            try:
+                size = file.size()
+            finally:
+                file.close()
+            yield name, size, False
 
     def delete(self, folder: str, name: str) -> None:
         path = self._path(folder, name)
