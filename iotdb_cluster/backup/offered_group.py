@@ -26,7 +26,7 @@ class OfferedGroup:
     """
 
     def __init__(self, copy: GroupCopy, in_sections: bool) -> None:
-        self._sections = list(copy.sections)
+        self._sections = [section for section in copy.sections if len(section)]
         self._decoded = Cache[int, dict[str, CopiedFile]]("backup_sections", entries_max=DECODED_SECTIONS_MAX)
         self._files = {file.path: file for file in copy.checkpoint}
         self.listed_sections: list[ListedSection] | None = None
@@ -61,7 +61,7 @@ class OfferedGroup:
     def without_overwrites(self, indexes: Iterable[int]) -> tuple[ShardId, ...]:
         """Return shards of these sections whose files overlap in time, but have no point twice."""
         shards = (shard for index in indexes for shard in self._section(index).shards())
-        return find_without_overwrites(shard.reader.snapshot for shard in shards)
+        return find_without_overwrites(shard.reader.snapshot for shard in shards if len(shard.state.files) > 1)
 
 
 def _files_of(section: PinnedSection) -> dict[str, CopiedFile]:

@@ -217,6 +217,7 @@ def change_randomly(plant: Years, rng: Random) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
+@patch("iotdb_cluster.storage.maintenance.packing.UNPACKED_SHARDS_MAX", 0)
 def test_chains_of_snapshots_restore_the_model_with_and_without_skipped_sections(seed: int) -> None:
     rng = Random(seed)
     with Years(shared_shards_min=0 if seed % 4 == 3 else 2, seed=seed + 1) as plant:
