@@ -20,7 +20,7 @@ from iotdb_cluster.cluster.transport.messages import (
     SectionsRequest,
 )
 from iotdb_cluster.storage import ShardId
-from iotdb_cluster.storage.shards.sections import SectionKey, section_of
+from iotdb_cluster.storage.sections import SectionKey, section_of
 
 
 class PinnedGroup:

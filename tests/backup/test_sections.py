@@ -23,7 +23,7 @@ from iotdb_cluster.cluster.slot_moves import CopyServer
 from iotdb_cluster.cluster.transport.messages import OpenBackup
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.storage import ShardId
-from iotdb_cluster.storage.shards.sections import SECTION_SHARDS, SectionKey
+from iotdb_cluster.storage.sections import SECTION_SHARDS, SectionKey
 from tests.backup.scenario import REPOSITORY, WEEK_MS, Plant
 from tests.support.simulated_backups import files_below, run_job
 from tests.support.stored_values import stored_doubles

@@ -14,7 +14,7 @@ from iotdb_cluster.backup.repository.layout import SPARES, BackupSnapshot, Objec
 from iotdb_cluster.backup.workers import TRANSFERS_MAX
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.storage.shards.sections import SectionKey, section_of
+from iotdb_cluster.storage.sections import SectionKey, section_of
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reuse")
 

@@ -16,7 +16,7 @@ from iotdb_cluster.backup.repository.reuse import DeadParts, ShardMatch, StoredS
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.storage import ShardId
-from iotdb_cluster.storage.shards.sections import SectionKey
+from iotdb_cluster.storage.sections import SectionKey
 
 
 @dataclass(eq=False, slots=True)

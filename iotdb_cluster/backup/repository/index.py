@@ -21,7 +21,7 @@ from iotdb_cluster.backup.archive import ArchivedFile, ArchivedShard, ArchiveInd
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.storage import ShardId
-from iotdb_cluster.storage.shards.sections import SectionKey
+from iotdb_cluster.storage.sections import SectionKey
 
 _OBJECT_ROW = np.dtype([("key", "<u8"), ("size", "<i8"), ("crc32c", "<u4")])
 _CONTINUED = -1  # the size in the rows of a file's further objects

@@ -14,7 +14,7 @@ from iotdb_cluster.backup.repository.comparison import SectionPlan
 from iotdb_cluster.backup.repository.index import IndexObject, Inventory, SectionEntry, SharedUse, encode_shards
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.reuse import ShardMatch
-from iotdb_cluster.storage.shards.sections import SectionKey
+from iotdb_cluster.storage.sections import SectionKey
 
 
 class IndexWriter:

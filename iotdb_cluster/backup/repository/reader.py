@@ -16,7 +16,7 @@ from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import ShardId
-from iotdb_cluster.storage.shards.sections import SECTION_SHARDS
+from iotdb_cluster.storage.sections import SECTION_SHARDS
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reader")
 
