@@ -28,8 +28,7 @@ from iotdb_cluster.cluster.replicas import (
     local_replica,
     wait_until_current,
 )
-from iotdb_cluster.cluster.slot_moves import ChecksumMismatch, CopyServer, FileFetcher
-from iotdb_cluster.cluster.slot_moves.file_copy import ListedFile
+from iotdb_cluster.cluster.slot_moves import ChecksumMismatch, CopyServer, FileFetcher, ListedFile
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import (
     BACKUP_IS_PINNING,

@@ -41,7 +41,7 @@ from iotdb_cluster.backup.mounts import backup_files
 from iotdb_cluster.backup.pinned_group import PinnedGroup, open_groups
 from iotdb_cluster.backup.workers import TRANSFERS_MAX, blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext, SpaceClaim
-from iotdb_cluster.cluster.slot_moves.file_copy import ListedFile
+from iotdb_cluster.cluster.slot_moves import ListedFile
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.shards import ShardMap

@@ -11,7 +11,7 @@ from iotdb_cluster.backup.capture import OPEN_MS, READ_MS, PinnedCopy, read_piec
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.slot_moves.file_copy import ListedFile
+from iotdb_cluster.cluster.slot_moves import ListedFile
 from iotdb_cluster.cluster.transport.messages import (
     BACKUP_SECTION,
     BACKUP_WITHOUT_OVERWRITES,

@@ -22,7 +22,7 @@ from iotdb_cluster.backup.repository.reuse import ShardMatch
 from iotdb_cluster.backup.repository.stores import is_shared
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext, SpaceClaim
-from iotdb_cluster.cluster.slot_moves.file_copy import ListedFile
+from iotdb_cluster.cluster.slot_moves import ListedFile
 from iotdb_cluster.cluster.transport.messages import BACKUP_STORE, StoreObject
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.time_units import HOUR_MS

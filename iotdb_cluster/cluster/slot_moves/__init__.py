@@ -7,11 +7,13 @@ from iotdb_cluster.cluster.slot_moves.file_copy import (
     ChecksumMismatch,
     CopyServer,
     FileFetcher,
+    ListedFile,
 )
 
 __all__ = [
     "ChecksumMismatch",
     "CopyServer",
     "FileFetcher",
+    "ListedFile",
     "SlotMoveServices",
 ]
