@@ -7,24 +7,30 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from random import Random
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import msgspec
 import pytest
 
 from iotdb_cluster.backup import capture
-from iotdb_cluster.backup.archive import ArchivedFile, ArchivedShard, ArchiveIndex
+from iotdb_cluster.backup.archive import ArchivedFile, ArchivedShard, ArchiveIndex, pack
+from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.offered_group import OfferedGroup
 from iotdb_cluster.backup.repository.base_snapshot import BaseSnapshot
+from iotdb_cluster.backup.repository.comparison import Comparison
 from iotdb_cluster.backup.repository.index import IndexObject, Inventory, SectionEntry, SharedUse
-from iotdb_cluster.backup.repository.layout import Repository
+from iotdb_cluster.backup.repository.index_writer import IndexWriter
+from iotdb_cluster.backup.repository.layout import SNAPSHOTS, BackupSnapshot, Repository
 from iotdb_cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.slot_moves import CopyServer
-from iotdb_cluster.cluster.transport.messages import OpenBackup
+from iotdb_cluster.cluster.transport.messages import ListedSection, OpenBackup
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
-from iotdb_cluster.storage import ShardId
-from iotdb_cluster.storage.sections import SECTION_SHARDS, SectionKey
+from iotdb_cluster.simulation.disk import SimulatedDisk
+from iotdb_cluster.storage import FileInfo, ShardId
+from iotdb_cluster.storage.disk.manifest import ManifestState, manifest_bytes
+from iotdb_cluster.storage.sections import SECTION_SHARDS, SectionKey, section_of
 from tests.backup.scenario import REPOSITORY, WEEK_MS, Plant
+from tests.support.raft_drivers import run_virtual, world_of
 from tests.support.simulated_backups import files_below, run_job
 from tests.support.stored_values import stored_doubles
 
@@ -145,7 +151,7 @@ def test_a_lost_section_costs_only_its_shards() -> None:
         assert plant.rows("copy.m") == {key: value for key, value in plant.model.items() if key[0] >= 0}
 
 
-def test_an_erased_value_leaves_a_stored_file_that_unchanged_sections_share() -> None:
+def test_an_erased_value_leaves_a_stored_file_that_several_sections_share() -> None:
     with Years(shared_shards_min=2) as plant:
         secret = plant.model[0, "s0"]
         (first_file,) = plant.chunk_objects()
@@ -161,6 +167,56 @@ def test_an_erased_value_leaves_a_stored_file_that_unchanged_sections_share() ->
         plant.job("prune", keep_last=1)
         assert secret not in stored_doubles(plant.chunk_objects().values())
         assert plant.restored_rows() == plant.rows()
+
+
+def pinned_shard(shard_key: int, *, is_shared: bool) -> ArchivedShard:
+    """Return a shard whose only file has 10 bytes, and may be half of a shared file."""
+    info = FileInfo("", "", 10, 0, (1, 1), (1, 1), (0, 0), 0, 0, (1, 20) if is_shared else None)
+    shard = ArchivedShard(f"units/1.{shard_key}.1", manifest_bytes(ManifestState(files={1: info})), {})
+    shard.files.update((info.path, ArchivedFile(info.whole_bytes, 0, (info.path,))) for info in shard.infos())
+    return shard
+
+
+def test_an_unchanged_section_gives_up_a_stored_file_that_another_has_left() -> None:
+    async def back_up(repository: Repository, shards: list[ArchivedShard]) -> list[str]:
+        """Add a snapshot of shards in different sections, and return how it got each."""
+        ancestors = [snapshot.id for snapshot in repository.snapshots()[0]]
+        base = BaseSnapshot(repository, "a", ancestors, 0)
+        group = AsyncMock()
+        group.sections = {n: ListedSection(*section_of(shard.id), shard.manifest) for n, shard in enumerate(shards)}
+        group.packed_shards.side_effect = lambda index: pack([shards[index]])
+        group.without_overwrites.return_value = ()
+        plans = await Comparison(repository.world, base, Job(1, "backup", 0)).run([group], [1], may_skip=True)
+        stored = {
+            path: ArchivedFile(file.size, 0, (repository.put_object(bytes(file.size), 0, ())[0],))
+            for shard in shards
+            for path, file in shard.files.items()
+        }
+        writer = IndexWriter(repository, base, 0, is_divided=True)
+        outcomes = []
+        for plan in plans:
+            if plan.unchanged:
+                writer.keep_section(plan.unchanged)
+                outcomes.append("unread")
+            else:
+                writer.add_section(plan, plan.matches(), stored)
+                outcomes.append("stored" if plan.matches()[0].substitute else "pinned")
+        root = writer.finish(ArchiveIndex({}, []))
+        name = f"20250101T{len(ancestors):06}Z-00000000"
+        repository.put_snapshot(SNAPSHOTS, BackupSnapshot(name, len(ancestors), 0, "a", 0, 0, 0, root, [root]))
+        return outcomes
+
+    async def main() -> None:
+        repository = Repository(world_of(1, SimulatedDisk()), REPOSITORY, RetryPolicy(), create=True)
+        shared = [pinned_shard(key, is_shared=True) for key in (0, SECTION_SHARDS)]
+        compacted = [pinned_shard(key, is_shared=False) for key in (0, SECTION_SHARDS)]
+        assert await back_up(repository, shared) == ["pinned", "pinned"]
+        assert await back_up(repository, compacted) == ["stored", "stored"]
+        assert await back_up(repository, compacted) == ["unread", "unread"]
+        assert await back_up(repository, compacted[1:]) == ["pinned"]
+        assert await back_up(repository, compacted[1:]) == ["unread"]
+
+    run_virtual(main, debug=False)
 
 
 def test_an_index_is_divided_only_from_cluster_level_11() -> None:
