@@ -6,6 +6,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
+from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.runtime.maintenance import MaintenanceRunner
 from iotdb_cluster.simulation.nodes import node_settings
@@ -18,6 +19,9 @@ async def sleep_ms(duration_ms: float) -> None:
 
 async def run_inline(work: Callable[..., Any], *arguments: Any, **_: Any) -> Any:
     return work(*arguments)
+
+
+INLINE_WORKERS = SimpleNamespace(run=run_inline)
 
 
 def simulate(scenario: Coroutine[Any, Any, None]) -> None:
@@ -42,34 +46,47 @@ class StubCluster:
         return WALL_START_MS + self.monotonic_ms()
 
 
-class StubNode:
-    """A stand-in for `NodeContext`, with its calls and workers. It replaces an earlier node with the same id."""
+class BareNode:
+    """The base of the stand-ins for `NodeContext`. It has the real deadlines and TTL rules, and calls only itself."""
 
-    def __init__(self, cluster: StubCluster, number: int, **settings: Any) -> None:
-        cluster.nodes[number] = self.calls = self
-        self.id = number
-        self.registered = cluster.nodes
-        self.settings = node_settings("node1", **settings)
-        self.world = SimpleNamespace(clock=cluster, random=cluster.random, workers=SimpleNamespace(run=run_inline))
-        self.meta = SimpleNamespace(state=cluster.state, leads=number == 1, barrier=lambda _: sleep_ms(1))
-        self.tasks = SimpleNamespace(start=asyncio.create_task)
-        self.runner = MaintenanceRunner(cluster)
-        self.handlers: dict[str, Any] = {}
-
-    def deadline(self, timeout_ms: float = 5_000) -> Deadline:
-        return Deadline(self.world, timeout_ms)
-
-    write_deadline = patient_deadline = deadline
+    deadline = NodeContext.deadline
+    write_deadline = NodeContext.write_deadline
+    patient_deadline = NodeContext.patient_deadline
+    valid_from = NodeContext.valid_from
+    erasure_policy = NodeContext.erasure_policy
     patience_ms = float
 
+    def __init__(self, world: Any, **settings: Any) -> None:
+        self.world = world
+        self.settings = node_settings("node1", **settings)
+        self.calls = self
+        self.handlers: dict[str, Any] = {}
+
     def serve(self, method: Any, handler: Any) -> None:
-        self.handlers[str(method)] = handler
-
-    async def call_each(self, nodes: Iterable[int], method: Any, request: Any, deadline: Deadline) -> list[Any]:
-        return await asyncio.gather(*(self.registered[node].handlers[str(method)](request, deadline) for node in nodes))
-
-    async def collect_responses(self, nodes: Iterable[int], *call: Any) -> dict[int, Any]:
-        return dict(zip(nodes, await self.call_each(nodes, *call), strict=True))
+        self.handlers[method.name] = handler
 
     async def poll(self, nodes: Iterable[int], method: Any, timeout_ms: float) -> dict[int, Any]:
         return await self.collect_responses(nodes, method, None, self.deadline(timeout_ms))
+
+    async def collect_responses(self, _: Iterable[int], method: Any, *call: Any) -> dict[int, Any]:
+        """Return the response of this node as that of node 1, if it serves the method."""
+        return {1: await self.handlers[method.name](*call)} if method.name in self.handlers else {}
+
+
+class StubNode(BareNode):
+    """A node of a `StubCluster`, which can call the others. It replaces an earlier node with the same id."""
+
+    def __init__(self, cluster: StubCluster, number: int, **settings: Any) -> None:
+        super().__init__(SimpleNamespace(clock=cluster, random=cluster.random, workers=INLINE_WORKERS), **settings)
+        cluster.nodes[number] = self
+        self.id = number
+        self.registered = cluster.nodes
+        self.meta = SimpleNamespace(state=cluster.state, leads=number == 1, barrier=lambda _: sleep_ms(1))
+        self.tasks = SimpleNamespace(start=asyncio.create_task)
+        self.runner = MaintenanceRunner(cluster)
+
+    async def call_each(self, nodes: Iterable[int], method: Any, request: Any, deadline: Deadline) -> list[Any]:
+        return await asyncio.gather(*(self.registered[node].handlers[method.name](request, deadline) for node in nodes))
+
+    async def collect_responses(self, nodes: Iterable[int], *call: Any) -> dict[int, Any]:
+        return dict(zip(nodes, await self.call_each(nodes, *call), strict=True))

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from types import SimpleNamespace
@@ -10,7 +10,6 @@ from typing import Any
 
 import numpy as np
 
-from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import INT64_MAX
@@ -25,9 +24,8 @@ from iotdb_cluster.links.slices import Extent, Slice
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.meta.levels import LEVEL
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.nodes import node_name, node_settings
 from tests.support.meta_model import address, apply, bootstrap
-from tests.support.stub_nodes import run_inline
+from tests.support.stub_nodes import INLINE_WORKERS, BareNode, run_inline
 
 Cells = dict[tuple[str, int], dict[str, Any]]  # the values of each row, by its only tag `meter` and its time
 
@@ -188,19 +186,15 @@ class MemoryTrackers:
         await self._group.is_filling.wait()
 
 
-class MemoryNode:
-    """A `NodeContext` that is also its own meta replica and peer. It learns `unapplied` commands only at a barrier."""
+class MemoryNode(BareNode):
+    """A node that is also its own meta replica and peer. It learns `unapplied` commands only at a barrier."""
 
     partition_interval = 100
-    valid_from = NodeContext.valid_from
 
     def __init__(self, world: World, precision: str) -> None:
-        self.world = replace(world, workers=SimpleNamespace(run=run_inline))
+        super().__init__(replace(world, workers=INLINE_WORKERS), timestamp_precision=precision)
         self.clock = world.clock
-        self.settings = node_settings(node_name(1), timestamp_precision=precision)
-        self.deadline = self.patient_deadline = partial(Deadline, self.world)
-        self.write_deadline = partial(self.deadline, self.settings.write_timeout_ms)
-        self.meta = self.calls = self
+        self.meta = self
         self.leads = self.is_single = True
         self.registered = [1]
         self.requests = SimpleNamespace(start=1)
@@ -218,7 +212,6 @@ class MemoryNode:
         )
         self.services = LinkServices(refreshing, None, None, None)
         self.jobs: dict[object, asyncio.Task] = {}
-        self._handlers: dict[str, Callable] = {}
 
     async def start_jobs(self, _: Deadline | None = None) -> None:
         for key, _, run, *_ in (job for source in self.scheduler.sources for job in source()):
@@ -235,14 +228,5 @@ class MemoryNode:
         await self.barrier(deadline)
         return self.apply(command)
 
-    def serve(self, method: Any, handler: Callable) -> None:
-        self._handlers[method.name] = handler
-
     async def send_to_leader(self, _: int, method: Any, request: object, deadline: Deadline) -> Any:
-        return await self._handlers[method.name](request, deadline)
-
-    async def collect_responses(self, _: list[int], method: Any, request: object, deadline: Deadline) -> dict:
-        return {1: await self._handlers[method.name](request, deadline)} if method.name in self._handlers else {}
-
-    async def poll(self, members: list[int], method: Any, timeout_ms: float) -> dict:
-        return await self.collect_responses(members, method, None, self.deadline(timeout_ms))
+        return await self.handlers[method.name](request, deadline)

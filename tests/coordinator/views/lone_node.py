@@ -6,13 +6,11 @@ from functools import cache
 from types import SimpleNamespace
 from typing import Any
 
-from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.time_ranges import Intervals, unite
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
 from iotdb_cluster.data.changed_devices import DeviceChange
 from iotdb_cluster.meta import MetaState, command_codec, commands
-from iotdb_cluster.simulation.nodes import node_settings
 from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.table_sql.views.analysis import RollupPlan, plan_rollup
@@ -22,7 +20,7 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.layout import tag_node
 from tests.coordinator.views.support import HOUR, HOURLY_QUERY, WEEK, create_meters, refreshed
 from tests.support.simulated_cluster import Trial
-from tests.support.stub_nodes import run_inline
+from tests.support.stub_nodes import INLINE_WORKERS, BareNode
 
 START = 3_000 * WEEK
 CLOCK_READS_MAX = 100_000  # in one test, so that a busy loop fails instead of hanging
@@ -90,21 +88,16 @@ class LoneMeta:
             self.change(self.unseen.pop(0))
 
 
-class LoneNode:
-    """A replacement of `NodeContext`. Its clock begins at `START`, and only sleeping advances it."""
+class LoneNode(BareNode):
+    """A node whose clock begins at `START`, and advances only by sleeping."""
 
-    deadline = NodeContext.deadline
-    write_deadline = NodeContext.write_deadline
-    valid_from = NodeContext.valid_from
-    erasure_policy = NodeContext.erasure_policy
-    settings = node_settings("node1", ["node1"])
     partition_interval = 100 * WEEK
 
     def __init__(self, simulation: Simulation) -> None:
+        super().__init__(SimpleNamespace(clock=self, workers=INLINE_WORKERS))
         self.simulation = simulation
         self.meta = LoneMeta()
         self._clock_reads = 0
-        self.world = SimpleNamespace(clock=self, workers=SimpleNamespace(run=run_inline))
 
     def monotonic_ms(self) -> int:
         self._clock_reads += 1
