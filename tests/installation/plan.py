@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from functools import cache
+from functools import cache, partial
 from random import Random
 from typing import Any, NamedTuple
 
@@ -32,6 +33,7 @@ class PlannedStep(NamedTuple):
         return self.seed % 4 == 3
 
 
+Round = list[PlannedStep]
 Rounds = tuple[tuple[PlannedStep, ...], ...]
 
 
@@ -162,18 +164,26 @@ def draw_plan(
     return _with_upgrade(plan) if on_processes else plan
 
 
+def pack_rounds(steps: Iterable[PlannedStep], choose: Callable[[list[Round]], Round | None]) -> list[Round]:
+    """Add each step to the round that `choose` takes from those without a conflict, or else to a new round."""
+    rounds: list[Round] = []
+    for step in steps:
+        conflict = STEPS[step.name].conflict
+        fitting = [others for others in rounds if not any(conflict(STEPS[other.name]) for other in others)]
+        if fitting and (chosen := choose(fitting)):
+            chosen.append(step)
+        else:
+            rounds.append([step])
+    return rounds
+
+
 def draw_tour(seed: int) -> list[Plan]:
     """Return plans for a single node that have each possible step once, in as few rounds as their conflicts allow."""
     rng = Random(f"tour:{seed}")
     names = [name for name in sorted(STEPS) if STEPS[name].nodes_min == 1]
     rng.shuffle(names)
     names.sort(key=lambda name: sum(not STEPS[name].conflict(other) for other in STEPS.values()))
-    rounds: list[list[PlannedStep]] = []
-    for name in names:
-        fitting = [steps for steps in rounds if not any(STEPS[name].conflict(STEPS[each.name]) for each in steps)]
-        if not fitting:
-            rounds.append([])
-        min(fitting or rounds[-1:], key=len).append(PlannedStep(name, rng.randrange(1_000)))
+    rounds = pack_rounds([PlannedStep(name, rng.randrange(1_000)) for name in names], partial(min, key=len))
     rng.shuffle(rounds)
 
     # A restore comes last, so that it has something to bring back.

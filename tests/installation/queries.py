@@ -5,17 +5,18 @@ The SQL has placeholders such as `{temp}`, because the table and its columns can
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
 from random import Random
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from tests.installation.expressions import draw_expression
 from tests.installation.model import DOORS, TEMPS, Row
 from tests.installation.times import DAY, HOUR, MINUTE, Times
 
 Result = list[tuple[Any, ...]]
+GroupKey = tuple[Any, ...]
+AnyRow = TypeVar("AnyRow")
 
 
 class Condition(NamedTuple):
@@ -103,11 +104,19 @@ AGGREGATES: dict[str, tuple[str, Callable[[Sequence[Row]], Any]]] = {  # of rows
 PER_UNIT = ("earliest", "latest")  # ambiguous if two units have the same time
 
 
+def group_rows(rows: Iterable[AnyRow], key_of: Callable[[AnyRow], GroupKey]) -> dict[GroupKey, list[AnyRow]]:
+    """Return the rows of each key, in their given order."""
+    groups: dict[GroupKey, list[AnyRow]] = {}
+    for row in rows:
+        groups.setdefault(key_of(row), []).append(row)
+    return groups
+
+
 def aggregation(keys: Sequence[str], aggregates: Sequence[str]) -> Query:
     def result(rows: Sequence[Row]) -> Result:
-        groups: dict[tuple[Any, ...], list[Row]] = defaultdict(list, {} if keys else {(): []})
-        for row in sorted(rows):
-            groups[tuple(KEYS[name][1](row) for name in keys)].append(row)
+        groups = group_rows(sorted(rows), lambda row: tuple(KEYS[name][1](row) for name in keys))
+        if not keys:
+            groups.setdefault((), [])  # without GROUP BY, even no rows give a result
         return [(*key, *(AGGREGATES[name][1](group) for name in aggregates)) for key, group in groups.items()]
 
     columns = ", ".join(f"{(KEYS | AGGREGATES)[name][0]} AS {name}" for name in (*keys, *aggregates))

@@ -14,7 +14,7 @@ from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.tables.changes import AnyChange
 from iotdb_cluster.tables.parsing.parser import parse_statement
 from iotdb_cluster.tables.statements import Define, TableStatement, TreeStatement
-from tests.installation.plan import STEPS_PER_ROUND, Plan, PlannedStep, parse_rounds
+from tests.installation.plan import STEPS_PER_ROUND, Plan, PlannedStep, pack_rounds, parse_rounds
 from tests.installation.simulated import simulate
 from tests.installation.steps import STEPS
 
@@ -58,15 +58,12 @@ def test_the_steps_send_exactly_the_listed_kinds() -> None:
     first = parse_rounds(
         "mistype_side_ttl:13+resize,change_side_table:1+delete_device,recreate_side_table:0+grant_visitor:5"
     )
-    rounds: list[list[str]] = []
-    for name in (name for name, step in STEPS.items() if step.nodes_min == 1):
-        fitting = (names for names in rounds if not any(STEPS[name].conflict(STEPS[other]) for other in names))
-        if names := next((names for names in fitting if len(names) < max(STEPS_PER_ROUND)), None):
-            names.append(name)
-        else:
-            rounds.append([name])
-    rounds.sort(key=lambda names: "resize" not in names)  # before the added node is lost
-    plan = Plan(9, 1, first + tuple(tuple(PlannedStep(name, 1) for name in names) for names in rounds), devices=())
+    steps = [PlannedStep(name, 1) for name, step in STEPS.items() if step.nodes_min == 1]
+    rounds = pack_rounds(
+        steps, lambda fitting: next((each for each in fitting if len(each) < max(STEPS_PER_ROUND)), None)
+    )
+    rounds.sort(key=lambda each: PlannedStep("resize", 1) not in each)  # before the added node is lost
+    plan = Plan(9, 1, first + tuple(map(tuple, rounds)), devices=())
     assert plan.choice("holds_deletes")
 
     outcome = simulate(plan)

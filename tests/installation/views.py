@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
@@ -12,7 +11,7 @@ from typing import Any, NamedTuple
 
 from tests.installation.expressions import Expression, draw_expression
 from tests.installation.model import SITES, TEMPS, Key, Row, States
-from tests.installation.queries import Condition, Result
+from tests.installation.queries import Condition, Result, group_rows
 from tests.installation.times import DAY, FILLED_BEFORE, FILLED_STARTS, HOUR, HOURS, MINUTE, Windows, is_filled
 from tests.support.counter_model import tolerant_steps
 from tests.table_sql import typed_model
@@ -136,10 +135,7 @@ class ViewForm:
         return self.windows.start(reading.time), *(key.value(reading) for key in self.keys.values())
 
     def groups(self, readings: Iterable[Reading]) -> Groups:
-        members = defaultdict(list)
-        for reading in readings:
-            if self.where is None or self.where.holds(reading):
-                members[self.group_of(reading)].append(reading)
+        members = group_rows(filter(self.where.holds, readings) if self.where else readings, self.group_of)
         return {
             group: tuple(aggregate.value(readings) for aggregate in self.aggregates.values())
             for group, readings in members.items()
