@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
@@ -40,6 +41,8 @@ from iotdb_cluster.common.errors import CallerError, Status, SystemFault
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.meta import MetaState
+
+logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 _JobRequestT = TypeVar("_JobRequestT", bound=nodetool.JobRequest)
@@ -197,6 +200,10 @@ class BackupCommands:
         retention = Retention(
             request.keep_last, request.keep_daily, request.keep_weekly, request.keep_monthly, request.keep_yearly
         )
+        try:
+            await self._node.meta.barrier(self._node.write_deadline())  # another node may have begun a restore
+        except CallerError as error:  # a prune may be the only way to free the disk that keeps the cluster down
+            logger.warning("the prune may not know of a restore that has just begun: %s", error.message)
         in_use = _snapshots_in_use(self._node.meta.state)
         repository = await self._open(request, job)
         return await Pruning(repository, retention, request.snapshots, in_use, bool(request.dry_run), job).run(
