@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from iotdb_cluster.backup.capture import Capturer
 from iotdb_cluster.backup.repository.writer import SnapshotWriter
+from iotdb_cluster.cluster.replicas import ReplicaComparison
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.partial_restores import RestoreSubject
 from tests.backup.scenario import Fleet, Plant
@@ -26,14 +26,13 @@ def add_node(fleet: Fleet) -> None:
 
 
 def test_a_backup_is_refused_while_slots_move(fleet: Fleet) -> None:
-    with fleet.stalled((Capturer, "_state_at_rest"), "backup"):
-        add_node(fleet)
-    assert "slots are being moved" in wait_for_job(fleet)["failure"]
+    add_node(fleet)
+    assert "slots are being moved" in fleet.failure("backup")
     assert fleet.snapshots() == []
 
 
 def test_a_backup_fails_if_slots_have_moved_while_it_pinned_the_groups(fleet: Fleet) -> None:
-    with fleet.stalled((Capturer, "_pin"), "backup"):
+    with fleet.stalled((ReplicaComparison, "confirm_group"), "backup"):
         add_node(fleet)
         fleet.poll(fleet.is_settled)
     assert "slots were moved during the backup" in wait_for_job(fleet)["failure"]
