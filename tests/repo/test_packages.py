@@ -1,6 +1,7 @@
 """Tests and benchmarks are ordinary packages that use ordinary imports."""
 
 import ast
+import re
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,8 @@ ROOT = Path(__file__).parents[2]
 PACKAGES = ("bench", "tests")
 SOURCES = sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
 PATH_FUNCTIONS = {"SourceFileLoader", "addsitedir", "run_path", "spec_from_file_location", "syspath_prepend"}
+# Parsing all files takes seconds. Each form that `imports_by_path` detects has one of these.
+SUSPECT_WORDS = re.compile("|".join([r"\bsys\W+(path|import)\b", *sorted(PATH_FUNCTIONS)]))
 
 
 def imports_by_path(node: ast.AST) -> bool:
@@ -27,6 +30,7 @@ def imports_by_path(node: ast.AST) -> bool:
     "code", ["sys.path[:0] = ['.']", "from sys import path", "runpy.run_path('a.py')", "from site import addsitedir"]
 )
 def test_lint_detects_imports_by_file_path(code: str) -> None:
+    assert SUSPECT_WORDS.search(code)
     assert any(map(imports_by_path, ast.walk(ast.parse(code))))
 
 
@@ -35,7 +39,8 @@ def test_no_module_edits_sys_path_or_loads_by_path() -> None:
     offenders = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for path in SOURCES
-        for node in ast.walk(ast.parse(path.read_text()))
+        if SUSPECT_WORDS.search(source := path.read_text())
+        for node in ast.walk(ast.parse(source))
         if imports_by_path(node)
     ]
     assert not offenders, "use an absolute import, and run scripts with `python -m`:\n" + "\n".join(offenders)

@@ -17,6 +17,10 @@ PUBLIC = {
     "_callback": "of asyncio's Handle",
     "_getframe": "of sys",
 }
+# Parsing all files takes seconds. Each use is a private name after a dot, after a quote or in an import.
+POSSIBLE_USE = re.compile(
+    rf"""(\.(?<!(?<![\w.])self\.)\s*|["']|import (\([^)]*|.*))\b(?!({"|".join(PUBLIC)})\b)_(?!_)"""
+)
 
 
 def is_private(name: str) -> bool:
@@ -37,11 +41,21 @@ def private_names(node: ast.AST) -> list[str]:
     return []
 
 
+@pytest.mark.parametrize(
+    "code", ["a.self._b", "f()._b", "from a import c, _b", "from a import (\n c,\n _b,\n)", "patch.object(a, '_b')"]
+)
+def test_each_form_of_a_use_is_found(code: str) -> None:
+    assert POSSIBLE_USE.search(code)
+    assert [name for node in ast.walk(ast.parse(code)) for name in private_names(node)] == ["_b"]
+
+
 @pytest.mark.slow
 def test_private_member_use_in_tests_stays_within_limit() -> None:
     uses = []
     for path in [*ROOT.glob("tests/**/*.py"), *ROOT.glob("bench/**/*.py")]:
-        for node in ast.walk(ast.parse(path.read_text())):
+        if not POSSIBLE_USE.search(source := path.read_text()):
+            continue
+        for node in ast.walk(ast.parse(source)):
             uses += [f"{path.relative_to(ROOT)}:{getattr(node, 'lineno', 0)} {name}" for name in private_names(node)]
     assert len(uses) <= PRIVATE_MAX, "\n".join([*sorted(uses), f"{len(uses)} uses, {PRIVATE_MAX} may be"])
 

@@ -29,43 +29,37 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
             yield from statements(child)
 
 
-def function_lengths(source: str) -> Iterator[tuple[ast.FunctionDef | ast.AsyncFunctionDef, int]]:
+def function_lengths(source: str, tree: ast.Module) -> Iterator[tuple[ast.FunctionDef | ast.AsyncFunctionDef, int]]:
     """Yield each function with its number of lines, without those that are blank or begin with `#`."""
     is_counted = [line.lstrip()[:1] not in ("", "#") for line in source.split("\n")]
-    for node in statements(ast.parse(source)):
+    for node in statements(tree):
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
             yield node, sum(is_counted[node.lineno - 1 : node.end_lineno])
 
 
 def test_blank_lines_and_comments_do_not_lengthen_a_function() -> None:
     source = "def one():\n    value = 1  # counted\n\n    # not counted\n    return value\nother = 2\n"
-    assert [(node.name, lines) for node, lines in function_lengths(source)] == [("one", 3)]
+    assert [(node.name, lines) for node, lines in function_lengths(source, ast.parse(source))] == [("one", 3)]
+
+
+def style_offenses(source: str) -> Iterator[str]:
+    tree = ast.parse(source)
+    for function, lines in function_lengths(source, tree):
+        if lines > FUNCTION_LINES_MAX:
+            yield f"{function.lineno}: {function.name} has {lines} lines"
+    if tree.body and not ast.get_docstring(tree):
+        yield "1: the module has no docstring"
+    for node in statements(tree):
+        if isinstance(node, ast.Assert):
+            yield f"{node.lineno}: use errors.check, which stays on"
+        is_bare_except = isinstance(node, ast.ExceptHandler) and node.type is None
+        if is_bare_except and all(isinstance(item, ast.Pass) for item in node.body):
+            yield f"{node.lineno}: this swallows every exception"
 
 
 @pytest.mark.slow
-def test_no_function_exceeds_line_limit() -> None:
-    offenders = [
-        f"{path.relative_to(ROOT)}:{node.lineno} {node.name} has {lines} lines"
-        for path in PYTHON
-        for node, lines in function_lengths(path.read_text())
-        if lines > FUNCTION_LINES_MAX
-    ]
-    assert not offenders, "\n".join(offenders)
-
-
-@pytest.mark.slow
-def test_modules_have_docstrings_and_no_assert_statements() -> None:
-    offenders = []
-    for path in PYTHON:
-        name, tree = path.relative_to(ROOT), ast.parse(path.read_text())
-        if tree.body and not ast.get_docstring(tree):
-            offenders.append(f"{name} has no docstring")
-        for node in statements(tree):
-            if isinstance(node, ast.Assert):
-                offenders.append(f"{name}:{node.lineno}: use errors.check, which stays on")
-            is_bare_except = isinstance(node, ast.ExceptHandler) and node.type is None
-            if is_bare_except and all(isinstance(item, ast.Pass) for item in node.body):
-                offenders.append(f"{name}:{node.lineno} swallows every exception")
+def test_modules_have_docstrings_short_functions_and_no_assert_statements() -> None:
+    offenders = [f"{path.relative_to(ROOT)}:{text}" for path in PYTHON for text in style_offenses(path.read_text())]
     assert not offenders, "\n".join(offenders)
 
 

@@ -136,12 +136,12 @@ class Trial:
     def until(self, condition: Callable[[], bool], limit_ms: float = 60_000) -> None:
         self.simulation.run_until(condition, limit_ms)
 
-    def poll(self, condition: Callable[[], bool], limit_ms: float = 60_000) -> None:
+    def poll(self, condition: Callable[[], bool], limit_ms: float = 60_000, pause_s: float = POLL_S) -> None:
         """Run until a lasting condition holds that is too costly to test after every event, as `until` does."""
 
         async def wait() -> None:
             while not condition():  # noqa: ASYNC110 - no event announces the change
-                await asyncio.sleep(POLL_S)
+                await asyncio.sleep(pause_s)
 
         self.run(wait(), limit_ms)
 

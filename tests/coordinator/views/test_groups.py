@@ -185,7 +185,7 @@ def test_large_window_pauses_between_its_parts_and_misses_no_change(
     queries = slow_down(monkeypatch, 1)
     insert(sql, [(0, meter, 1) for meter in METERS])
     sql(CREATE_HOURLY)
-    trial.until(lambda: metric(trial, "written_rows_total") > 0)
+    trial.poll(lambda: metric(trial, "written_rows_total") > 0)
     queries.clear()
     insert(sql, [(1, "a", 3), (now, "i", 5)])
     assert refreshed(sql) == [(0, "a", 2), *((0, meter, 1) for meter in METERS[1:]), (now, "i", 5)]

@@ -270,7 +270,7 @@ def test_rows_that_expire_before_a_refresh_leave_a_gap(
             raise CallerError(Status.WRITE_PROCESS_REJECT, "no space")
 
         monkeypatch.setattr(WriteService, "write_table_rows", reject)
-        trial.until(lambda: metric(trial, "failing") == 1)
+        trial.poll(lambda: metric(trial, "failing") == 1)
         advance_clocks(trial, DAY)
     else:  # frozen windows ignore late rows and deletes by design
         assert state(sql) == "CURRENT"

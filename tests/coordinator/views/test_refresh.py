@@ -195,7 +195,7 @@ def test_timeouts_that_no_division_ends_are_reported(
     monkeypatch.setattr(RollupReads, "computed_rows", time_out)
     insert(sql, [(0, f"m{number}", 1) for number in range(1_000)])
     sql(CREATE_HOURLY)
-    trial.poll(lambda: metric(trial, "failing") == 1, limit_ms=200_000)
+    trial.poll(lambda: metric(trial, "failing") == 1, limit_ms=200_000, pause_s=2)
     assert status(sql)["last_error"] == "the query timed out"
 
 
