@@ -8,8 +8,9 @@ from tests.data import protocol_model
 
 
 @pytest.mark.slow
-def test_inserts_and_deletes_stay_consistent_under_random_message_schedules() -> None:
-    assert protocol_model.run_schedules(1, 300) == []
+@pytest.mark.parametrize("first_seed", [1, 101, 201])
+def test_inserts_and_deletes_stay_consistent_under_random_message_schedules(first_seed: int) -> None:
+    assert protocol_model.run_schedules(first_seed, 100) == []
 
 
 @pytest.mark.slow
