@@ -38,6 +38,12 @@ class StubCluster:
         self.skipped_ms = 10**7
         self.random = Random(1)
         self.nodes: dict[int, StubNode] = {}
+        self._tasks: list[asyncio.Task[Any]] = []
+
+    def start_task(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Start a task and keep it. The garbage collector would destroy the waiting tasks of a replaced node."""
+        self._tasks.append(asyncio.create_task(work))
+        return self._tasks[-1]
 
     def monotonic_ms(self) -> int:
         return self.skipped_ms + self.rate * round(1000 * asyncio.get_running_loop().time())
@@ -82,7 +88,7 @@ class StubNode(BareNode):
         self.id = number
         self.registered = cluster.nodes
         self.meta = SimpleNamespace(state=cluster.state, leads=number == 1, barrier=lambda _: sleep_ms(1))
-        self.tasks = SimpleNamespace(start=asyncio.create_task)
+        self.tasks = SimpleNamespace(start=cluster.start_task)
         self.runner = MaintenanceRunner(cluster)
 
     async def call_each(self, nodes: Iterable[int], method: Any, request: Any, deadline: Deadline) -> list[Any]:
