@@ -102,7 +102,7 @@ def run(name: str) -> list[bytes]:
     return lines
 
 
-NAMES = [f"trackers-{seed}" for seed in range(5)]
+NAMES = [f"trackers-{seed}" for seed in range(15)]
 RECORDING = Recording(__file__, NAMES, run)
 
 

@@ -30,7 +30,7 @@ LIMITS = {
     "data.corrections": {"UNFINISHED_CORRECTIONS_MAX": 2},
     "data.receipts": {"RECEIPTS_MAX": 3},
 }
-LOGS = {"series+points": 2, "series+points+cleanups": 4, "series+statements": 5, "moves": 3}  # by their subjects
+LOGS = {"series+points": 4, "series+points+cleanups": 7, "series+statements": 9, "moves": 8}  # by their subjects
 ERASING = {*entries.INSERTS, EntryKind.CHANGE_ROWS, EntryKind.DELETE_SHARD, EntryKind.EXPIRE, EntryKind.EXPIRE_PATHS}
 Points = dict[tuple[int, str, str, int], int]  # by shard key, device, measurement and time
 

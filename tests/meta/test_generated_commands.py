@@ -41,7 +41,7 @@ TIGHTER_LIMITS = {  # for every fourth log
     "meta.saved_queries": {"SAVED_QUERIES_MAX": 1},
     "meta.sites": {"SITES_MAX": 1, "SITE_TABLES_MAX": 1},
 }
-# The phases of each kind of log, the length of a phase, and the cluster level of each such log.
+# The phases of each kind of log, the length of a phase, and the cluster levels, each of which gets two logs.
 LOGS = {
     "membership": (100, [4, 5, 6, 10] * 5),
     "names+tree+sites+links+accounts+restores,departures+restores": (70, [10] * 4),
@@ -154,7 +154,7 @@ def run(name: str) -> list[bytes]:
     return lines
 
 
-NAMES = [f"{kind}-{level}-{seed}" for kind, (_, levels) in LOGS.items() for seed, level in enumerate(levels)]
+NAMES = [f"{kind}-{level}-{seed}" for kind, (_, levels) in LOGS.items() for seed, level in enumerate(levels * 2)]
 RECORDING = Recording(__file__, NAMES, run)
 
 

@@ -175,7 +175,7 @@ async def run_retained(rng: Random) -> None:
         assert (len(ports.records[RecordKind.RETAINED]), len(ports.proposals_ms)) == (len(latest), latest != before)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(10))
 @pytest.mark.parametrize("history", [run_sessions, run_retained])
 def test_records_follow_their_model(history: Any, seed: int) -> None:
     simulate(history(Random(seed)))
