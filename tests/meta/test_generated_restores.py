@@ -12,6 +12,7 @@ from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.meta import MetaState, commands, portable
 from iotdb_cluster.meta.command_codec import encode
 from iotdb_cluster.meta.levels import LEVEL
+from iotdb_cluster.meta.mqtt_records import KEY_BYTES, VALUE_BYTES, RecordChange, RecordKind
 from iotdb_cluster.meta.partial_restores import RestoreSubject
 from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.tables import changes
@@ -137,3 +138,36 @@ def test_a_full_restore_names_the_obstacle_that_users_cannot_see_only_if_it_is_t
     else:
         apply(state, commands.BeginRestore("backup"))
     assert state.restoring == (not (has_tree or has_table or has_restore))
+
+
+def damaged_items(items: portable.Items) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield sections with one item that is malformed, or that refers to something unknown."""
+    for section in ("user", "role", "table database", "table", "template", "continuous query", "MQTT rule", "site"):
+        yield section, {"new": 7}
+    yield "user", {"new": items["user"]["anna"] | {"roles": ["unknown"]}}
+    yield "database", {"root.unknown": {"ttl_ms": 1}}
+    yield "link", {name: next(iter(items["link"].values())) | {"name": name} for name in ("one", "two")}
+
+
+def test_a_damaged_item_is_refused_and_changes_nothing() -> None:
+    state = new_state()
+    attempt = apply(state, commands.BeginRestore("backup"))["attempt"]
+    before = state.export()
+    for section, named in damaged_items(generated_state(0).export()):
+        with pytest.raises(CallerError, match="cannot restore the backup's metadata"):
+            apply(state, commands.RestoreItems(attempt, {"role": before["role"], section: named}))
+        assert state.export() == before
+
+
+@pytest.mark.parametrize("account", ["aa", "bb"])
+def test_mqtt_records_outlast_a_restore_only_if_their_account_does(account: str) -> None:
+    backup, state = new_state(), new_state()
+    apply(backup, commands.CreateUser("anna", f"scrypt$1$1${account}$old"))
+    for user in USERS:
+        apply(state, commands.CreateUser(user, "scrypt$1$1$aa$new"))
+        records = (RecordChange(kind, user, bytes(KEY_BYTES), bytes(VALUE_BYTES), "aa") for kind in RecordKind)
+        apply(state, commands.ChangeMqttRecords(tuple(records)))
+    attempt = apply(state, commands.BeginRestore("backup"))["attempt"]
+    apply(state, commands.RestoreItems(attempt, {"user": backup.export()["user"]}))
+    kept = list(USERS) if account == "aa" else ["bert"]
+    assert [state.mqtt_records[kind].users() for kind in RecordKind] == [kept, kept]
