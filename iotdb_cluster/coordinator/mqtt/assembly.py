@@ -35,7 +35,7 @@ class MqttComponents:
         published: Callable[[], PublishedMessages],
     ) -> None:
         node = services.node
-        table = KeptTable(node, services.writes, services.queries, devices, services.next_query_id)
+        self.kept_table = table = KeptTable(node, services.writes, services.queries, devices, services.next_query_id)
         self.writers = _writers(node, privileges, tables, lines, services.writes)
         self.keeper = MessageKeeper(node, privileges, table)
         self.rule_statements = MqttStatements(node, privileges, published, table)
