@@ -167,6 +167,24 @@ def test_an_interrupted_replay_is_completed_by_the_next(trial: Trial, form: str)
 
 
 @pytest.mark.parametrize("form", FORMATS)
+def test_a_replay_reports_no_conflict_that_only_an_aborted_one_has_met(trial: Trial, form: str) -> None:
+    fleet = Fleet(trial, form)
+    fleet.publish({"b": 1.5})
+    fleet.add_field("b")
+    fleet.publish({"b": 9.5})
+    write = ComparedEntries.write
+
+    async def write_and_abort(*arguments: Any, **options: Any) -> Any:
+        await write(*arguments, **options)
+        raise RuntimeError("aborted")
+
+    with patch.object(ComparedEntries, "write", write_and_abort), pytest.raises(RuntimeError, match="aborted"):
+        fleet.replay()
+    fleet.delete_rows()
+    assert (fleet.replay(), fleet.rows("b")) == ((1, 0, 0), [(1.5,)])
+
+
+@pytest.mark.parametrize("form", FORMATS)
 def test_a_replay_has_the_current_privileges_of_the_same_account(trial: Trial, form: str) -> None:
     fleet = Fleet(trial, form)
     late, recreated = f"{fleet.name}a", f"{fleet.name}b"
