@@ -122,7 +122,7 @@ def converted(cell: Any) -> Any:
     return float(cell) if type(cell) is str and cell.startswith("0") else cell
 
 
-@pytest.mark.parametrize("seed", range(24))
+@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(8, 24))])
 def test_every_value_is_stored_or_counted_as_rejected(trial: Trial, seed: int) -> None:
     generator = Generator(seed)
     site = Site(trial, generator.options, generator.levels)
