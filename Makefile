@@ -230,6 +230,9 @@ bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 
 bench-live: env ## dashboards while meters write, compared with QuestDB: QUESTDB_JAR=file; PARTS="rest questdb postgres nodes history unflushed"; ARGS=--help
 	$(PY) -m bench.live --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
 
+bench-rush: env ## more requests than three nodes can serve: throughput, cheap panels and elections; PARTS="wall backlog reconnect"; ARGS=--help
+	$(PY) -m bench.rush --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
+
 bench-shapes: env ## sparse, wide, text and short-lived data, compared with ClickHouse and QuestDB: QUESTDB_JAR=file; SHAPES="wide trips"; ARGS=--help
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
 	$(PY) -m bench.shapes --seed $(SEED) $(if $(SHAPES),--shapes $(SHAPES)) $(ARGS)
