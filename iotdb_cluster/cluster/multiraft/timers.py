@@ -161,6 +161,9 @@ class Timers:
         now = self.ticks
         for peer in self._peers.values():
             if peer.heartbeats_alive and now - peer.heartbeat_tick > HEARTBEATS_MISSED_MAX:
+                # The last heartbeat must count first: it may have arrived in the tick in which they stopped before.
+                for follower in filter(None, map(self._groups.get, peer.receiver.accepted_groups())):
+                    self.touch(follower)
                 peer.heartbeats_alive = False
                 self._restart_timers(peer.receiver.accepted_groups(), resumed=False)
             if peer.sender.quiesced and now - peer.response_tick > HEARTBEATS_MISSED_MAX:
