@@ -96,6 +96,7 @@ class RaftCore:
         "delay_ticks",
         "election_elapsed",
         "election_timeout",
+        "grace_ticks",
         "heartbeat_elapsed",
         "id",
         "leader",
@@ -143,6 +144,7 @@ class RaftCore:
         self.heartbeat_elapsed = 0  # ticks since this leader's last heartbeat
         self.election_timeout = 0  # the `election_elapsed` at which it campaigns; drawn at random to avoid ties
         self.delay_ticks = 0  # how long it takes to collect votes; `config.election_tick` includes twice that
+        self.grace_ticks = 0  # how much longer a known leader and its followers wait for each other
         self.votes: dict[int, bool] = {}  # the first response of each voter in the current campaign
         self.configuration = Configuration()
         self.progress: dict[int, Progress] = {}  # by member, including this replica
@@ -327,6 +329,11 @@ class RaftCore:
                     pass
 
     # --- roles ------------------------------------------------------------------------------------------------------
+    @property
+    def current_grace_ticks(self) -> int:
+        """The grace that applies now. Elections and transfers of leadership have none."""
+        return self.grace_ticks if self.leader != NO_NODE and self.transferee == NO_NODE else 0
+
     def _reset(self, term: int) -> None:
         if term != self.term:
             check(term > self.term, "term %d after %d", term, self.term)

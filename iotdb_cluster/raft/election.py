@@ -53,7 +53,8 @@ def in_lease(core: RaftCore) -> bool:
     """Return whether to ignore vote requests, due to a lease promised to a leader or recent contact with it."""
     if core.promised_ticks:
         return True
-    return core.config.check_quorum and core.leader != NO_NODE and core.election_elapsed < core.config.election_tick
+    is_recent = core.election_elapsed < core.config.election_tick + core.current_grace_ticks
+    return core.config.check_quorum and core.leader != NO_NODE and is_recent
 
 
 def handle_vote_request(core: RaftCore, message: Message) -> None:

@@ -26,12 +26,12 @@ class Raft(RaftCore):
             self.promised_ticks = max(0, self.promised_ticks - count)
         if self.role is Role.LEADER:
             self.heartbeat_elapsed += count
-            if self.election_elapsed >= self.config.election_tick:
+            if self.election_elapsed >= self.config.election_tick + self.current_grace_ticks:
                 self._end_of_election_timeout()
             if self.heartbeat_elapsed >= self.config.heartbeat_tick and self.role is Role.LEADER:
                 self.heartbeat_elapsed = 0
                 self.step(Message(MessageType.BEAT, source=self.id))
-        elif self.election_elapsed >= self.election_timeout and self.promotable:
+        elif self.election_elapsed >= self.election_timeout + self.current_grace_ticks and self.promotable:
             self.election_elapsed = 0
             self.step(Message(MessageType.HUP, source=self.id))
 
@@ -46,12 +46,13 @@ class Raft(RaftCore):
     def ticks_left(self) -> int:
         """The ticks until the next timer may fire, at least 1. It is one election timeout if none can fire."""
         config = self.config
+        elapsed = self.election_elapsed - self.current_grace_ticks
         if self.role is Role.LEADER:
             heartbeat = config.heartbeat_tick - self.heartbeat_elapsed
-            return max(1, min(heartbeat, config.election_tick - self.election_elapsed))
+            return max(1, min(heartbeat, config.election_tick - elapsed))
         if not self.promotable:
             return config.election_tick
-        return max(1, self.election_timeout - self.election_elapsed)
+        return max(1, self.election_timeout - elapsed)
 
     # --- messages ---------------------------------------------------------------------------------------------------
     def step(self, message: Message) -> None:

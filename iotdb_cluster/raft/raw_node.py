@@ -282,6 +282,20 @@ class RawNode:
         # Scaled as well, so that a shorter timeout does not expire at once, and an expired lease is not renewed.
         raft.election_elapsed = raft.election_elapsed * raft.config.election_tick // before
 
+    @property
+    def grace_ticks(self) -> int:
+        return self.core.grace_ticks
+
+    def allow_for_load(self, ticks: int) -> None:
+        """Let a leader and its followers wait this much longer for each other, because some of them are overloaded.
+
+        This only delays elections, so promises are not affected. A follower that has missed its leader for an election
+        timeout, or knows that it has exited, gets no further grace.
+        """
+        raft = self.core
+        is_overdue = raft.role is not Role.LEADER and raft.election_elapsed >= raft.config.election_tick
+        raft.grace_ticks = min(ticks, raft.grace_ticks) if is_overdue else ticks
+
     def leader_is_alive(self, ticks: int = 0) -> None:
         """Reset a follower's election timer for a heartbeat that arrived `ticks` ticks after the core's last tick."""
         self.core.election_elapsed = 0
@@ -293,6 +307,7 @@ class RawNode:
         This only moves the election timer forward, so safety does not depend on it. Promises still count.
         """
         raft = self.core
+        raft.grace_ticks = 0
         if raft.election_elapsed >= raft.config.election_tick or not raft.promotable:
             return
         raft.election_elapsed = raft.config.election_tick

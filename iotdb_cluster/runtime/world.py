@@ -218,6 +218,8 @@ class World:
     """Return a channel from a link to its center. Raises ChannelError."""
     time_zone: str = "UTC"
     """The name or offset of the machine's time zone. A simulation does not depend on the machine that runs it."""
+    cpu_seconds: Callable[[], float] = lambda: 0.0
+    """Return the CPU time that all threads of the process have used."""
 
 
 def disk_is_full(error: BaseException | None) -> bool:
@@ -599,4 +601,12 @@ def _resident_bytes() -> int:
 def real_world(usable_bytes: int = 0) -> World:
     """Create the `World` of this machine, with cryptographically secure random numbers."""
     parts = _RealClock(), random.SystemRandom(), RealFileSystem(), _RealNetwork(), RealWorkers()
-    return World(*parts, _release_memory, _resident_bytes, usable_bytes, ProcessCaches(), gc.collect)
+    return World(
+        *parts,
+        _release_memory,
+        _resident_bytes,
+        usable_bytes,
+        ProcessCaches(),
+        gc.collect,
+        cpu_seconds=time.process_time,
+    )

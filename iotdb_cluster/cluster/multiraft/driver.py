@@ -89,6 +89,7 @@ class RaftDriver:
         self._ticker: asyncio.TimerHandle | None = None
         self._tick_at = 0.0
         self.delays = Durations()  # how late ticks come
+        self._longest_delay_ms = 0.0
         self._stopped = False
         self.groups: dict[int, RaftGroup] = {}
         self._budget = ApplyBudget()
@@ -346,6 +347,22 @@ class RaftDriver:
             group.raw.allow_for_delay(ticks)
             self.timers.schedule(group)
 
+    def allow_for_load(self, group: RaftGroup, grace_ms: float) -> None:
+        """Let a group's leader and followers wait longer for each other, unless the leader's process exits."""
+        ticks = int(grace_ms / 1000 / self._tick_s)
+        if ticks != group.raw.grace_ticks:
+            self.timers.touch(group)
+            group.raw.allow_for_load(ticks)
+            self.timers.schedule(group)
+
+    def take_longest_delay_ms(self) -> float:
+        """Return the longest delay of a tick since the previous call, including a tick that is overdue now."""
+        delay_ms, self._longest_delay_ms = self._longest_delay_ms, 0.0
+        return max(delay_ms, self._tick_delay_ms())
+
+    def _tick_delay_ms(self) -> float:
+        return max(0.0, 1000 * (self._loop.time() - self._tick_at))
+
     def _schedule_tick(self) -> None:
         """Schedule the next tick. Ticks missed by a blocked loop are skipped, since messages were delayed too."""
         self._tick_at = max(self._tick_at + self._tick_s, self._loop.time() + self._tick_s / 2)
@@ -358,12 +375,13 @@ class RaftDriver:
         still in the sockets. A callback scheduled here runs before the loop polls those; one scheduled by that callback
         runs after.
         """
-        self.delays.add(max(0.0, 1000 * (self._loop.time() - self._tick_at)))
+        self.delays.add(self._tick_delay_ms())
         self._loop.call_soon(self._loop.call_soon, self._tick)
 
     def _tick(self) -> None:
         if self._stopped:
             return
+        self._longest_delay_ms = max(self._longest_delay_ms, self._tick_delay_ms())
         try:
             self.timers.tick()
             for group in list(self._polled.values()):

@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.gossip import Gossip
 from iotdb_cluster.cluster.replicas.leadership import FORGOTTEN_MS, Probation
 from iotdb_cluster.cluster.replicas.links import PeerLinks
+from iotdb_cluster.cluster.replicas.overload import OwnLoad, grace_ms, is_only_busy
 from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, Symptom, diagnose, explains_delay
 from iotdb_cluster.cluster.transport.messages import NodeVitals
 
@@ -46,6 +47,8 @@ class Health:
         self._symptoms: dict[int, list[Symptom]] = {}  # by sick node
         self._episodes: dict[int, Episode] = {}  # by node that has been sick
         self._starts: dict[int, int] = {}  # the start number of each member
+        self._load = OwnLoad(node.world.clock.monotonic_ms(), node.world.cpu_seconds())
+        self._is_only_busy = False
         self.diagnosis = Diagnosis()
         self.probation = Probation()
 
@@ -60,6 +63,10 @@ class Health:
     def had_slow_cpu(self, node: int) -> bool:
         """Return whether a node's event loop was late in its latest sickness, which its own load can cause."""
         return node in self._episodes and self._episodes[node].had_slow_cpu
+
+    def is_only_busy(self) -> bool:
+        """Return whether load explains why this node is sick, if it is."""
+        return self._is_only_busy
 
     def symptoms(self) -> list[Symptom]:
         """Return what is slow about the sick nodes."""
@@ -90,12 +97,24 @@ class Health:
         self.diagnosis = diagnose([node.id, *peers], self._vitals)
         self._forget_restarted()
         self._update_sick_nodes()
+        self._allow_for_load()
         round_trips_ms = {peer: links.longest_round_trip_ms(peer) for peer in peers if links.is_open(peer)}
         node.calls.round_trip_ms = max(round_trips_ms.values(), default=0.0)
         node.calls.relays = self._choose_relays(round_trips_ms)
         round_trips_ms[node.id] = 0.0
         for group in node.driver.groups.values():
             node.driver.allow_for_delay(group, min(self._election_ms(group, round_trips_ms), ELECTION_DELAY_MS_MAX))
+
+    def _allow_for_load(self) -> None:
+        node, load = self._node, self._load
+        load.add_round(node.world.clock.monotonic_ms(), node.world.cpu_seconds(), node.driver.take_longest_delay_ms())
+        lags_ms = {member: vitals.lag_ms for member, vitals in self._vitals.items()}
+        if node.id in self.diagnosis.penalties_ms:  # a sickness outlasts its last slow round, and so does its cause
+            self._is_only_busy = is_only_busy(node.id, self.diagnosis, load.explained_ms, lags_ms)
+        for group in node.driver.groups.values():
+            node.driver.allow_for_load(
+                group, grace_ms(node.id, group.leader_node, group.voter_nodes(), lags_ms, load.stall_ms)
+            )
 
     def _forget_restarted(self) -> None:
         """End the probation of nodes that have left or restarted, since a repair usually includes a restart."""

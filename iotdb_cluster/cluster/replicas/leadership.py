@@ -6,7 +6,8 @@ A leader gives up its role if it has been low on disk space for `LOW_DISK_MS`, o
 cluster. It chooses a member that stays, has space and has the longest log. Members that have applied their log are
 preferred, since writes and strong reads would wait for that.
 
-A sick leader (see `health`) hands each of its groups, including the meta group, to a member that is much faster.
+A sick leader (see `health`) hands each of its groups, including the meta group, to a member that is much faster,
+unless it is only busy (see `overload`).
 
 Otherwise a group's header should lead it, which balances the leaders. This is not urgent: the header must be healthy
 and not on probation, it must have been reachable for `STEADY_MS` and have applied nearly all entries, the group must
@@ -87,6 +88,7 @@ class MemberHealth(Protocol):
     def penalty_ms(self, node: int) -> float | None: ...
     def is_suspect(self, node: int) -> bool: ...
     def had_slow_cpu(self, node: int) -> bool: ...
+    def is_only_busy(self) -> bool: ...
 
 
 @dataclass(slots=True)
@@ -174,7 +176,7 @@ class Leadership:
         """Return whether this node is sick, and another one would be a much better leader."""
         health = self._health
         own_ms, other_ms = health.penalty_ms(self._node), health.penalty_ms(node)
-        if not own_ms or other_ms is None or SLOW_FACTOR * other_ms > own_ms:
+        if not own_ms or other_ms is None or SLOW_FACTOR * other_ms > own_ms or health.is_only_busy():
             return False
         if health.had_slow_cpu(self._node) and health.had_slow_cpu(node) and health.probation.is_running(node, now):
             return False

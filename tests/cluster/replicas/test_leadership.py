@@ -33,6 +33,9 @@ class Healthy:
     def had_slow_cpu(self, _: int) -> bool:
         return False
 
+    def is_only_busy(self) -> bool:
+        return False
+
 
 class Balancers:
     """Runs leader balancing on a test cluster in which node k is the header of the k-th group."""

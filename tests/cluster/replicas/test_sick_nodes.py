@@ -205,6 +205,24 @@ def test_leadership_does_not_circle_in_a_cluster_that_overloads_any_leader() -> 
         assert sorted(leaders) == [1, 2, 3]
 
 
+def test_a_leader_that_is_late_because_of_its_own_work_keeps_its_groups_until_it_crashes() -> None:
+    with Observed(3) as trial:
+        busy = trial.leader(0)
+        world = trial.nodes[busy].context.world
+        object.__setattr__(world, "cpu_seconds", lambda: world.clock.monotonic_ms() / 1000)
+        terms = trial.terms()
+        for period_ms in (400, 1_500):  # the second stalls for longer than any election timeout
+            throttle = trial.throttle(busy, period_ms)
+            trial.simulation.run_until(8_000)
+            throttle.cancel()
+            trial.simulation.run_until(50)
+        assert trial.terms() == terms
+        assert trial.sick_labels(busy % 3 + 1)
+        trial.crash(busy, power_cut=False)
+        trial.simulation.network.drop_connections(node_name(busy))  # at once, as a kernel does
+        trial.until(lambda: any(0 in dict(node.leading()) for node in trial.running().values()), 500)
+
+
 def test_a_fault_that_comes_and_goes_is_also_reported_between_its_episodes() -> None:
     def warnings() -> list[str]:
         return [text for text in trial.send_command(2, "status")["warnings"] if text.startswith(address(1))]
