@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
@@ -41,6 +42,7 @@ from iotdb_cluster.rpc.accounts import Credential
 from iotdb_cluster.rpc.client_records import ClientInterface
 from iotdb_cluster.rpc.handler import (
     Completion,
+    Deferred,
     InsertKind,
     MetadataKind,
     Redirect,
@@ -59,7 +61,9 @@ from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Pa
 from iotdb_cluster.sql.ast.queries import Query, SelectItem
 from iotdb_cluster.sql.ast.statements import Delete, DeleteStorageGroups, DeleteTimeseries, SetStorageGroup
 from iotdb_cluster.sql.request_names import parse_path, parse_series_path
-from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session, is_long_running
+from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session, is_long_running, is_query
+
+_LISTING = re.compile(r"\s*(?:show|count|desc|describe)\b", re.IGNORECASE)
 
 
 @dataclass(eq=False, repr=False)
@@ -113,6 +117,8 @@ class CoordinatorHandler:
         call = StatementCall(session, statement, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
         is_table_statement = session.tables or (session.dialect.ts_blocks and is_allowed_in_tree_session(statement))
         session.require_open()
+        if session.is_trial and not (is_query(statement) or _LISTING.match(statement)):  # others may write, or wait
+            raise Deferred
         result = await (self._tables if is_table_statement else self._statements).execute(call, kind)
         return (
             result

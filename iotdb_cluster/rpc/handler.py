@@ -32,6 +32,10 @@ StatementKind: TypeAlias = Literal["any", "query", "update"]
 MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
 
 
+class Deferred(Exception):
+    """A statement was given a trial and is not a cheap query. It has had no effect, so its port runs it again."""
+
+
 @dataclass(slots=True)
 class ClientRoute:
     """The two ends of a client's connection, as the node sees them. `origin` is None until it has been looked up.
@@ -65,6 +69,8 @@ class Session:
     delivery: Delivery | None = None  # of the response to the current statement, if a port will send one
     prepared: NamedStatements | None = None  # only sessions of the Thrift port have them
     route: ClientRoute | None = None  # set if the client may connect to the addresses that it is told
+    waited_ms: float = 0.0  # how long the current statement has waited at its port
+    is_trial: bool = False  # the port has no permit for that statement, so it raises `Deferred` unless it is cheap
 
     def named_statements(self) -> NamedStatements:
         """Return the session's prepared statements. Raises CallerError if it cannot use any."""

@@ -124,6 +124,20 @@ def test_slow_queries_delay_only_the_queries_of_their_client(node: Target, stack
     assert sql(node, "v2/nonQuery", "KILL ALL QUERIES")["code"] == 200
 
 
+def test_a_cheap_query_gets_past_the_slow_ones_of_its_own_client(node: Target, stack: ExitStack) -> None:
+    def running() -> int:
+        return str(sql(node, "v2/query", "SHOW QUERIES")).count("HAVING")
+
+    assert until(lambda: running() == 0)
+    endless = "SELECT count(v) FROM root.s.d GROUP BY ([0, 100000000000), 1ms) HAVING count(v) > 5"
+    for _ in range(2):
+        post(node, stack, "/rest/v2/query", json.dumps({"sql": endless}))
+    assert until(lambda: running() == 2)
+    assert sql(node, "v2/query", "SELECT v FROM root.s.d")["values"] == [[1]]
+    assert running() == 2
+    assert sql(node, "v2/nonQuery", "KILL ALL QUERIES")["code"] == 200
+
+
 def test_a_full_mqtt_port_allows_takeovers_and_other_clients(node: Target, stack: ExitStack) -> None:
     def device(name: str, user: str = "root") -> mqtt.Link:
         return stack.enter_context(closing(mqtt.Link(node.mqtt_port, mqtt.connect(user=user, client_id=name))))

@@ -239,7 +239,7 @@ _CLUSTER: list[ConfigKey] = [
         "election_timeout_ms",
         "positive",
         "a follower without a leader starts an election after this time, or up to twice as long (randomised); "
-        "slow links and disks extend it",
+        "slow links, slow disks and overload extend it",
     ),
     _c("enable_auto_create_schema", "true", "auto_create_schema", "bool", "inserts create missing series"),
     _c("consistency_level", "strong", "consistency", "consistency", "consistency of reads: strong, mid or weak"),
@@ -493,7 +493,8 @@ _ENGINE: list[ConfigKey] = [
     _e("web_max_connections", "10000", "web_connections_max", "positive", "number of connections that web_port, and "
        "also influx_port, keeps open: docs/limits.md"),
     _e("web_max_requests", "32", "web_requests_max", "positive", "number of HTTP writes, and also of HTTP queries, "
-       "that one client runs at a time, and 32 times as many writes of up to 16 KiB; others wait"),
+       "that one client runs at a time, and 32 times as many writes of up to 16 KiB; a write counts once for every "
+       "96 KiB; others wait, except for cheap queries"),
     _e("client_buffer_memory_mb", "128", "client_buffer_bytes", "megabytes", "memory for requests and responses in "
        "transit above which a port disconnects stalled clients: docs/limits.md"),
     _e("process_hang_timeout_ms", "20000", "hang_timeout_ms", "count", "with several processes, one that neither "

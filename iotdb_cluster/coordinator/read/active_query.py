@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Hashable
+from dataclasses import dataclass, field
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
@@ -58,13 +58,22 @@ class ActiveQuery:
     is_restartable: bool = True  # true until the query returns or writes rows
     needed_bytes: int = 0  # memory to queue for, estimated from earlier attempts
     preemptions: int = 0
+    arrived_ms: float = 0.0  # when its client began to wait for the first rows
+    started_ms: float = 0.0  # when its latest attempt began, or left the queue
+    cost_key: Hashable = None  # equal for the queries that are expected to cost the same
+    expected_ms: float = 0.0  # how long it probably runs until its first rows; 0 if that is unknown
+    is_costly: bool = False  # whether that is long, also in comparison with the other queries of its client
     rows_read: RowsRead | None = None  # None if the statistics of statements leave the query out
     idle_since_ms: float | None = None  # None during a call
+    client: tuple[str, str] = field(init=False)  # the user and the host, which have one share of the query memory
+
+    def __post_init__(self) -> None:
+        self.client = self.session.user, self.session.client.rpartition(":")[0]
 
     @property
-    def client(self) -> tuple[str, str]:
-        """The user and the host, which together have one share of the query memory."""
-        return self.session.user, self.session.client.rpartition(":")[0]
+    def is_long(self) -> bool:
+        """Whether the query is known or expected to outlast a time slice in the queue's reserve."""
+        return self.is_costly or self.preemptions > 0
 
     @property
     def used_bytes(self) -> int:

@@ -25,14 +25,15 @@ from iotdb_cluster.coordinator.read.announced_addresses import announced_nodes
 from iotdb_cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.coordinator.read.local_queries import LocalQueries, only_reads_points
 from iotdb_cluster.coordinator.read.memory_watch import MemoryWatch
+from iotdb_cluster.coordinator.read.query_costs import QueryCosts
 from iotdb_cluster.coordinator.read.query_privileges import QueryPrivileges
-from iotdb_cluster.coordinator.read.query_queue import QueryQueue
+from iotdb_cluster.coordinator.read.query_queue import CHEAPER_FACTOR, CLIENT_GRANTS, QUANTUM_MS, QueryQueue
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.coordinator.read.series_listing import SeriesListing
 from iotdb_cluster.coordinator.read.slow_queries import SlowQueryLog
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, StatementReads, advance
-from iotdb_cluster.coordinator.read.statement_statistics import RowsRead, StatementStatistics
+from iotdb_cluster.coordinator.read.statement_statistics import RowsRead, StatementStatistics, statement_key
 from iotdb_cluster.coordinator.read.tracing import QueryTrace
 from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
 from iotdb_cluster.query.budget import MemoryAccount, MemoryShortage, shortage_key
@@ -51,7 +52,7 @@ from iotdb_cluster.query.requests import (
     Scan,
     Write,
 )
-from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
+from iotdb_cluster.rpc.handler import Deferred, ResultHeader, ResultSet, Session
 from iotdb_cluster.runtime.offload import (
     INLINE_ITEMS_MAX,
     INLINE_STATEMENT_CHARS_MAX,
@@ -70,6 +71,8 @@ _Submit = Callable[[Callable[[], Any]], Awaitable[tuple[bool, Any]]]
 
 REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
 SHORTAGES_MAX = 4  # maximum number of attempts that lack memory despite the largest grant
+TRIAL_MS_MIN = 1_000  # a trial lasts this long, ...
+TRIAL_FACTOR = 4  # ... or this many times as long as the query is expected to run
 _SHORTAGE_BACKOFF = Backoff(first_ms=100, longest_ms=800)
 _REPLAN_BACKOFF = Backoff(first_ms=40, longest_ms=160)
 # Processing the results of these requests may take long, so it runs on a worker thread.
@@ -138,6 +141,7 @@ class QueryExecutor:
         self._closing_tasks: set[asyncio.Task[None]] = set()
         self.queue = QueryQueue(services.node)
         self.memory_watch = MemoryWatch(services.node, self.queue, self._running.values())
+        self._costs = QueryCosts(world.clock.monotonic_ms)
         self.tracing = False  # set by TRACING ON
         self.latencies = services.node.query_latencies
         self.slow_log = SlowQueryLog(services.node.settings)
@@ -247,6 +251,7 @@ class QueryExecutor:
         info = RunningQuery(self._world.clock.wall_ms(), call.query_id, shown)
         entry = self._running[call.query_id] = ActiveQuery(info, call.session, timeout_ms)
         entry.worked_ms_max = query_ms_max(self._services.node, call.session)
+        entry.arrived_ms = self.now_ms() - call.session.waited_ms
         self.memory_watch.start()
         return entry
 
@@ -255,6 +260,10 @@ class QueryExecutor:
     ) -> tuple[RowSource, RowBatch]:
         if needed := runner.query.needed_bytes:
             await runner.with_timeout(partial(self.queue.acquire, runner.query, needed, needed))
+        elif runner.query.is_costly and self._calls_of(runner.query.client) > CLIENT_GRANTS:
+            # If all of them shared the workers, each would end only when its client had given up.
+            await runner.with_timeout(partial(self.queue.acquire, runner.query, 0, SMALL_QUERY_BYTES))
+            runner.account.is_tentative = True  # the grant is for a worker, not for memory
         context = self._context(call, runner.start_ms)
         node, transport = self._services.node, runner.reads.transport
         if announces_nodes(statement):
@@ -269,6 +278,9 @@ class QueryExecutor:
         if dependencies is not None:
             self.local.cache(call.text, statement, context, call.fetch_rows, dependencies, plan, first)
         return _PlanRows(plan, runner), first
+
+    def _calls_of(self, client: tuple[str, str]) -> int:
+        return sum(query.client == client and query.idle_since_ms is None for query in self._running.values())
 
     def _context(self, call: StatementCall, now_ms: int) -> QueryContext:
         return QueryContext(
@@ -296,7 +308,8 @@ class QueryExecutor:
         if self.tracing:
             entry.trace = QueryTrace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
         try:
-            runner, (source, first) = await self._start_with_retries(statement, entry, deadline, start)
+            with self._scheduling(call, statement, entry):
+                runner, (source, first) = await self._start_with_retries(statement, entry, deadline, start)
             result = QueryResult(self, source, runner, entry, first)
         except BaseException as error:
             entry.worked_ms = deadline.elapsed_ms
@@ -305,9 +318,8 @@ class QueryExecutor:
                 call.rows_read.total or entry.killed or error.code == Status.TIME_OUT
             ):
                 entry.rows_read = None  # the text may be malformed, so that its literals cannot be told from names
-            self.unregister(
-                call.query_id, "cancelled" if isinstance(error, asyncio.CancelledError) else f"failed ({error})"
-            )
+            outcome = "cancelled" if isinstance(error, asyncio.CancelledError) else f"failed ({error})"
+            self.unregister(call.query_id, None if isinstance(error, Deferred) else outcome)
             raise
         else:
             entry.close_result = partial(self.close_later, result)
@@ -317,6 +329,38 @@ class QueryExecutor:
             return result
         finally:
             deadline.log_if_slow(f"query {call.query_id} until its first rows")
+
+    @contextmanager
+    def _scheduling(self, call: StatementCall, statement: Statement, entry: ActiveQuery) -> Iterator[None]:
+        """Predict the cost of a query, and learn from the block that starts it. Raises Deferred to end a trial."""
+        key = entry.cost_key = statement_key(call.session, call.text)
+        entry.expected_ms = self._costs.expected_ms(key)
+        entry.is_costly = entry.expected_ms >= QUANTUM_MS and not any(
+            other.expected_ms > CHEAPER_FACTOR * entry.expected_ms and other.client == entry.client
+            for other in self._running.values()
+        )
+        trial_timer = None
+        if call.session.is_trial:
+            if entry.is_costly or (isinstance(statement, Query) and statement.into):
+                raise Deferred
+            trial_ms = max(TRIAL_MS_MIN, TRIAL_FACTOR * entry.expected_ms)
+            trial_timer = asyncio.get_running_loop().call_later(trial_ms / 1000, entry.cancel, Requeue(0))
+        try:
+            yield
+        except (asyncio.CancelledError, CallerError) as error:
+            if not isinstance(error, CallerError) or error.code == Status.TIME_OUT or entry.killed:
+                self.queue.patience.record_departure(self.now_ms() - entry.arrived_ms)
+            raise
+        finally:
+            if trial_timer is not None:
+                trial_timer.cancel()
+        duration_ms = self.now_ms() - entry.started_ms
+        if self._costs.record(key, duration_ms):
+            for other in self._running.values():  # or newer queries of this shape would pass for cheaper ones
+                if other.cost_key == key:
+                    other.expected_ms = duration_ms
+        if duration_ms >= QUANTUM_MS:  # cheap queries hardly wait, and would hide how long the others take
+            self.queue.patience.record_duration(duration_ms)
 
     async def _start_with_retries(
         self,
@@ -351,6 +395,8 @@ class QueryExecutor:
                 needed = error.needed_bytes if isinstance(error, MemoryShortage) else SMALL_QUERY_BYTES
                 entry.needed_bytes = min(2 * max(needed, entry.needed_bytes), self.queue.grant_bytes_max)
                 pause_ms = _SHORTAGE_BACKOFF.pause_ms(shortages + 1, self._world.random)
+            if entry.session.is_trial:
+                raise Deferred
             await asyncio.sleep(pause_ms / 1000)
             entry.resume()
 
@@ -371,6 +417,7 @@ class QueryExecutor:
             entry.rows_read.remote.append(reads.transport.counters)
         account = entry.account = MemoryAccount(node.query_budget, node.settings)
         account.is_tentative = entry.is_restartable
+        entry.started_ms = self.now_ms()
         runner = QueryStepRunner(self._world, reads, entry, statement, deadline, account)
         try:
             await runner.with_timeout(reads.begin)
@@ -391,14 +438,16 @@ class QueryExecutor:
     def now_ms(self) -> float:
         return self._world.clock.monotonic_ms()
 
-    def unregister(self, query_id: int, outcome: str = "closed") -> None:
-        """Remove a query from the process list."""
+    def unregister(self, query_id: int, outcome: str | None = "closed") -> None:
+        """Remove a query from the process list. One without an outcome will run again, and is not logged or counted."""
         entry = self._running.pop(query_id, None)
         if entry is None:
             return
         entry.close_result = None
         if entry.failure is not None:  # its frames refer to the entry, and to the query's buffers
             entry.failure.drop_tracebacks()
+        if outcome is None:
+            return
         outcome = "killed" if entry.killed else outcome
         self.slow_log.record(entry.session, entry.info.statement, entry.worked_ms, entry.rows, outcome)
         if entry.rows_read is not None:

@@ -59,6 +59,12 @@ def statement_shape(text: str, *, is_table_sql: bool) -> str:
     return shape
 
 
+def statement_key(session: Session, text: str) -> tuple[str, str | None, str]:
+    """Return the user, the database and the shape of a query."""
+    database = session.database and session.database[:DATABASE_CHARS_MAX]
+    return session.user, database, statement_shape(text, is_table_sql=session.tables)
+
+
 @dataclass(slots=True)
 class RowsRead:
     """The rows that all attempts of one query have read, on the fast path and through remote transports."""
@@ -81,8 +87,7 @@ class StatementStatistics:
 
     def record(self, session: Session, text: str, duration_ms: float, rows_read: int, rows_returned: int) -> None:
         """Add a finished query to the totals of its user, database and shape."""
-        database = session.database and session.database[:DATABASE_CHARS_MAX]
-        key = session.user, database, statement_shape(text, is_table_sql=session.tables)
+        key = statement_key(session, text)
         old = self._totals.pop(key, None) or StatementTotals(*key, 0, 0.0, 0.0, 0, 0, 0)
         if len(self._totals) >= SHAPES_MAX:
             self._evict()

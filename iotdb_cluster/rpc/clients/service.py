@@ -57,7 +57,7 @@ from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import decode
 from iotdb_cluster.rpc.codec.wire import Buffer, MalformedMessage, MessageHead, MessageKind, Wire, read_checked, wire_of
 from iotdb_cluster.rpc.deliveries import Delivery
-from iotdb_cluster.rpc.handler import ClientHandler, ClientRoute, InsertKind, Redirect, Session
+from iotdb_cluster.rpc.handler import ClientHandler, ClientRoute, Deferred, InsertKind, Redirect, Session
 from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 from iotdb_cluster.rpc.ingest.values import InsertCall
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, LimitLog, SessionLimit
@@ -443,8 +443,12 @@ class ClientService:
         if stats is None:
             stats = self.call_stats.by_method[method] = MethodStats()
         began_ms = clock.monotonic_ms()
+        is_deferred = False
         try:
             return await work
+        except Deferred:
+            is_deferred = True  # it is counted when it runs
+            raise
         except CallerError as error:
             stats.record_failure(error.code)
             self._on_failure(session, method, error)
@@ -454,7 +458,8 @@ class ClientService:
             stats.record_failure(Status.INTERNAL_SERVER_ERROR)
             raise
         finally:
-            stats.add(clock.monotonic_ms() - began_ms)
+            if not is_deferred:
+                stats.add(clock.monotonic_ms() - began_ms)
 
     # called by connections
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from contextlib import asynccontextmanager
 from enum import StrEnum
 from functools import partial
@@ -14,10 +15,10 @@ from aiohttp import web
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.errors import Status
-from iotdb_cluster.common.limits import WEB_BODY_BYTES_MAX, WEB_LARGE_BODIES_MAX, WEB_SMALL_BODY_BYTES
-from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS, SMALL_REQUEST_BYTES, LimitLog
-from iotdb_cluster.runtime.fair_pool import FairPool
+from iotdb_cluster.common.limits import KIB, WEB_BODY_BYTES_MAX, WEB_LARGE_BODIES_MAX, WEB_SMALL_BODY_BYTES
+from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, RESERVED_CONNECTIONS, SMALL_REQUEST_BYTES, LimitLog
 from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
+from iotdb_cluster.server.http.permits import Permit, RequestPool
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.transfers import (
     DEFAULT_UPLOAD,
@@ -31,6 +32,10 @@ from iotdb_cluster.server.http.transfers import (
 T = TypeVar("T")
 
 SMALL_WRITES_PER_REQUEST = 32  # a client may run this many for each of web_max_requests, so that they share batches
+# A write takes a permit for each of these. More bytes at a time would add no throughput, but make each write slow, so
+# that it is under way when its client gives up.
+WRITE_BYTES_PER_PERMIT = 96 * KIB
+ASSUMED_COMPRESSION = 8
 CONNECTIONS_PER_PENDING_REQUEST = 10  # small writes do not count
 PENDING_REQUESTS_MIN = 1_000
 ADMINISTRATION_REQUESTS_MAX = 4  # concurrent requests per client
@@ -70,12 +75,22 @@ def _classify(route: HttpWorkload, body: bytes) -> HttpWorkload:
     return route
 
 
+def _pool(share: int, on_wait: Callable[[Hashable], None]) -> RequestPool:
+    return RequestPool(share + max(share // 4, 1), share, on_wait)
+
+
+def _write_permits(data: bytes, encoding: str) -> int:
+    size = len(data) * (1 if encoding in ("", "identity") else ASSUMED_COMPRESSION)
+    return math.ceil(min(size, WEB_SMALL_BODY_BYTES) / WRITE_BYTES_PER_PERMIT)
+
+
 class HttpAdmission:
     """The request pools of one port. Its accounts in `memory` are named after `port`."""
 
     def __init__(
         self, settings: Settings, memory: BudgetAccount, port: str, connections: HttpConnections, log: LimitLog
     ) -> None:
+        self._settings = settings
         self._connections = connections
         self._log = log
         self._pending_max = max(settings.web_connections_max // CONNECTIONS_PER_PENDING_REQUEST, PENDING_REQUESTS_MIN)
@@ -83,7 +98,7 @@ class HttpAdmission:
         self._pending_by_client: dict[tuple[HttpWorkload, str], int] = {}
         self._write_bodies = TransferBudget(memory.add_port(f"{port}_writes", settings.client_buffer_bytes), log)
         self._other_bodies = TransferBudget(memory.add_port(f"{port}_requests", settings.client_buffer_bytes // 4), log)
-        self._pools: dict[HttpWorkload, FairPool] = {}
+        self._pools: dict[HttpWorkload, RequestPool] = {}
         shares = {
             HttpWorkload.ADMINISTRATION: ADMINISTRATION_REQUESTS_MAX,
             HttpWorkload.SMALL_WRITE: settings.web_requests_max * SMALL_WRITES_PER_REQUEST,
@@ -91,10 +106,11 @@ class HttpAdmission:
         for workload in HttpWorkload:
             share = shares.get(workload, settings.web_requests_max)
             on_wait = partial(log.reached, "web_max_requests", f"{workload} wait")
-            self._pools[workload] = FairPool(share + max(share // 4, 1), share, on_wait)
+            self._pools[workload] = _pool(share, on_wait)
+        self._trials = _pool(settings.web_requests_max, lambda _: None)  # no query waits for one of these
         on_wait = partial(log.reached, "the limit of large bodies", "they wait")
-        self._large_writes = FairPool(WEB_LARGE_BODIES_MAX, WEB_LARGE_BODIES_MAX - 1, on_wait)
-        self._large_others = FairPool(2, 1, on_wait)
+        self._large_writes = RequestPool(WEB_LARGE_BODIES_MAX, WEB_LARGE_BODIES_MAX - 1, on_wait)
+        self._large_others = RequestPool(2, 1, on_wait)
 
     async def write(
         self, request: web.Request, store: Callable[[bytes], Awaitable[T]], rules: UploadRules = DEFAULT_UPLOAD
@@ -102,61 +118,103 @@ class HttpAdmission:
         """Call `store` with the decompressed body when the write may run. Raises HttpError."""
         connection, encoding, content = self._connections.of(request), content_encoding(request), request.content
         if not encoding and content.is_eof() and content.total_bytes <= SMALL_REQUEST_BYTES and not content.exception():
-            return await self._small_write(connection, content.read_nowait(), store)
+            return await self._small_write(connection, content.read_nowait(), store, rules)
+        permit = Permit(connection)
         with self._write_bodies.transfer(connection.client) as transfer:
             data = await self._write_bodies.receive(request, transfer, rules)
             body = await decompress(data, encoding, SMALL_REQUEST_BYTES) if len(data) <= SMALL_REQUEST_BYTES else data
             if len(body) <= SMALL_REQUEST_BYTES:
-                return await self._small_write(connection, body, store)
-            async with self._permit(connection, HttpWorkload.WRITE, data, encoding) as body:
+                return await self._small_write(connection, body, store, rules)
+            async with self._start(permit, HttpWorkload.WRITE, data, encoding, rules) as body:
                 return await store(body)
 
-    async def _small_write(self, connection: HttpConnection, body: bytes, store: Callable[[bytes], Awaitable[T]]) -> T:
-        """Run a small write. This avoids context managers, which would add a tenth to its cost."""
+    async def _small_write(
+        self, connection: HttpConnection, body: bytes, store: Callable[[bytes], Awaitable[T]], rules: UploadRules
+    ) -> T:
+        """Run a small write. Unless it must wait, this avoids context managers, which would add a tenth to its cost."""
         client, workload = connection.client, HttpWorkload.SMALL_WRITE
         pool = self._pools[workload]
-        self._enqueue(workload, connection)
+        if not pool.try_acquire(client):
+            async with self._start(Permit(connection), workload, body, "", rules):
+                return await store(body)
         try:
-            if not pool.try_acquire(client):
-                await pool.wait(client)
+            self._enqueue(workload, connection)
             try:
                 return await store(body)
             finally:
-                pool.release(client)
+                self._dequeue(workload, connection)
         finally:
-            self._dequeue(workload, connection)
+            pool.release(client)
 
     @asynccontextmanager
-    async def admit(self, request: web.Request, route: HttpWorkload) -> AsyncIterator[bytes]:
-        """Yield the decompressed body when a query or statement may run. Raises HttpError."""
-        connection, encoding = self._connections.of(request), content_encoding(request)
-        with self._other_bodies.transfer(connection.client) as transfer:
+    async def admit(
+        self, request: web.Request, route: HttpWorkload, permit: Permit, *, may_try: bool = False
+    ) -> AsyncIterator[bytes]:
+        """Yield the decompressed body when a query or statement may run. Raises HttpError.
+
+        If it `may_try`, a query that would have to wait starts as a trial; see `Session.is_trial`.
+        """
+        encoding = content_encoding(request)
+        with self._other_bodies.transfer(permit.client) as transfer:
             data = await self._other_bodies.receive(request, transfer)
-            async with self._permit(connection, _classify(route, data), data, encoding) as body:
+            may_try &= len(data) <= PROGRESS_BYTES
+            async with self._start(permit, _classify(route, data), data, encoding, may_try=may_try) as body:
                 yield body
 
     @asynccontextmanager
-    async def _permit(
-        self, connection: HttpConnection, workload: HttpWorkload, data: bytes, encoding: str
+    async def _start(
+        self,
+        permit: Permit,
+        workload: HttpWorkload,
+        data: bytes,
+        encoding: str,
+        rules: UploadRules = DEFAULT_UPLOAD,
+        *,
+        may_try: bool = False,
     ) -> AsyncIterator[bytes]:
         """Wait for a permit from the pool that suits the body's size, and yield the decompressed body."""
-        client = connection.client
-        self._enqueue(workload, connection)
+        self._enqueue(workload, permit.connection)
         try:
             if len(data) <= WEB_SMALL_BODY_BYTES:
-                async with self._pools[workload].permit(client):
-                    body = await decompress(data, encoding, WEB_SMALL_BODY_BYTES)
-                    if len(body) <= WEB_SMALL_BODY_BYTES:
-                        yield body
-                        return
+                pool = self._pools[workload]
+                self._refuse_if_hopeless(pool, permit.client, rules)
+                if workload is HttpWorkload.WRITE:
+                    await self._start_write(permit, _write_permits(data, encoding))
+                elif workload is HttpWorkload.QUERY and may_try:
+                    await permit.start_or_try(pool, self._trials)
+                else:
+                    await permit.start(pool)
+                body = await decompress(data, encoding, WEB_SMALL_BODY_BYTES)
+                if len(body) <= WEB_SMALL_BODY_BYTES:
+                    yield body
+                    return
                 del body
-            async with (self._large_writes if workload is HttpWorkload.WRITE else self._large_others).permit(client):
-                body = await decompress(data, encoding, WEB_BODY_BYTES_MAX)
-                if len(body) > WEB_BODY_BYTES_MAX:
-                    raise too_large()
-                yield body
+                permit.end()
+
+            pool = self._large_writes if workload is HttpWorkload.WRITE else self._large_others
+            self._refuse_if_hopeless(pool, permit.client, rules)
+            await permit.start(pool)
+            body = await decompress(data, encoding, WEB_BODY_BYTES_MAX)
+            if len(body) > WEB_BODY_BYTES_MAX:
+                raise too_large()
+            yield body
         finally:
-            self._dequeue(workload, connection)
+            permit.end()
+            self._dequeue(workload, permit.connection)
+
+    def _start_write(self, permit: Permit, permits: int) -> Awaitable[None]:
+        """Wait for a write's permits. A client need not await the responses to its first `web_max_requests` writes."""
+        pool = self._pools[HttpWorkload.WRITE]
+        if self._pending_by_client[HttpWorkload.WRITE, permit.client] <= self._settings.web_requests_max:
+            return permit.start_even_if_unawaited(pool, permits)
+        return permit.start(pool, permits)
+
+    def _refuse_if_hopeless(self, pool: RequestPool, client: str, rules: UploadRules) -> None:
+        """Refuse a write that its sender will repeat, if it would wait longer than a write may take."""
+        if rules.may_be_refused and (wait_ms := pool.expected_wait_ms(client)) > self._settings.write_timeout_ms:
+            self._log.reached("write_operation_timeout_ms", "refusing writes that would wait longer", client)
+            text = f"the write would have to wait about {wait_ms / 1000:.0f} s for earlier ones: send it again later"
+            raise HttpError(503, Status.WRITE_PROCESS_REJECT, text)
 
     def _is_full(self, workload: HttpWorkload, is_first_of_client: bool) -> bool:
         total, limit = sum(self._pending.values()), self._connections.limit

@@ -24,6 +24,11 @@ from iotdb_cluster.server.open_files import DescriptorBudget
 UPLOADS_MAX = 1_000  # connections that have sent more than SMALL_REQUEST_BYTES of a request that is not queued yet
 
 
+def now_ms() -> float:
+    """Return the time of the port's event loop."""
+    return 1000 * asyncio.get_running_loop().time()
+
+
 class HttpConnection(asyncio.Protocol):
     """Passes a connection's events to aiohttp's `protocol`, and holds its last login."""
 
@@ -34,6 +39,7 @@ class HttpConnection(asyncio.Protocol):
         self.session: Session | None = None
         self.received_bytes = 0  # size of the current request so far
         self.is_protected = False  # exempt from eviction while a request waits for the server
+        self.lost_ms: float | None = None
         self.on_lost: Callable[[], None] | None = None  # set while a statement waits for its response
         self._idle_timer: asyncio.TimerHandle | None = None  # replaces that of aiohttp between the requests of a link
 
@@ -65,6 +71,7 @@ class HttpConnection(asyncio.Protocol):
         self._pool.add(self)
 
     def connection_lost(self, error: Exception | None) -> None:
+        self.lost_ms = now_ms()
         self._pool.discard(self)
         if self._idle_timer is not None:
             self._idle_timer.cancel()

@@ -21,6 +21,7 @@ from iotdb_cluster.rpc.rejected_writes import WriteInterface
 from iotdb_cluster.server.http.influx_phrases import with_retry_phrase
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.rest.calls import CallService
+from iotdb_cluster.server.http.transfers import UploadRules
 from iotdb_cluster.tables.errors import PartialWrite, RejectedLines, TableStatus
 
 T = TypeVar("T")
@@ -46,6 +47,7 @@ _V3_UNITS_NS = {
     **dict.fromkeys(("millisecond", "ms"), 10**6),
     **dict.fromkeys(("second", "s"), 10**9),
 }
+_LINES = UploadRules(may_be_refused=True)
 _MSGPACK = "application/x-msgpack"
 _V3_WRITE = "/api/v3/write_lp"
 _WRITE_PATHS = ("/write", "/api/v2/write", _V3_WRITE)
@@ -72,7 +74,9 @@ class Site(Protocol):
 
     async def session(self, request: web.Request, authorization: str | None) -> Session: ...
 
-    def admit_write(self, request: web.Request, store: Callable[[bytes], Awaitable[T]]) -> Awaitable[T]: ...
+    def admit_write(
+        self, request: web.Request, store: Callable[[bytes], Awaitable[T]], rules: UploadRules = ...
+    ) -> Awaitable[T]: ...
 
     def count_rejection(self, interface: WriteInterface, request: web.Request, error: CallerError) -> None: ...
 
@@ -197,7 +201,7 @@ async def _write(path: str, site: Site, request: web.Request) -> web.Response:
     async def store(body: bytes) -> None:
         await site.change(path, session, lambda node: node.handler.insert_lines(session, bucket, body, unit_ns))
 
-    await site.admit_write(request, store)
+    await site.admit_write(request, store, _LINES)
     return web.Response(status=204)
 
 
@@ -223,7 +227,7 @@ async def _write_v3(site: Site, request: web.Request) -> web.Response:
         await site.change(_V3_WRITE, session, partial(write, body))
 
     try:
-        await site.admit_write(request, store)
+        await site.admit_write(request, store, _LINES)
     except RejectedLines as error:
         site.count_rejection("Line protocol", request, error)
         # Telegraf repeats a batch after 403, which is wrong if a part of it is stored.

@@ -12,7 +12,7 @@ import json
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol, TypeVar, cast
@@ -27,7 +27,7 @@ from iotdb_cluster.common.limits import WEB_IDLE_MS_MAX, WEB_METRICS_MS_MAX
 from iotdb_cluster.operations.metrics import Metric, not_serving_metrics
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.deliveries import Delivery
-from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.rpc.handler import Deferred, Session
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES, LimitLog
 from iotdb_cluster.rpc.rejected_writes import WriteInterface
 from iotdb_cluster.runtime.channels import LINK_PATH
@@ -42,6 +42,7 @@ from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_p
 from iotdb_cluster.server.http.link_route import serve_link
 from iotdb_cluster.server.http.machine_routes import MachineRoutes
 from iotdb_cluster.server.http.metrics import MetricsPage
+from iotdb_cluster.server.http.permits import Permit
 from iotdb_cluster.server.http.query_responses import QueryResponse, ResponseResources
 from iotdb_cluster.server.http.readiness import ReadinessProbe
 from iotdb_cluster.server.http.rest.bodies import HttpError
@@ -295,7 +296,8 @@ class _Site:
         _require_json(request)
         connection = self.connections.of(request)
         with self._responses.transfer(connection.client) as transfer, self._delivery(connection) as delivery:
-            async with self._admission.admit(request, workload_of_route(path, call.is_query)) as body:
+            workload = workload_of_route(path, call.is_query)
+            async with self._admission.admit(request, workload, Permit(connection)) as body:
                 result = await self._execute(path, call, clients, replace(session, delivery=delivery), body)
                 await self._responses.reserve(transfer, len(result))
             del body
@@ -324,21 +326,30 @@ class _Site:
         clients = self.clients()
         session = await self._statement_session(request)
         _require_json(request)
+        permit = Permit(self.connections.of(request))
 
-        async def execute(parsed: Any, consume: Consumer) -> ResultTail:
+        async def execute(parsed: Any, admitted: Session, consume: Consumer) -> ResultTail:
             query = call.prepare(clients, parsed)
-            return await clients.track_call(path, session, run_query(clients, session, query, consume))
+            return await clients.track_call(path, session, run_query(clients, admitted, query, consume))
+
+        def attempt(parsed: Any, consume: Consumer) -> Awaitable[ResultTail]:
+            admitted = replace(session, waited_ms=permit.age_ms, is_trial=permit.is_trial)
+            return self.on_node(execute(parsed, admitted, consume))
 
         async def run(consume: Consumer) -> ResultTail:
-            body = await permit.enter_async_context(self._admission.admit(request, HttpWorkload.QUERY))
+            admit = self._admission.admit(request, HttpWorkload.QUERY, permit, may_try=True)
+            body = await admission.enter_async_context(admit)
             parsed = await self._parse(call.read, body)
             del body  # a stream outlasts its permit
-            return await self.on_node(execute(parsed, consume))
+            with suppress(Deferred):
+                return await attempt(parsed, consume)
+            await permit.start_after_trial()
+            return await attempt(parsed, consume)
 
-        with self._responses.transfer(self.connections.of(request).client) as transfer:
-            async with AsyncExitStack() as permit:
+        with self._responses.transfer(permit.client) as transfer:
+            async with AsyncExitStack() as admission:
                 try:
-                    response = QueryResponse(request, transfer, self._resources, call.make_encoder, permit.aclose)
+                    response = QueryResponse(request, transfer, self._resources, call.make_encoder, admission.aclose)
                     return await response.respond(run)
                 except (CallerError, ConnectionError):
                     raise

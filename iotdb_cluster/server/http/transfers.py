@@ -62,10 +62,14 @@ async def decompress(data: bytes, encoding: str, limit: int) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class UploadRules:
-    """The limits of a route's bodies. One that `may_be_slow` is cut off only when no more bytes arrive."""
+    """The limits of a route's bodies. One that `may_be_slow` is cut off only when no more bytes arrive.
+
+    One that `may_be_refused` has senders that repeat it after the status 503, so it need not wait in a long queue.
+    """
 
     bytes_max: int = WEB_BODY_BYTES_MAX
     may_be_slow: bool = False
+    may_be_refused: bool = False
 
 
 DEFAULT_UPLOAD = UploadRules()

@@ -32,9 +32,12 @@ class Node:
         self.queue = QueryQueue(self)
         self.watch = MemoryWatch(self, self.queue, self.queries)
 
-    async def start(self, user="anna", minimum_mb=0, used_mb=0):
+    async def start(self, user="anna", minimum_mb=0, used_mb=0, expected_ms=0):
         number = len(self.queries)
         query = ActiveQuery(RunningQuery(0, number, ""), Session(number, user, "Z", f"host:{number}"))
+        query.arrived_ms = self.world.clock.monotonic_ms()
+        query.expected_ms = expected_ms
+        query.is_costly = expected_ms >= 1_000
         query.account = MemoryAccount(self.query_budget, self.settings)
         self.queries.append(query)
         self.watch.start()
@@ -46,6 +49,9 @@ class Node:
     async def granted_mb(self):
         await asyncio.sleep(0.03)
         return [request.result().size // MIB if request.done() else None for request in self.requests.values()]
+
+    def running(self):
+        return [query for query in self.queries if self.queue.granted_bytes(query)]
 
     async def grow_to(self, resident_mb):
         self.resident_mb = resident_mb
@@ -80,6 +86,63 @@ async def test_new_query_preempts_a_long_query_that_runs_in_reserve_memory():
     assert isinstance(preempted.failure, Requeue)
     node.queue.release(preempted)
     assert await node.granted_mb() == [192, 48, 24, 24, None, None, 24]
+
+
+@simulated
+async def test_cheap_queries_overtake_costly_ones_of_their_client_but_leave_them_half_of_its_grants():
+    node = Node()
+    costly = [await node.start(minimum_mb=120, expected_ms=2_000) for _ in range(6)]
+    cheap = [await node.start(minimum_mb=120, expected_ms=100) for _ in range(6)]
+    node.queue.release(costly[0])
+    assert node.running() == [costly[1], cheap[0]]
+    node.queue.release(cheap[0])
+    assert node.running() == [costly[1], cheap[1]]
+    node.queue.release(costly[1])
+    assert node.running() == [costly[2], cheap[1]]
+
+
+@simulated
+async def test_costly_queries_leave_the_reserve_free_while_cheap_ones_use_it_and_the_pool_moves():
+    node = Node()
+    for _ in range(2):
+        await node.start(expected_ms=2_000)
+    for _ in range(4):
+        cheap = await node.start()
+        assert node.queue.is_in_reserve(cheap)
+        node.queue.release(cheap)
+        await node.start(expected_ms=2_000)
+        await asyncio.sleep(1)
+    assert len(node.running()) == 2
+    assert not any(query.failure for query in node.queries)
+    await asyncio.sleep(1)
+    assert len(node.running()) == 4
+
+
+@simulated
+async def test_costly_queries_do_not_preempt_each_other_while_the_pool_moves():
+    node = Node()
+    for _ in range(6):
+        await node.start(expected_ms=2_000)
+    await asyncio.sleep(4)
+    assert not any(query.failure for query in node.queries)
+    await asyncio.sleep(2)
+    assert sum(query.failure is not None for query in node.queries) == 1
+
+
+@simulated
+async def test_a_query_that_would_end_after_its_client_has_left_is_passed_over_until_it_has_waited_longer():
+    node = Node()
+    first, old = [await node.start(minimum_mb=192) for _ in range(2)]
+    await asyncio.sleep(28)
+    new = [await node.start(minimum_mb=192) for _ in range(2)]
+    for _ in range(2):
+        node.queue.patience.record_departure(30_000)
+        node.queue.patience.record_duration(3_000)
+    node.queue.release(first)
+    assert node.running() == [new[0]]
+    await asyncio.sleep(3)
+    node.queue.release(new[0])
+    assert node.running() == [old]
 
 
 @simulated
