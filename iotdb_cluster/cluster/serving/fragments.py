@@ -27,20 +27,26 @@ T = TypeVar("T")
 
 MODULES = ("iotdb_cluster.table_sql.execute.fragment_execution",)
 ENGINE_MEMORY_BYTES = 32 * MIB  # a fragment does not spill: it repeats the run with fewer rows
+SMALL_INPUT_ROWS_MAX = 1 << 19
 
 
 class FragmentServing:
-    """Executes fragments of table queries. Half of the threads start requests; long ones take turns on the rest."""
+    """Executes fragments of table queries.
+
+    Two threads start requests, and long ones take turns on two others. The last starts small requests while the
+    first two are busy, because a first run may take a good part of a second.
+    """
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._starting, self._continuing = (asyncio.Semaphore(FRAGMENT_THREADS // 2) for _ in range(2))
+        self._passing = asyncio.Semaphore(FRAGMENT_THREADS % 2)
         self._spare: list[Engine] = []  # at most one per thread
         self._is_loaded = False
 
     async def execute(self, shards: Sequence[ReadableShard], request: RunFragment, account: MemoryAccount) -> bytes:
         """Run a query fragment over the shards, and return its encoded response. Raises CallerError or CorruptData."""
-        async with self._starting:
+        async with await self._first_threads(shards, request, account):
             if not self._is_loaded:
                 await self._submit(partial(load_engine_modules, MODULES))
                 self._is_loaded = True
@@ -52,6 +58,18 @@ class FragmentServing:
             async with self._continuing:
                 response = await self._step(execution, account)
         return response
+
+    async def _first_threads(
+        self, shards: Sequence[ReadableShard], request: RunFragment, account: MemoryAccount
+    ) -> asyncio.Semaphore:
+        """Return the threads for the first run of a request."""
+        if not self._is_loaded or not self._starting.locked():
+            return self._starting
+        from iotdb_cluster.table_sql.execute.fragment_execution import may_read_more
+
+        arguments = shards, request, SMALL_INPUT_ROWS_MAX
+        is_large = await self._node.world.workers.run(account.run, may_read_more, *arguments, pool=Pool.LONG)
+        return self._starting if is_large or not self._starting.locked() else self._passing
 
     async def _step(self, execution: FragmentExecution, account: MemoryAccount) -> bytes | None:
         from iotdb_cluster.table_sql.execute.engine import Engine, EngineLimits

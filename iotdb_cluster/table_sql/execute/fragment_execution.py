@@ -68,6 +68,12 @@ class FragmentExecution:
         return encode_response(self._scan, runs.response(), self._counters.by_name())
 
 
+def may_read_more(shards: Sequence[ReadableShard], scan: RunFragment, rows: int) -> bool:
+    """Return whether a fragment request may visit more than this many rows."""
+    request = msgspec.msgpack.decode(scan.fragment, type=FragmentRequest)
+    return FragmentInput(shards, scan.parts, request, ScanCounters()).exceeds_cost(rows)
+
+
 def run_without_engine(shards: Sequence[ReadableShard], scan: RunFragment, counters: ScanCounters) -> bytes:
     """Return the result of a fragment that has a `row_filter`. Raises EngineNeededError for any other."""
     runs = _Runs(shards, scan, counters)
