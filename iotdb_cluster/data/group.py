@@ -261,7 +261,7 @@ class DataGroup:
 
     def last_cleanup(self, database_id: int) -> int:
         """Return the highest cleanup number of a database that the state or the files of this replica refer to."""
-        shards = [shard.cleanup for (database, _), shard in self._state.shards.items() if database == database_id]
+        shards = [self._state.shards[key].cleanup for key in self._state.shards_of(database_id)]
         stored = map(self.store.generation, self.store.shards_of(database_id))
         schema = self._state.databases.get(database_id)
         return max(self._state.cleanups.get(database_id, 0), schema.last_cleanup if schema else 0, *shards, *stored)

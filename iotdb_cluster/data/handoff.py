@@ -345,7 +345,7 @@ class Handoff:
         state.databases.pop(database_id, None)
         state.cleanups.pop(database_id, None)
         state.trackers.drop(database_id)
-        for key in sorted(key for key in state.shards if key[0] == database_id):
+        for key in state.shards_of(database_id):
             epoch = state.slots[state.shards.pop(key).slot].epoch
             self._store.drop_shard(ShardId(*key), (epoch, index))
 

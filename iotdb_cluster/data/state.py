@@ -378,6 +378,10 @@ class DataGroupState:
         """Return the sorted keys of the shards in some slots."""
         return sorted(compress(self.shards, map(slots.__contains__, map(attrgetter("slot"), self.shards.values()))))
 
+    def shards_of(self, database_id: int) -> list[tuple[int, int]]:
+        """Return the sorted keys of a database's shards."""
+        return sorted(compress(self.shards, map(database_id.__eq__, map(itemgetter(0), self.shards))))
+
     def change_shard(self, key: tuple[int, int], **changes: Any) -> None:
         """Replace some fields of an open shard."""
         self.shards[key] = replace(self.shards[key], **changes)

@@ -7,7 +7,6 @@ from collections import Counter
 import pytest
 
 from iotdb_cluster.dialects import V0_12
-from iotdb_cluster.simulation.thresholds import use_thresholds
 from tests.support.loop_lines import most_runs_per_turn
 from tests.support.simulated_backups import run_job
 from tests.support.simulated_cluster import Trial
@@ -15,18 +14,32 @@ from tests.support.simulated_sessions import SqlSession
 
 pytestmark = pytest.mark.slow
 
-TABLES = 10
-OLD_PARTITIONS = 120
+TABLES = 20
+OLD_PARTITIONS = 60
 DAY_MS = 86_400_000
 REPORTS = ("status", "host", "snapshots", "placement", "clients", "load", "hottest", "checkup", "groups", "health")
 DIGESTS = ("digest", "content")
 STATEMENTS = (
     "SHOW TABLES DETAILS",
     "SHOW DATABASES DETAILS",
-    "SELECT * FROM information_schema.table_disk_usage",
+    "SELECT count(*) FROM information_schema.table_disk_usage",
     "FLUSH",
 )
 TREE_STATEMENTS = ("MERGE", "FULL MERGE", "SHOW MERGE", "CLEAR CACHE", "SHOW FLUSH TASK INFO")
+# The limits on the shards of one turn. They are lowered, so that a step differs clearly from a pass over all shards.
+STEP_LIMITS = (
+    "cluster.maintenance.checkpoints.PINNED_PER_TURN",
+    "cluster.maintenance.compaction.BACKUP_STEP_SHARDS",
+    "cluster.replicas.comparison.BATCH_SHARDS_MAX",
+    "cluster.replicas.comparison.SHARDS_PER_TURN",
+    "cluster.replicas.local_counts.SWEPT_SHARDS_MAX",
+    "data.group.SHARDS_PER_TURN",
+    "storage.maintenance.packing.EXAMINED_SHARDS_MAX",
+    "storage.maintenance.packing.STEP_SHARDS",
+    "storage.maintenance.packing.UNPACKED_SHARDS_MAX",
+    "storage.maintenance.scheduler.SURVEY_SHARDS_MAX",
+    "storage.maintenance.scheduler.VISITED_SHARDS_MAX",
+)
 SETTINGS = {
     "replication": 2,
     "partition_interval_ms": DAY_MS,
@@ -76,10 +89,11 @@ def busiest_lines(partitions: int) -> Counter[str]:
         return runs
 
 
-def test_no_turn_visits_all_shards() -> None:
-    with use_thresholds({"storage.maintenance.packing.UNPACKED_SHARDS_MAX": 2}):
-        young = busiest_lines(2)
-        old = busiest_lines(OLD_PARTITIONS)
+def test_no_turn_visits_all_shards(monkeypatch: pytest.MonkeyPatch) -> None:
+    for limit in STEP_LIMITS:
+        monkeypatch.setattr(f"iotdb_cluster.{limit}", 8)
+    young = busiest_lines(2)
+    old = busiest_lines(OLD_PARTITIONS)
     shards = TABLES * OLD_PARTITIONS
     # Each of the two groups has about half of the shards.
     growing = {

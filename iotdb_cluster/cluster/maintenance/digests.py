@@ -18,6 +18,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.content import ContentHashes, PinnedContent, merged_digests
 from iotdb_cluster.data.digests import PinnedGroup
+from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage.read.digest import device_records, new_digest
 
@@ -46,7 +47,7 @@ class ContentDigests:
         contents = await asyncio.gather(*(self._fetch_content(group, deadline) for group in groups))
         shards_by_partition: dict[tuple[int, int], list[ReadDigestPage]] = {}
         for group, content in zip(groups, contents, strict=True):
-            for database, key in content.shards:
+            async for database, key in paced(content.shards):
                 shards_by_partition.setdefault((database, key_partition(key)), []).append(
                     ReadDigestPage(group, database, key, "")
                 )
@@ -57,7 +58,7 @@ class ContentDigests:
                     shards.append(ReadDigestPage(group, database, partition, ""))
             if database in paths and (digest := await self._partition_digest(shards, deadline)) is not None:
                 combined.partitions[database, partition] = digest
-        return merged_digests([*contents, combined], paths)
+        return await self._node.world.workers.run(merged_digests, [*contents, combined], paths, pool=Pool.LONG)
 
     async def _partition_digest(self, shards: Sequence[ReadDigestPage], deadline: Deadline) -> str | None:
         """Return the digest that the shards of a partition would have as one, or None if they have no points."""
@@ -102,15 +103,14 @@ class ContentDigests:
             raise corrupt_replica_error(self._node.id, group.id, error) from None
 
     async def _fetch_content(self, group: int, deadline: Deadline) -> ContentHashes:
-        return ContentHashes.from_json(
-            await self._node.send_to_leader(group, CONTENT, GroupRequest(group), deadline, repeatable=False)
-        )
+        hashes = await self._node.send_to_leader(group, CONTENT, GroupRequest(group), deadline, repeatable=False)
+        return await self._node.world.workers.run(ContentHashes.from_json, hashes, pool=Pool.LONG)
 
     async def _handle_content(self, request: GroupRequest, deadline: Deadline) -> Any:
         group = await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
         try:
             content = PinnedContent(self._node.machines[group.id].data)
-            return (await read_pinned(self._node.world.workers, content, content.digests)).to_json()
+            return await read_pinned(self._node.world.workers, content, lambda: content.digests().to_json())
         except CorruptData as error:
             raise corrupt_replica_error(self._node.id, group.id, error) from None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from itertools import chain, repeat
 from typing import NamedTuple, TypeVar
 
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -77,4 +78,4 @@ async def collect_listing(
     """Return the entries of each node that responds, with its id."""
     deadline = deadline.within(node.calls.patience_ms(COLLECT_TIMEOUT_MS))
     responses = await node.calls.collect_responses(node.registered, method, request, deadline)
-    return [(node_id, entry) for node_id in sorted(responses) for entry in responses[node_id]]
+    return list(chain.from_iterable(zip(repeat(node_id), responses[node_id]) for node_id in sorted(responses)))
