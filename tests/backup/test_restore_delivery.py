@@ -1,4 +1,4 @@
-"""How long the delivery of a shard waits for each replica. Node 1 is the leader."""
+"""How long the delivery of a shard waits for each replica, and how it fails. Node 1 is the leader."""
 
 import asyncio
 from contextlib import nullcontext
@@ -7,7 +7,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from iotdb_cluster.backup.restore.delivery import ShardDelivery
+from iotdb_cluster.backup.restore import delivery
+from iotdb_cluster.backup.restore.delivery import DamagedDownload, ShardDelivery
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.storage.disk.restore_stage import RestoredCopy
 from tests.support.raft_drivers import run_virtual, world_of
@@ -55,5 +56,27 @@ def test_files_reach_the_leader_and_a_majority_and_others_get_as_long_again(
             await ShardDelivery(node, copies, AsyncMock(), health).stage(group, RestoredCopy(1, 0, 0, 1, 1), [])
         assert round((node.world.clock.monotonic_ms() - began_ms) / 1000) == ends_s
         assert len(asyncio.all_tasks()) == 1
+
+    run_virtual(main, debug=False)
+
+
+@pytest.mark.parametrize("damaged", [None, 0, 1])
+@pytest.mark.parametrize("code", [Status.INTERNAL_SERVER_ERROR, Status.PARTITION_NOT_READY, Status.QUERY_PROCESS_ERROR])
+def test_a_failure_of_the_source_is_blamed_on_a_download_only_if_that_is_damaged(
+    code: Status, damaged: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = [SimpleNamespace(name="chunk", path=f"/{number}", bytes=1, crc32c=0) for number in range(2)]
+    monkeypatch.setattr(delivery, "manifest_bytes", lambda _: b"")
+    monkeypatch.setattr(delivery, "file_damage", AsyncMock(side_effect=["torn" * (n == damaged) for n in range(2)]))
+    failure = CallerError(code, "failed")
+
+    async def main() -> None:
+        node = SimpleNamespace(id=9, world=world_of(1), send=AsyncMock(side_effect=failure))
+        node.leaders = SimpleNamespace(leader=lambda _: 1)
+        copies = SimpleNamespace(share=lambda *_: SimpleNamespace(copy=1, files=()))
+        group = SimpleNamespace(id=1, nodes=[1], target=[SimpleNamespace(node=1)])
+        is_blamed = damaged is not None and code != Status.QUERY_PROCESS_ERROR
+        with pytest.raises(DamagedDownload if is_blamed else CallerError, match="torn" if is_blamed else "failed"):
+            await ShardDelivery(node, copies, AsyncMock(), None).stage(group, RestoredCopy(1, 0, 0, 1, 1), files)
 
     run_virtual(main, debug=False)

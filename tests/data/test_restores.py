@@ -55,10 +55,12 @@ def test_the_counts_survive_a_checkpoint_and_a_second_installation() -> None:
     [
         [OpenShard(0, 0), INSTALL],
         [MarkShards(1, (), 0), InstallShard(OpenShard(0, 0, cleanup=1), TOKEN, COUNTS)],
+        [MarkShards(1, (), 0), INSTALL],
+        [InstallShard(OpenShard(0, 0, cleanup=1), TOKEN, COUNTS)],
         [InstallShard(OpenShard(1, 1), TOKEN, COUNTS)],
         [ClaimChanges(TrackedSource((DATABASE,), ("site",), 10, 0, "v")), INSTALL],
     ],
-    ids=["opened", "cleaned", "deleted", "tracked"],
+    ids=["opened", "cleaned", "cleaned here", "cleaned elsewhere", "deleted", "tracked"],
 )
 def test_nothing_is_installed_after_other_use(log: list[Any]) -> None:
     group = group_with_staged(TOKEN)

@@ -1,8 +1,12 @@
 """Which definitions make a link compare a whole table, or distrust the missing rows of a view."""
 
-from iotdb_cluster.common.link_records import Link
-from iotdb_cluster.coordinator.links.histories import source_tables, view_sources
+import pytest
+from msgspec.structs import replace
+
+from iotdb_cluster.common.link_records import Link, LinkedTable
+from iotdb_cluster.coordinator.links.histories import history_of, source_tables, view_sources
 from iotdb_cluster.coordinator.links.linked_table import tracked_table
+from iotdb_cluster.tables.catalog import Table, TreeSource
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -57,3 +61,13 @@ def test_each_statement_affects_exactly_the_tables_that_depend_on_it() -> None:
             after = facts()
             changed = [" ".join(name for name in NAMES if before[name][part] != after[name][part]) for part in (0, 1)]
             assert changed == [compared, distrusted], statement
+
+
+@pytest.mark.parametrize("view", [None, TreeSource("root.grid")])
+def test_a_recreated_column_changes_only_the_history_of_its_own_tree_view(view: TreeSource | None) -> None:
+    table = Table("plant", "meters", (), 1, view=view)
+    original, own, other = (
+        history_of(replace(LINK, tables=(LinkedTable(1, "a", breaks=first), LinkedTable(2, "b", breaks=second))), table)
+        for first, second in ((0, 0), (1, 0), (0, 1))
+    )
+    assert (own != original, other != original) == (view is not None, False)

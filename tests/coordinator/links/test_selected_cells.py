@@ -1,6 +1,7 @@
 """Scopes and slices have the cells that a delete selects at the edge, as found by trying each path and time."""
 
 import random
+from contextlib import nullcontext
 from itertools import product
 
 import numpy as np
@@ -10,6 +11,7 @@ from iotdb_cluster.common.blocks import Devices, Tablet
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.links import unscoped_deletes
+from iotdb_cluster.coordinator.links.connection import SliceTooLarge
 from iotdb_cluster.coordinator.links.selected_cells import SelectionSet, device_slices, hashes_of_rows
 from iotdb_cluster.data.link_selections import Selection, deleted_series, removed_cells
 from iotdb_cluster.data.link_tracking import TableChanges
@@ -131,3 +133,16 @@ def test_scopes_and_slices_have_exactly_the_selected_cells(
             sent = {(tags, time, field) for tags, time, _ in sent for field in FIELDS}
         for alternative in (0, -1):
             assert cells_of(*(choice[alternative] for choice in plan.choices)) == sent & cells_of(Slice(low, INT64_MAX))
+
+
+@pytest.mark.parametrize("rows", [1, 2, 300])
+def test_a_slice_is_too_large_if_its_listed_rows_exceed_the_limit_and_can_be_divided(rows: int) -> None:
+    mapping = mapping_of(table := table_of(None))
+    devices = Devices([stored_path(table, ("a", "b"))] * rows)
+    tablet = Tablet(devices, stored_shape([]), np.arange(rows), [])
+    selections = SelectionSet(list(removed_cells([tablet], deletes=True)))
+    piece = Slice(0, rows - 1)
+    with pytest.raises(SliceTooLarge) if rows > 1 else nullcontext():
+        selections.scope(mapping, piece, 10)
+    (listed,) = selections.scope(mapping, piece, 10_000).rows
+    assert RowDecoder().decode(mapping, listed.page).times.tolist() == list(range(rows))

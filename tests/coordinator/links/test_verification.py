@@ -112,3 +112,13 @@ def test_new_rows_that_a_proxy_refuses_are_compared(current: MemoryLink) -> None
     current.insert([30])
     current.wait(11)
     assert (current.differences(), len(current.sent(Repair)), current.sent(Hello)) == (set(), 1, [])
+
+
+def test_a_proxy_that_refuses_even_empty_batches_is_reported(current: MemoryLink) -> None:
+    current.intercept = lambda request: RequestTooLarge("413") if isinstance(request, Append) else None
+    current.wait(120)
+    assert "413" in (current.show()["error"] or "")
+    current.intercept = lambda _: None
+    current.insert([30])
+    current.wait(120)
+    assert (current.differences(), current.show()["error"]) == (set(), None)
