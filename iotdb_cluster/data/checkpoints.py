@@ -11,11 +11,14 @@ under `flushed`, the position that the files of each shard reach. These differ b
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NotRequired, TypedDict
+
+import msgspec
 
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.packing import ChecksumEnvelope, pack_sliced, unpack
+from iotdb_cluster.common.packing import ChecksumEnvelope, pack_sliced, split, unpack
 from iotdb_cluster.data.state import DataGroupState, MoveImport
 from iotdb_cluster.runtime.world import FileSystem, read_file, replace_file
 from iotdb_cluster.schema import SchemaTree, TreeSnapshot
@@ -23,6 +26,14 @@ from iotdb_cluster.storage import AnyFlushJob, ExpectedShard, ShardId
 
 FLUSHED = "flushed"
 _ENVELOPE = ChecksumEnvelope("a checkpoint", b"DATAGRP", 1, length=True)
+
+
+class _Outline(TypedDict):
+    """The fields of a state that name its position and its other files."""
+
+    position: tuple[int, int]
+    schemas: list[tuple[int, int]]
+    imports: NotRequired[list[list[Any]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +120,7 @@ def newest_files(files: FileSystem, directory: str) -> tuple[int, int, list[tupl
     """Read the newest checkpoint as (index, term, [(file name, bytes)]). Raises CorruptData."""
     name = f"state-{newest_index(files, directory):020d}.ckpt"
     try:
-        state, _ = unpack(_read(files, f"{directory}/{name}"))
+        state = _outline(_read(files, f"{directory}/{name}"))
         index, term = state["position"]
         referenced = _referenced_files(state)
         contents = [
@@ -131,13 +142,18 @@ def verify_checkpoint(files: FileSystem, directory: str, index: int) -> int:
 
     name = f"state-{index:020d}.ckpt"
     content = read(name)
-    state, _ = unpack(content)
+    state = _outline(content)
     if state["position"][0] != index:
         raise CorruptData(f"{directory}/{name}: is outdated: it ends at entry {state['position'][0]}")
     return len(content) + sum(len(read(other)) for names in _referenced_files(state) for other in names)
 
 
-def _referenced_files(state: dict[str, Any]) -> tuple[list[str], list[str]]:
+def _outline(content: bytes | memoryview) -> _Outline:
+    """Decode a state without its shards, which would keep other threads waiting. Raises CorruptData or ValueError."""
+    return msgspec.json.decode(split(content)[0], type=_Outline)
+
+
+def _referenced_files(state: Mapping[str, Any]) -> tuple[list[str], list[str]]:
     """Return the names of the schema files and of the import files that a checkpoint's state refers to."""
     schemas = [SchemaBlob(database_id, index, None).name for database_id, index in state["schemas"]]
     imports = [ImportBlob(move, changed, None).name for move, changed, *_ in state.get("imports", ())]

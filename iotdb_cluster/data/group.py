@@ -179,12 +179,15 @@ class DataGroup:
         trees = [SchemaTree.load(blob) for blob in schemas]
         state = DataGroupState.from_json(head, trees, imports) if head else DataGroupState()
         expected = expected_shards(head, state)
+        schema_files = dict(head.get("schemas", ()))
+        has_positions = FLUSHED in head
+        del head  # so that the store can reuse the memory of its lists of shards
         store = Store.open(files, f"{directory}/units", options.store, expected)
         store.drop_unlisted(expected, index)
         group = cls(number, files, directory, store, state, index, term)
-        group._schema_files = dict(head.get("schemas", ()))
+        group._schema_files = schema_files
         group._import_files = {move: imported.changed for move, imported in state.imports.items()}
-        group.needs_checkpoint = bool(expected) and FLUSHED not in head
+        group.needs_checkpoint = bool(expected) and not has_positions
         return group
 
     def corrupt_shards(self) -> dict[ShardId, str]:
