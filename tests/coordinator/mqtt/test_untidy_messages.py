@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from unittest.mock import patch
 
 import pytest
@@ -74,3 +75,15 @@ def test_a_collision_in_a_kept_message_is_still_reported_after_the_replay(trial:
     assert fleet.rows("a, b, c") == [(1.5, 1.5, None)]
     (error,) = [row[5] for row in fleet.sql("SHOW MQTT REJECTIONS") if row[0] == topic]
     assert "the same time and tags" in error
+
+
+@pytest.mark.parametrize("offsets_us", [(0, 0), (0, 300), (300, 0), (300, 600)])
+def test_after_a_truncated_time_no_value_replaces_another(trial: Trial, offsets_us: tuple[int, int]) -> None:
+    fleet = Fleet(trial, "rule")
+    topic, _ = fleet.message()
+    fates = [
+        fleet.send((topic, json.dumps({"ts": 1_000 * T0 + offset, "a": value})))
+        for offset, value in zip(offsets_us, (1.5, 2.5), strict=True)
+    ]
+    second, value = ("kept", 1.5) if any(offsets_us) else ("stored", 2.5)
+    assert (fates, fleet.rows("a")) == ([["stored"], [second]], [(value,)])
