@@ -115,7 +115,7 @@ def test_new_rows_that_a_proxy_refuses_are_compared(current: MemoryLink) -> None
 
 
 def test_a_proxy_that_refuses_even_empty_batches_is_reported(current: MemoryLink) -> None:
-    current.intercept = lambda request: RequestTooLarge("413") if isinstance(request, Append) else None
+    current.intercept = lambda request: RequestTooLarge("413") if getattr(request, "batches", ()) else None
     current.wait(120)
     assert "413" in (current.show()["error"] or "")
     current.intercept = lambda _: None
