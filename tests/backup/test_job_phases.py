@@ -46,7 +46,7 @@ def test_the_jobs_of_a_repository_count_its_snapshots_and_objects(fleet: Fleet, 
     assert preparation == [
         ("reading the repository", 1, "snapshots"),
         ("flushing", groups, "groups"),
-        ("comparing with the repository", groups, "groups"),
+        ("comparing with the repository", groups, "sections"),
     ]
     assert (name, unit) == ("copying", "bytes")
     assert sum(map(len, fleet.chunk_objects().values())) <= copied_bytes <= sum(map(len, fleet.files("").values()))
