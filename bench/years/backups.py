@@ -87,7 +87,9 @@ def restart(builder: Builder, options: Namespace) -> Figures:
             installation.write_row()
             terms = installation.terms()
             cost = installation.cost(lambda repository=name: installation.back_up(repository))
-            figures[name] = cost._asdict() | {
+            figures[name] = {
+                "cpu_ms": cost.cpu_ms,
+                "elapsed_ms": cost.elapsed_ms,
                 "elections": installation.elections_since(terms),
                 "shards": installation.shards_per_node(),
             }

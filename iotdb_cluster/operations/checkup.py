@@ -99,12 +99,12 @@ class Checkup:
 
     async def _serve_report(self, _: None, __: Deadline) -> nodetool.CheckupReport:
         node, settings = self._node, self._node.settings
-        sync_ms, kept, is_searched, stored = await asyncio.gather(
+        sync_ms, kept, is_searched = await asyncio.gather(
             self._sync_ms(),
             self._kept_findings(),
             completes_within(self._future_devices.refresh(), MEASUREMENT_MS_MAX),
-            measure_shards(node),
         )
+        stored = measure_shards(node)
         others = [member.id for member in node.meta.state.nodes if member.id != node.id]
         problems = {other: problem for other in others if (problem := self._peers.problem(other)) is not None}
         return nodetool.CheckupReport(

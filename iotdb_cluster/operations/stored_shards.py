@@ -10,7 +10,6 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.wording import count_of, format_size
-from iotdb_cluster.runtime.world import Pool
 
 IDLE_SHARD_BYTES = 600
 # No account limits idle shards. They share the quarter of the memory outside the accounts with the interpreter.
@@ -25,15 +24,9 @@ class StoredShards(NamedTuple):
     file_bytes: int
 
 
-async def measure_shards(node: NodeContext) -> StoredShards:
-    """Count a node's shards. Only a worker visits them."""
+def measure_shards(node: NodeContext) -> StoredShards:
     stores = [machine.data.store for machine in node.machines.values()]
-    shards = sum(store.shard_count for store in stores)
-
-    def sum_file_bytes() -> int:
-        return sum(file.bytes for store in stores for file in store.file_extents())
-
-    return StoredShards(shards, await node.world.workers.run(sum_file_bytes, pool=Pool.SHORT))
+    return StoredShards(sum(store.shard_count for store in stores), sum(store.file_bytes() for store in stores))
 
 
 def shard_memory_findings(shards: int, limit_bytes: int) -> Iterator[Finding]:

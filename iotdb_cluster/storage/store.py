@@ -733,6 +733,10 @@ class Store:
         """Return the total size of a shard's files and memtables."""
         return sum(file.bytes for file in self._find(shard_id).file_extents()) + self.shard_memory(shard_id)
 
+    def file_bytes(self) -> int:
+        """Return the size of the files of all shards, without visiting the packed ones."""
+        return self._shards.file_bytes()
+
     def file_extents(self, database_ids: Container[int] | None = None) -> Iterator[FileExtent]:
         """Yield the files of the shards of some databases, or of all. Call this on a worker."""
         for key in self._shards.section_keys():

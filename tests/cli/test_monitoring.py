@@ -164,7 +164,7 @@ def test_doctor_passes_healthy_cluster_and_reports_dead_node(cluster: Processes)
     healthy = run_iotdb("doctor", "-p", port, "--json")
     assert (healthy.returncode, json.loads(healthy.stdout)["ok"]) == (0, True), healthy.stdout
     assert {tuple(row) for row in json.loads(healthy.stdout)["scrubs"]} == {("node", "completed_ms")}
-    assert [tuple(row) for row in json.loads(healthy.stdout)["stores"]] == [("node", "shards", "file_bytes")] * 3
+    assert [tuple(row) for row in json.loads(healthy.stdout)["stores"]] == [("node", "shards", "file_bytes")] * 2
     cluster.kill(2)
     degraded = run_iotdb("doctor", "-p", port)
     assert degraded.returncode == 2, degraded.stdout

@@ -62,7 +62,7 @@ def test_flush_of_one_shard_does_not_revisit_the_waiting_ones(weeks: int) -> Non
     write(store, 4, weeks, range(1, 2), TABLE)
     flush(store)
     assert visited_shards(store, 1_000) == 1
-    assert visited_shards(store, 2 * IDLE_MS) == 2 * weeks + 1  # before and after each job
+    assert visited_shards(store, 2 * IDLE_MS) == 3 * weeks + 1  # before the check, and before and after each job
     assert not any(map(store.tombstones_of, store.shards()))
     assert [time for time, _ in read(store, 1)] == [100 * week + 1 for week in range(weeks + 1)]
 

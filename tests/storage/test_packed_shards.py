@@ -100,6 +100,7 @@ class PackingHistory(History):
         for section in sections:
             section.release()
         answers = [[question(shard) for question in questions] for shard in store.shards()]
+        assert store.file_bytes() == sum(info.bytes for _, info in all_files(store))
         return [copies, answers, list(store.file_extents())]
 
     def pin_readers(self) -> None:

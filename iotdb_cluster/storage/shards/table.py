@@ -45,6 +45,10 @@ def find_in(sections: Mapping[SectionKey, Section], shard_id: tuple[int, int]) -
     return None if section is None else section[shard_key & _OFFSET_MASK]
 
 
+def _packed_bytes(shard: AnyShard | None) -> int:
+    return sum(file.bytes for file in shard.file_extents()) if isinstance(shard, PackedShard) else 0
+
+
 def is_packable(shard: Shard) -> bool:
     """Return whether a `PackedShard` can hold all that is known about a shard. Any other state keeps it unpacked."""
     return (
@@ -78,6 +82,7 @@ class ShardTable(Mapping[ShardId, Shard]):
         self._sections: dict[SectionKey, Section] = {}  # immutable, so that a copy of the dictionary is a snapshot
         self._section_numbers: dict[int, list[int]] = {}  # sorted, by database
         self._count = 0
+        self._packed_bytes = 0  # of the files of the packed shards
 
     # --- lookups ------------------------------------------------------------------------------------------------------
 
@@ -114,6 +119,12 @@ class ShardTable(Mapping[ShardId, Shard]):
 
     def ids_in(self, key: SectionKey) -> list[ShardId]:
         return [shard_id for shard_id, _ in shards_in(key, self.section(key))]
+
+    def file_bytes(self) -> int:
+        with self._lock:
+            return self._packed_bytes + sum(
+                [file.info.bytes for shard in self.unpacked.values() for file in shard.files]
+            )
 
     def database_ids(self) -> list[int]:
         return list(self._section_numbers)
@@ -176,6 +187,7 @@ class ShardTable(Mapping[ShardId, Shard]):
         offset = shard_id.shard_key & _OFFSET_MASK
         section = (*before[:offset], shard, *before[offset + 1 :])
         self._count += (shard is not None) - (before[offset] is not None)
+        self._packed_bytes += _packed_bytes(shard) - _packed_bytes(before[offset])
         if shard is not None or any(section):
             self._sections[key] = section
             if before is _EMPTY_SECTION:
