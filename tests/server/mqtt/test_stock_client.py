@@ -70,6 +70,7 @@ class Device:
     def __exit__(self, *_: object) -> None:
         self.client.disconnect()
         self.client.loop_stop()
+        del self.client  # paho closes its wake-up sockets only when the client is freed, and the callbacks form a cycle
 
     def publish(self, payload: Any, qos: int = 1) -> None:
         """Publish a message and wait for its acknowledgement."""
