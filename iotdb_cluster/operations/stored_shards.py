@@ -11,7 +11,7 @@ from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.wording import count_of, format_size
 
-IDLE_SHARD_BYTES = 600
+IDLE_SHARD_BYTES = 1_700  # resident memory after a start, from the `memory` part of the benchmark `years`
 # No account limits idle shards. They share the quarter of the memory outside the accounts with the interpreter.
 MEMORY_SHARE_MAX = 0.1
 HEADROOM = 1.25  # of the suggested memory, because shards keep being added

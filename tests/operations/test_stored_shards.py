@@ -62,7 +62,7 @@ def test_each_value_that_is_suggested_for_a_slow_scrub_is_enough(
     assert not list(scrub_duration_findings(shards, file_bytes, rarer))
 
 
-@pytest.mark.parametrize(("shards", "limit_bytes"), [(170_000, GIB), (10_000_000, 0)])
+@pytest.mark.parametrize(("shards", "limit_bytes"), [(60_000, GIB), (10_000_000, 0)])
 def test_shards_that_fit_get_no_advice(shards: int, limit_bytes: int) -> None:
     assert not list(shard_memory_findings(shards, limit_bytes))
 
@@ -70,7 +70,7 @@ def test_shards_that_fit_get_no_advice(shards: int, limit_bytes: int) -> None:
 def test_the_memory_that_is_suggested_for_many_shards_is_enough() -> None:
     (finding,) = shard_memory_findings(219_000, GIB)
     assert not finding.wrong
-    assert finding.what.startswith("its 219,000 shards take about 125.3 MiB of its 1.0 GiB")
+    assert finding.what.startswith("its 219,000 shards take about 355.1 MiB of its 1.0 GiB")
     assert not list(shard_memory_findings(219_000, number_in(finding.do, r"(\d+) MiB") * MIB))
 
 
