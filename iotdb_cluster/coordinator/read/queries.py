@@ -27,7 +27,7 @@ from iotdb_cluster.coordinator.read.local_queries import LocalQueries, only_read
 from iotdb_cluster.coordinator.read.memory_watch import MemoryWatch
 from iotdb_cluster.coordinator.read.query_costs import QueryCosts
 from iotdb_cluster.coordinator.read.query_privileges import QueryPrivileges
-from iotdb_cluster.coordinator.read.query_queue import CHEAPER_FACTOR, CLIENT_GRANTS, QUANTUM_MS, QueryQueue
+from iotdb_cluster.coordinator.read.query_queue import CLIENT_GRANTS, QUANTUM_MS, QueryQueue, is_much_cheaper
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.coordinator.read.series_listing import SeriesListing
@@ -336,7 +336,7 @@ class QueryExecutor:
         key = entry.cost_key = statement_key(call.session, call.text)
         entry.expected_ms = self._costs.expected_ms(key)
         entry.is_costly = entry.expected_ms >= QUANTUM_MS and not any(
-            other.expected_ms > CHEAPER_FACTOR * entry.expected_ms and other.client == entry.client
+            is_much_cheaper(entry, other.expected_ms) and other.client == entry.client
             for other in self._running.values()
         )
         trial_timer = None

@@ -52,6 +52,11 @@ class MemoryGrant:
         return max(self.minimum, min(self.maximum, STANDARD_GRANT_BYTES), self.maximum // 4)
 
 
+def is_much_cheaper(query: ActiveQuery, other_ms: float) -> bool:
+    """Return whether a query is expected to be much cheaper than one that runs for `other_ms`."""
+    return other_ms > CHEAPER_FACTOR * query.expected_ms
+
+
 class QueryQueue:
     """Grants memory to queries from a pool, in which each client has a share, or from a reserve for short queries.
 
@@ -160,7 +165,7 @@ class QueryQueue:
             spare = min(free, share)
             grant.has_overtaken = any(
                 other.info.id < query.info.id
-                and other.expected_ms > CHEAPER_FACTOR * query.expected_ms
+                and is_much_cheaper(query, other.expected_ms)
                 and other.client == query.client
                 for other in self.waiting
             )
@@ -187,7 +192,7 @@ class QueryQueue:
             client, query_id = query.client, query.info.id
             if query.is_restartable and is_late(query.arrived_ms):
                 return True, granted_bytes[client], True, False, -query_id  # the newest has the best chance
-            is_cheaper = oldest_costs_ms.setdefault(client, query.expected_ms) > CHEAPER_FACTOR * query.expected_ms
+            is_cheaper = is_much_cheaper(query, oldest_costs_ms.setdefault(client, query.expected_ms))
             overtakes = is_cheaper and overtaking_credits[client] > 0
             return query.is_restartable, granted_bytes[client], False, not overtakes, query_id
 
