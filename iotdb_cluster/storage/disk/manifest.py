@@ -44,6 +44,11 @@ class ManifestState:
         return self.before_move if self.before_move and self.flushed == self.opened else self.flushed
 
     @property
+    def has_only_parts(self) -> bool:
+        """Whether the shard has files, and all of them are parts of shared files."""
+        return bool(self.files) and all(info.part_of for info in self.files.values())
+
+    @property
     def lineage(self) -> int:
         """The checksum of the positions of the flushed changes."""
         return initial_lineage(self.last_change) if self.recorded_lineage is None else self.recorded_lineage

@@ -101,4 +101,4 @@ def _needs_no_directory(shard: Shard, state: ManifestState) -> bool:
     """Return whether a shard's state can live in the shared manifest. The next start removes its directory."""
     if shard.manifest is None:
         return True
-    return shard.adopted_index is None and bool(state.files) and all(info.part_of for info in state.files.values())
+    return shard.adopted_index is None and state.has_only_parts

@@ -61,7 +61,7 @@ class SharedManifestWriter:
 
     def take(self, name: str, state: ManifestState) -> bool:
         """Add a shard if all its files are shared, and return whether it was added."""
-        if not state.files or not all(info.part_of for info in state.files.values()):
+        if not state.has_only_parts:
             return False
         self._members.append(b'"%b":%b' % (name.encode(), bytes(encode_state(state))))
         return True
