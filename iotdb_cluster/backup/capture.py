@@ -311,7 +311,7 @@ class Capturer:
 def _copy_shardings(data: DataGroup) -> dict[int, Sharding]:
     """Return the layouts and first devices of the databases with buckets whose schemas are in a group."""
     return {
-        database_id: Sharding(dict(schema.sharding.layouts), schema.sharding.first_devices)
+        database_id: schema.sharding.stored_copy()
         for database_id, schema in sorted(data.schemas().items())
         if schema.sharding.spread
     }

@@ -42,6 +42,10 @@ class Sharding:
     spread: dict[int, SpreadPartition] = field(default_factory=dict)
     further_shards: int = 0  # listed shards with a bucket above 0
 
+    def stored_copy(self) -> Sharding:
+        """Return a copy for another thread, without the fields that are derived from the directory."""
+        return Sharding(self.layouts.copy(), self.first_devices)
+
     def enroll(self, hashes: Iterable[int], capacity: int) -> None:
         """Append new device hashes to the list of first devices until it has `capacity` entries."""
         enrolled = set(np.frombuffer(self.first_devices, "<i4").tolist())

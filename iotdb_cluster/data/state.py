@@ -315,7 +315,7 @@ class DatabaseState:
         named = {name: value for name, value in named.items() if value}
         leading = [database_id, self.slot, self.epoch, self.last_intent, self.changed, intents]
         directory = self.directory.copy()
-        sharding = Sharding(self.sharding.layouts.copy(), self.sharding.first_devices)
+        sharding = self.sharding.stored_copy()
 
         def serialize() -> list[Any]:
             listed = [[key, *shard.to_json()] for key, shard in directory.items()]
