@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 SMALL_WRITES_PER_REQUEST = 32  # a client may run this many for each of web_max_requests, so that they share batches
 # A write takes a permit for each of these. More bytes at a time would add no throughput, but make each write slow, so
-# that it is under way when its client gives up.
+# that it is still running when its client times out.
 WRITE_BYTES_PER_PERMIT = 96 * KIB
 ASSUMED_COMPRESSION = 8
 CONNECTIONS_PER_PENDING_REQUEST = 10  # small writes do not count
