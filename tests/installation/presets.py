@@ -32,6 +32,7 @@ CHOICES: Choices = {
     "round_trip_ms": (2, 2, 20, 200),
     "has_small_groups": (False, False, False, True),
     "has_tiny_views": (False,),
+    "has_tiny_shard_caches": (False, True, True, True),  # otherwise a run has too few shards to pack any
     "changed_thresholds": (0.0, 0.05, 0.05, 0.1, 0.2, 0.6),
 }
 

@@ -163,6 +163,8 @@ def _thresholds(plan: Plan) -> dict[str, float]:
     drawn = draw_thresholds(plan.seed, plan.choice("changed_thresholds"))
     if plan.choice("has_tiny_views"):
         drawn = preset("tiny_views") | drawn
+    if plan.choice("has_tiny_shard_caches"):
+        drawn |= preset("tiny_shard_caches")
     return drawn | (preset("small_groups") if plan.choice("has_small_groups") else {})
 
 

@@ -26,7 +26,7 @@ from iotdb_cluster.storage.disk.durable import read_fault
 
 LZ4_FACTOR_MAX = 260  # LZ4 never shrinks data by more, which bounds what a corrupt length can allocate
 CHEAP_FACTOR = 64  # STRIDE and RUNS pages that compress this much are cheaper to decode than to cache
-OPEN_FILES_MAX = tunable(1_024, tests=(1,))  # per store; further chunk files are opened for each read
+OPEN_FILES_MAX = tunable(1_024, tiny_shard_caches=1)  # per store; further chunk files are opened for each read
 SEALED_CRC = crc32c(bytes(4))  # the CRC32C of any bytes that end with their own
 
 

@@ -12,7 +12,7 @@ from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.types import FileInfo
 
-IDLE_FILES_MAX = tunable(4_096, tests=(1,))  # per store, on a node of 1 GiB
+IDLE_FILES_MAX = tunable(4_096, tiny_shard_caches=1)  # per store, on a node of 1 GiB
 IDLE_FILE_BYTES = 4 * KIB  # the memory of a reader with its index
 
 

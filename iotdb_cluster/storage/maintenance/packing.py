@@ -13,7 +13,7 @@ from iotdb_cluster.storage.shards.shard import Shard
 from iotdb_cluster.storage.shards.table import ShardTable, is_packable
 from iotdb_cluster.storage.types import ShardId
 
-UNPACKED_SHARDS_MAX = tunable(256, tests=(0, 2))  # per store; shards that have work stay unpacked beyond this
+UNPACKED_SHARDS_MAX = tunable(256, tests=(2,), tiny_shard_caches=0)  # per store; those with work stay unpacked too
 STEP_SHARDS = tunable(64, tests=(2,))  # packed, and unpacked for compaction, in one step: a few milliseconds
 EXAMINED_SHARDS_MAX = 256  # unpacked for compaction and not yet examined
 
