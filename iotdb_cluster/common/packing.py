@@ -27,6 +27,7 @@ VERSION = 1
 _SPARSE = 2  # since cluster level 8
 _HEAD = struct.Struct(">BI")
 _LENGTH = struct.Struct(">I")
+_DIVIDED_ITEMS_MAX = 16  # a short list is often a record, one of whose fields may be a long list of integers
 
 
 def pack(head: Any, buffers: Sequence[Buffer] = ()) -> bytes:
@@ -36,6 +37,16 @@ def pack(head: Any, buffers: Sequence[Buffer] = ()) -> bytes:
 
 def _encode(value: Any) -> bytes:
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
+
+
+def _encode_slice(value: Any) -> bytes:
+    """Return the same bytes as `_encode`. Lists that hold only integers, at any depth, take a tenth of the time."""
+    if not isinstance(value, list):
+        return _encode(value)
+    text = msgspec.json.encode(value)  # spells some floats and strings differently, and does not sort keys
+    if not text.translate(None, b"[],-0123456789"):
+        return text
+    return _encode(value) if len(value) > _DIVIDED_ITEMS_MAX else b"[%b]" % b",".join(map(_encode_slice, value))
 
 
 class SlicedList(NamedTuple):
@@ -49,7 +60,7 @@ def pack_sliced(head: Mapping[str, Any], buffers: Sequence[Buffer] = ()) -> byte
 
     def encode(value: Any) -> bytes:
         if isinstance(value, SlicedList):
-            return b"[%b]" % b",".join(_encode(items)[1:-1] for items in value.slices())
+            return b"[%b]" % b",".join(_encode_slice(items)[1:-1] for items in value.slices())
         return _encode(value)
 
     return join(b"{%b}" % b",".join(b"%b:%b" % (_encode(key), encode(head[key])) for key in sorted(head)), buffers)
