@@ -10,7 +10,7 @@ from typing import Any
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.data.digests import WholePinnedGroup
+from iotdb_cluster.data.digests import WholePinnedState
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.schema import PathPattern, SchemaTree
 from iotdb_cluster.storage import ShardReader, digest_of
@@ -54,7 +54,7 @@ class ContentHashes:
         )
 
 
-class PinnedContent(WholePinnedGroup):
+class PinnedContent(WholePinnedState):
     """A group's schemas and shards, pinned for computing content digests."""
 
     def __init__(self, group: DataGroup) -> None:

@@ -16,7 +16,7 @@ from iotdb_cluster.storage import ShardId, ShardReader, Store
 from iotdb_cluster.storage.read.pinned_store import PinnedStore
 
 
-class PinnedGroup:
+class PinnedState:
     """A consistent view of a group's schemas and shards, pinned at construction.
 
     A worker may read them. As a context manager it unpins everything on exit, which must be on the event loop.
@@ -45,7 +45,7 @@ class PinnedGroup:
         self.close()
 
 
-class WholePinnedGroup(PinnedGroup):
+class WholePinnedState(PinnedState):
     """A view of all `shards` of a group, which is created without visiting each."""
 
     def __init__(self, store: Store, shards: Collection[tuple[int, int]], trees: Mapping[int, SchemaTree]) -> None:
@@ -69,7 +69,7 @@ class WholePinnedGroup(PinnedGroup):
             pinned.close()
 
 
-class ReplicaDigest(WholePinnedGroup):
+class ReplicaDigest(WholePinnedState):
     """A hash over a group's content at a log position; equal on equal replicas, whatever their files look like."""
 
     def __init__(

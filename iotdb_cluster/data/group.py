@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -344,6 +345,31 @@ class DataGroup:
         the shard has no points yet, which is a valid result after a read barrier.
         """
         return self.store.reader(self._check_readable(database_id, shard_key, slot, slot_epoch, schema_epoch))
+
+    def readers(
+        self, database_id: int, shards: Iterable[tuple[int, int, int]], schema_epoch: int, pins: ExitStack
+    ) -> dict[int, ShardReader]:
+        """Open a reader for each (key, slot, slot epoch) that has points, and return them by key, in the same order.
+
+        They are valid until `pins` is closed. Raises the same errors as `reader`.
+        """
+        keys = []
+        for key, slot, epoch in shards:
+            is_readable = self._state.is_readable(database_id, key, slot, epoch, schema_epoch)
+            is_usual = is_readable and epoch >= self.meta_epoch_of(slot)
+            if is_usual or self._is_open(database_id, key, slot, epoch, schema_epoch):
+                keys.append(key)
+        return dict(zip(keys, self.store.readers(database_id, keys, pins), strict=True))
+
+    def _is_open(self, database_id: int, shard_key: int, slot: int, slot_epoch: int, schema_epoch: int) -> bool:
+        """Return whether a shard has points. Raises like `reader` for any other reason not to read it."""
+        try:
+            self._check_readable(database_id, shard_key, slot, slot_epoch, schema_epoch)
+        except NotReady as refusal:
+            if not refusal.shard_closed:
+                raise
+            return False
+        return True
 
     def version(
         self, database_id: int, shard_key: int, slot: int, slot_epoch: int, schema_epoch: int

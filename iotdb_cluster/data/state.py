@@ -110,6 +110,8 @@ class ShardState:
     installed: InstalledCounts | None = None  # if a restore opened it with files
 
     def to_json(self) -> list[Any]:
+        if not (self.layout or self.cleanup or self.corrected or self.installed is not None):
+            return [self.slot, self.floor, self.last_intent]
         optional: Sequence[int] = self.layout or ()
         if self.cleanup or self.corrected:
             optional = (*(self.layout or (0, 0)), self.generation, self.cleanup, int(self.marked), *self.corrected)
@@ -434,6 +436,21 @@ class DataGroupState:
             raise NotReady(f"shard {header.shard_key} of storage group {header.database_id} is not open here", True)
         self.check_same_slot(header.slot, shard.slot)
         return shard
+
+    def is_readable(self, database_id: int, shard_key: int, slot: int, slot_epoch: int, schema_epoch: int) -> bool:
+        """Recognize quickly the usual case of a read that passes `shard_of` and the shard's floor."""
+        shard = self.shards.get((database_id, shard_key))
+        slot_state = self.slots.get(slot)
+        return (
+            shard is not None
+            and slot_state is not None
+            and shard.slot == slot
+            and shard.floor <= schema_epoch
+            and slot_state.epoch == slot_epoch
+            and slot_state.owned
+            and not slot_state.fence
+            and database_id not in self.dropped
+        )
 
     def writable_shard(self, header: EntryHeader) -> ShardState:
         """Return the open shard for an insert. Raises StaleSchema if its partition was retired since it was planned."""

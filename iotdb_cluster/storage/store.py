@@ -8,7 +8,7 @@ import re
 import threading
 from bisect import bisect_left
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from datetime import UTC, tzinfo
 from functools import partial
 from itertools import filterfalse
@@ -39,7 +39,7 @@ from iotdb_cluster.storage.maintenance.shared_jobs import AnyFlushJob, sparse_fl
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.read.flushed_shard import FlushedShard
-from iotdb_cluster.storage.read.packed_reader import PackedShardReader
+from iotdb_cluster.storage.read.packed_reader import PackedFiles, PackedShardReader
 from iotdb_cluster.storage.read.pinned_section import PinnedSection
 from iotdb_cluster.storage.read.pinned_store import PinnedStore
 from iotdb_cluster.storage.read.reader import ShardReader
@@ -179,6 +179,7 @@ class Store:
         """Close all files without flushing. Unflushed writes are recovered from the log."""
         for shard in self._unpacked():
             self._close_shard(shard)
+        self._garbage.close()
         self.shared.close()
 
     def _close_shard(self, shard: Shard) -> None:
@@ -831,7 +832,29 @@ class Store:
         shard = self._intact_shard(shard_id)
         if isinstance(shard, Shard):
             return self._open_reader(shard, shard.files, shard.memtables())
-        return PackedShardReader(self, shard_id, shard, self._garbage.pin({section_of(shard_id): (shard,)}))
+        files = PackedFiles(self, self._garbage.pin({section_of(shard_id): (shard,)}))
+        return PackedShardReader(files, *shard_id, shard)
+
+    def readers(self, database_id: int, keys: Sequence[int], pins: ExitStack) -> list[ShardReader]:
+        """Return readers of a database's shards, which are valid until `pins` is closed. Raises CorruptData.
+
+        For a packed shard this takes about a microsecond, so a request may name years of them.
+        """
+        if self.corrupt:
+            for key in keys:
+                self._intact_shard(ShardId(database_id, key))
+        shards, sections = self._shards.find_many(database_id, keys)
+        files = None
+        readers: list[ShardReader] = []
+        for key, shard in zip(keys, shards, strict=True):
+            if not isinstance(shard, PackedShard):
+                readers.append(pins.enter_context(self.reader(ShardId(database_id, key))))
+                continue
+            if files is None:
+                files = PackedFiles(self, self._garbage.pin(sections))
+                pins.callback(files.close)
+            readers.append(PackedShardReader(files, database_id, key, shard))
+        return readers
 
     def pin_all(self) -> PinnedStore:
         """Pin the current state of all shards, without visiting the packed ones. Corrupt ones must not be read."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import random
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import numpy as np
@@ -40,7 +41,7 @@ from iotdb_cluster.data.entries import (
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.data.outcomes import DONE, EntryResult, NotReady, Retiring, StaleRequest
-from iotdb_cluster.data.state import DataGroupState, SlotState
+from iotdb_cluster.data.state import DataGroupState, ShardState, SlotState
 from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec, template_declarations
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ShardId
@@ -373,6 +374,35 @@ def test_newer_slot_epoch_in_meta_rejects_reads_but_not_logged_inserts(log: Log)
         with pytest.raises(Moved):
             read()
     assert log.put(insert) == DONE
+
+
+def test_reading_many_shards_refuses_the_same_requests_as_reading_one(log: Log) -> None:
+    def outcome(read: Callable[[], object]) -> object:
+        try:
+            return read()
+        except CallerError as error:
+            return [] if isinstance(error, NotReady) and error.shard_closed else (type(error), error.message)
+
+    log.create("s")
+    log.open()
+    group = log.group
+    state = group._state
+    slot_states = [SlotState(2, 3), SlotState(2, 3, owned=False), SlotState(2, 3, move=7, fence=3)]
+    shard_states = [ShardState(SLOT, 5, 0), ShardState(SLOT, 5, 0, generation=1)]
+    states = itertools.product(slot_states, shard_states, ({}, {DATABASE_ID: 9}), (2, 3))
+    requests = list(itertools.product((0, 1), (SLOT, SLOT + 1, SLOT + 10), (1, 2, 3), (4, 5)))
+    read_count = 0
+    for (slot_state, shard_state, dropped, meta_epoch), request in itertools.product(states, requests):
+        state.slots = {SLOT: slot_state, SLOT + 1: slot_state}
+        state.shards = {(DATABASE_ID, 0): shard_state}
+        state.dropped = dropped
+        group.meta_epoch_of = lambda _, epoch=meta_epoch: epoch
+        with contextlib.ExitStack() as pins:
+            one = outcome(lambda: [pins.enter_context(group.reader(DATABASE_ID, *request)).shard_id.shard_key])  # noqa: B023
+            many = outcome(lambda: list(group.readers(DATABASE_ID, [request[:3]], request[3], pins)))  # noqa: B023
+        assert many == one, (slot_state, shard_state, dropped, meta_epoch, request)
+        read_count += many == [0]
+    assert read_count == len(shard_states)
 
 
 def test_write_is_rejected_as_moved_only_after_the_log_records_the_move(log: Log) -> None:

@@ -17,7 +17,7 @@ from iotdb_cluster.data.correction_entries import (
     encode_change,
     encode_row_step,
 )
-from iotdb_cluster.data.digests import PinnedGroup
+from iotdb_cluster.data.digests import PinnedState
 from iotdb_cluster.data.moves import ImportPart
 from tests.data.random_blocks import draw_block
 from tests.meta.generated_logs import Draws
@@ -73,7 +73,7 @@ def test_a_pinned_group_closes_each_reader_that_it_has_opened(corrupt: int | Non
     store = SimpleNamespace(reader=Mock(side_effect=[*readers, CorruptData("planted")]))
     with (
         nullcontext() if corrupt is None else pytest.raises(CorruptData, match="planted"),
-        PinnedGroup(store, dict.fromkeys([(1, 0), (1, 1), (2, 0)]), {}) as pinned,
+        PinnedState(store, dict.fromkeys([(1, 0), (1, 1), (2, 0)]), {}) as pinned,
     ):
         assert list(pinned.readers.values()) == readers
         assert not any(reader.close.called for reader in readers)

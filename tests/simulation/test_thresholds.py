@@ -63,7 +63,7 @@ def test_seeds_draw_every_test_value_and_the_defaults():
 
 def test_only_known_presets_are_declared():
     names = {name for threshold in declared_thresholds().values() for name in threshold.presets}
-    assert names == {"tiny_pages", "sparse", "small_groups", "statistics", "tiny_views"}
+    assert names == {"tiny_pages", "sparse", "small_groups", "statistics", "tiny_views", "tiny_shard_caches"}
     with pytest.raises(KeyError, match="preset tiny"):
         preset("tiny")
 

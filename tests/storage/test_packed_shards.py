@@ -6,10 +6,15 @@ import copy
 import random
 from collections.abc import Iterator
 from contextlib import ExitStack
+from typing import Any
 
+import numpy as np
 import pytest
 
+from iotdb_cluster.common.blocks import Tablet, shape_of
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.thresholds import use_thresholds
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
@@ -17,6 +22,7 @@ from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.maintenance import packing
 from iotdb_cluster.storage.shards.shard import Shard
 from tests.storage import store_model
+from tests.storage.latest_lookup import Series, latest_by_series
 from tests.storage.test_shared_files import WIDTH, History, blocks_of, growth_limit, open_store
 from tests.support.store_contents import all_files, copy_of
 
@@ -113,6 +119,17 @@ class PackingHistory(History):
             )
             self.pinned.callback(store_model.check_reader, reader, copy.deepcopy(self.models[shard]), self.rng)
 
+    def pin_database(self) -> None:
+        """Open the readers of a database together, like those of `pin_readers`."""
+        database_id = self.rng.choice(sorted(self.models)).database_id
+        shards = [shard for shard in sorted(self.models) if shard.database_id == database_id]
+        readers = self.store.readers(database_id, [shard.shard_key for shard in shards], self.pinned)
+        points: dict[Series, dict[int, Any]] = {}
+        for shard in shards:
+            for series, values in self.models[shard].points.items():
+                points.setdefault(series, {}).update(values)
+        self.pinned.callback(store_model.check_devices, readers, points, self.rng)
+
     def pin_copy(self) -> None:
         store_model.flush(self.store)
         pinned = copy_of(self.store, len(self.log), 1, [])
@@ -155,7 +172,7 @@ class PackingHistory(History):
 
     def step(self) -> None:
         operations = [super().step, self.maintain, self.merge, self.pack, self.write_one, self.drop_one]
-        operations += [self.confirm_one, self.pin_readers, self.pin_copy]
+        operations += [self.confirm_one, self.pin_readers, self.pin_database, self.pin_copy]
         self.rng.choice(operations if self.models else [self.write_some])()
 
 
@@ -222,6 +239,36 @@ def test_reads_and_needless_expiry_unpack_nothing() -> None:
     assert store.unpacked_shards() == unpacked
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_a_search_for_retired_devices_opens_only_parts_within_their_times(seed: int) -> None:
+    rng = random.Random(seed)
+    history = PackingHistory(SimulatedDisk(rng), rng)
+    shape = shape_of(("a",), (DataType.DOUBLE,))
+    keys = range(100)
+    first_keys = {f"root.sg.d{number}": rng.randrange(20, 70) for number in range(rng.choice([1, 12]))}
+    times = {
+        device: [WIDTH * key + rng.choice([0, WIDTH - 1]) for key in range(first, first + 3)]
+        for device, first in first_keys.items()
+    }
+    times["root.sg.steady"] = [WIDTH * key + WIDTH // 2 for key in keys]
+    for key in keys:
+        history.add(ShardId(1, key), "open")
+    for device, device_times in times.items():
+        for time in device_times:
+            tablet = Tablet(device, shape, np.array([time]), [Column.of(DataType.DOUBLE, [float(time)])])
+            history.add(ShardId(1, time // WIDTH), "write", [tablet])
+    history.merge()
+    assert packed_count(history.store) == len(keys)
+
+    for earliest, end in ((False, max), (True, min)):
+        with ExitStack() as pins:
+            readers = history.store.readers(1, keys, pins)
+            points = latest_by_series(readers, list(first_keys), [("a", DataType.DOUBLE)], earliest=earliest)
+            opened_count = sum("snapshot" in vars(reader) for reader in readers)
+        assert points == {(device, "a", DataType.DOUBLE): (end(times[device]),) * 2 for device in first_keys}
+        assert opened_count <= max(first_keys.values()) - min(first_keys.values()) + 8
+
+
 def test_a_reader_of_a_packed_shard_reports_corruption() -> None:
     history = started_history(3)
     store = history.store
@@ -235,6 +282,8 @@ def test_a_reader_of_a_packed_shard_reports_corruption() -> None:
         pass
     assert store.is_durably_corrupt(shard)
     assert list(open_store(history.disk).corrupt) == [shard]
+    with ExitStack() as pins, pytest.raises(CorruptData):
+        store.readers(shard.database_id, [shard.shard_key], pins)
 
 
 def test_compaction_examines_the_shards_that_start_packed() -> None:

@@ -12,7 +12,7 @@ from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.pinned_group import PinnedGroup
 from iotdb_cluster.backup.repository.base_snapshot import BaseSnapshot
 from iotdb_cluster.backup.repository.index import SectionEntry, SharedUse
-from iotdb_cluster.backup.repository.reuse import DeadParts, ShardMatch, StoredShards
+from iotdb_cluster.backup.repository.reuse import BaseShards, DeadParts, ShardMatch
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.storage import ShardId
@@ -100,11 +100,11 @@ class Comparison:
         await for_each(indexes, count_points, len(indexes))
         await for_each(by_key, compare_key)
 
-    def _stored_shards(self, key: SectionKey) -> StoredShards:
+    def _stored_shards(self, key: SectionKey) -> BaseShards:
         sections = self._base.sections(key) if self._base.is_same_history else ()
-        return StoredShards(map(self._base.read_section, sections), self._base.listing)
+        return BaseShards(map(self._base.read_section, sections), self._base.listing)
 
-    def _match(self, stored: StoredShards, packed_shards: bytes) -> bytes:
+    def _match(self, stored: BaseShards, packed_shards: bytes) -> bytes:
         shards = sorted(unpack(packed_shards, list[ArchivedShard]), key=lambda shard: shard.id)
         return pack([stored.match(shard, self._without_overwrites) for shard in shards if shard.files])
 

@@ -66,7 +66,7 @@ class ShardMatch(msgspec.Struct, frozen=True, array_like=True):
             yield from SharedUse.of(stored, shared_bytes, is_replaceable=False)
 
 
-class StoredShards:
+class BaseShards:
     """The shards of some stored sections. The methods block."""
 
     def __init__(self, sections: Iterable[IndexObject], listing: ObjectListing) -> None:

@@ -19,7 +19,7 @@ from iotdb_cluster.cluster.transport import (
 from iotdb_cluster.cluster.transport.messages import RESTORE_CHECKSUMS, ChecksumRequest
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.data.digests import PinnedGroup
+from iotdb_cluster.data.digests import PinnedState
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS, shard_checksum
@@ -68,11 +68,11 @@ class StoredChecksums:
         data, wanted = self._node.machines[group.id].data, request.database_id
         try:
             if request.partitions is None:
-                pinned = PinnedGroup(data.store, {}, {key: tree for key, tree in data.trees().items() if key == wanted})
+                pinned = PinnedState(data.store, {}, {key: tree for key, tree in data.trees().items() if key == wanted})
             else:
                 low, high = request.partitions
                 shards = [key for key in data.shards() if key[0] == wanted and low <= key_partition(key[1]) <= high]
-                pinned = PinnedGroup(data.store, dict.fromkeys(shards), {})
+                pinned = PinnedState(data.store, dict.fromkeys(shards), {})
             return await read_pinned(self._node.world.workers, pinned, partial(_checksums, pinned))
         except CorruptData as error:
             raise corrupt_replica_error(self._node.id, group.id, error) from None
@@ -92,7 +92,7 @@ class StoredChecksums:
             ]
 
         try:
-            pinned = PinnedGroup(data.store, installed, {})
+            pinned = PinnedState(data.store, installed, {})
             return await read_pinned(self._node.world.workers, pinned, count)
         except CorruptData as error:
             raise corrupt_replica_error(self._node.id, group.id, error) from None
@@ -104,6 +104,6 @@ def _has_changes(store: Store, shard: ShardId) -> bool:
     return fingerprint is None or fingerprint.last_change[1] > 0  # files are installed at log index 0
 
 
-def _checksums(pinned: PinnedGroup) -> list[tuple[int, int]]:
+def _checksums(pinned: PinnedState) -> list[tuple[int, int]]:
     schemas = [(0, schema_checksum(tree, tree.database)) for tree in pinned.trees.values()]
     return schemas + [(shard_key, shard_checksum(reader)) for (_, shard_key), reader in pinned.readers.items()]

@@ -17,7 +17,7 @@ from iotdb_cluster.cluster.transport.messages import CONTENT, DIGEST_PAGE, Diges
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.content import ContentHashes, PinnedContent, merged_digests
-from iotdb_cluster.data.digests import PinnedGroup
+from iotdb_cluster.data.digests import PinnedState
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage.read.digest import device_records, new_digest
@@ -96,7 +96,7 @@ class ContentDigests:
         if shard not in data.shards():
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "data was moved or dropped while it was read: try again")
         try:
-            pinned = PinnedGroup(data.store, {shard: None}, {})
+            pinned = PinnedState(data.store, {shard: None}, {})
             read = partial(device_records, pinned.readers[shard], request.after, PAGE_BYTES)
             return DigestPage(*await read_pinned(self._node.world.workers, pinned, read))
         except CorruptData as error:

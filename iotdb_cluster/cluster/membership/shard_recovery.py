@@ -28,7 +28,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition, key_text
 from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.cleanup_entries import EndCleanup
-from iotdb_cluster.data.digests import PinnedGroup
+from iotdb_cluster.data.digests import PinnedState
 from iotdb_cluster.data.entries import EnsureSeries, EntryHeader, ListPartition, encode
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import ShardState
@@ -207,7 +207,7 @@ class ShardRecovery:
             return bucket_hashes(database, dict.fromkeys(device for device, _, _ in pinned.readers[shard].series()))
 
         try:
-            pinned = PinnedGroup(data.store, {shard: None}, {})
+            pinned = PinnedState(data.store, {shard: None}, {})
             return await read_pinned(self._node.world.workers, pinned, hashes)
         except CorruptData as error:
             machine = self._node.machines[group.id]

@@ -9,7 +9,7 @@ from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.data.digests import PinnedGroup
+from iotdb_cluster.data.digests import PinnedState
 from iotdb_cluster.runtime.world import Pool, Workers
 
 T = TypeVar("T")
@@ -43,7 +43,7 @@ async def wait_until_applied(driver: RaftDriver, group: RaftGroup, index: int, d
         ) from None
 
 
-async def read_pinned(workers: Workers, pinned: PinnedGroup, read: Callable[[], T]) -> T:
+async def read_pinned(workers: Workers, pinned: PinnedState, read: Callable[[], T]) -> T:
     """Run `read` on a worker and return its result. Release the pinned data afterwards."""
     try:
         return await workers.run(read, pool=Pool.LONG)

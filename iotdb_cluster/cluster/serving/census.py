@@ -50,7 +50,6 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.cleanup_entries import HASH, hash_devices
-from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.query.budget import MemoryAccount, Reservation
 from iotdb_cluster.query.metadata.table_listing import join_lines
 from iotdb_cluster.runtime.world import Pool
@@ -140,17 +139,10 @@ class CensusServing:
     async def _read(self, request: ShardsRequest, compute: Callable[[Mapping[int, ShardReader]], T]) -> T:
         """Call `compute` on a worker, with the readers of this replica's open shards by key."""
         node = self._node
-        data, readers = node.machines[request.group].data, {}
+        data = node.machines[request.group].data
         try:
             with ExitStack() as pins:
-                for key, slot, epoch in request.shards:
-                    try:
-                        reader = data.reader(request.database_id, key, slot, epoch, INT64_MAX)
-                    except NotReady as refusal:
-                        if not refusal.shard_closed:
-                            raise
-                    else:
-                        readers[key] = pins.enter_context(reader)
+                readers = data.readers(request.database_id, request.shards, INT64_MAX, pins)
                 return await node.world.workers.run(compute, readers, pool=Pool.LONG)
         except SystemFault as error:
             raise read_error(node, request.group, error) from None

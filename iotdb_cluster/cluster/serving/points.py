@@ -85,19 +85,12 @@ class PointServing:
             node.driver, group_id, message.consistency, deadline, node.settings.read_lag_max, message.confirmed
         )
         data = node.machines[group_id].data
-        shards: list[ReadableShard] = []
-        for key, slot, epoch in sorted(message.shards, key=lambda shard: key_partition(shard[0])):
-            try:
-                reader = data.reader(message.database_id, key, slot, epoch, message.schema_epoch)
-            except NotReady as refusal:
-                if not refusal.shard_closed:
-                    raise
-                continue
-            except SystemFault as error:
-                raise read_error(self._node, group_id, error) from None
-            pins.callback(reader.close)
-            shards.append(ReadableShard.of_shard(reader, key, interval))
-        return shards
+        shards = sorted(message.shards, key=lambda shard: key_partition(shard[0]))
+        try:
+            readers = data.readers(message.database_id, shards, message.schema_epoch, pins)
+        except SystemFault as error:
+            raise read_error(node, group_id, error) from None
+        return [ReadableShard.of_shard(reader, key, interval) for key, reader in readers.items()]
 
     async def _decode(self, message: ReadPoints) -> PointRequest:
         (body,) = message.buffers

@@ -172,6 +172,11 @@ class DependencyRecorder:
         else:
             self.add_schema(schema)
 
+    def admit_shards(self, count: int) -> bool:
+        """Return whether a request's shards should be recorded. Too many make the result uncacheable."""
+        self._complete &= count <= RECORDED_DEPENDENCIES_MAX
+        return self._complete
+
     def record_shard(self, database_id: int, key: int, location: SlotLocation) -> None:
         """Record the current version of a shard in this node's replica."""
         if not self._complete or (database_id, key) in self.shards:

@@ -96,15 +96,17 @@ class RemoteTransport:
 
     def targets(self, database_id: int, route: ShardRoute) -> list[OwnedShards]:
         by_owner: dict[int, list[tuple[int, int, int]]] = {}
+        owner_of = self._node.meta.state.table.owner
         for key, slot in route.shards:
-            location = self._catalog.location_of(slot)
-            by_owner.setdefault(location.group, []).append((key, slot, location.epoch))
+            owner, epoch = owner_of(slot)
+            by_owner.setdefault(owner, []).append((key, slot, epoch))
         reference, epoch, _ = self._databases[database_id]
         return [OwnedShards(reference, epoch, owner, tuple(shards)) for owner, shards in by_owner.items()]
 
     async def _record_versions(self, calls: Sequence[tuple[OwnedShards, PointRequest]]) -> None:
         """Record the local versions of the shards that are about to be read, if the result may be cached."""
-        if (recorder := self.recorder) is not None:
+        recorder = self.recorder
+        if recorder is not None and recorder.admit_shards(sum([len(target.shards) for target, _ in calls])):
             for target, _ in calls:
                 await self._group_reader.wait_for_index(target.owner)
                 for key, slot, _ in target.shards:

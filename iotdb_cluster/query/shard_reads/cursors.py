@@ -6,10 +6,10 @@ Values are rounded as their series declare, and points that the TTL hides are le
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
 
+import msgspec
 import numpy as np
 
 from iotdb_cluster.common.columns import RowBatch, concat_rows
@@ -31,8 +31,7 @@ COALESCED_BYTES_MAX = 256 * KIB  # larger batches are worth a round trip of thei
 REFILL_BYTES_MAX = 4 * KIB  # a device with more rows left is not read ahead
 
 
-@dataclass(frozen=True, slots=True)
-class ReadableShard:
+class ReadableShard(msgspec.Struct, frozen=True):
     """A shard's reader and its time bounds [low, high], which let requests for other times skip it."""
 
     reader: ShardReader

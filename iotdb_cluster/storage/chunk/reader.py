@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 from operator import itemgetter
 
@@ -93,6 +93,17 @@ class ChunkFile:
             for number in numbers
         ]
         return max(spans, key=itemgetter(1), default=None)
+
+    def time_range_of(self, devices: Iterable[str]) -> tuple[int, int]:
+        """Return the first and the last time of these devices' rows. Without rows, the first is the greater one."""
+        first_time = INT64_MAX
+        last_time = INT64_MIN
+        for device in interruptible(filter(self.has_device, devices)):
+            for group in self._groups_of(device, INT64_MIN, INT64_MAX):
+                rows = group.rows_of(device)
+                first_time = min(first_time, int(group.times(slice(rows.start, rows.start + 1))[0]))
+                last_time = max(last_time, int(group.times(slice(rows.stop - 1, rows.stop))[0]))
+        return first_time, last_time
 
     def directory(self, on_corruption: CorruptionHandler | None = None) -> DeviceDirectory:
         """Return a reader of the device directory. The file must have multi-device groups."""

@@ -21,6 +21,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.storage.chunk.counters import ReadPath
+from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.latest.bounds import SearchBounds
 from iotdb_cluster.storage.latest.multi_device import PointCandidates, offer_source
 from iotdb_cluster.storage.latest.series import DeviceRead, device_points, has_device
@@ -35,6 +36,7 @@ SCALAR_DEVICES_MAX = tunable(8, tests=(0, 1_000_000))  # up to this many devices
 # A shorter list of devices needs new lookups, so it replaces one only at this share of it.
 NARROWED_SHARE_MAX = tunable(1 / 4, tests=(0, 1))
 RECENT_PARTITIONS = tunable(2, tests=(0,))  # the nearest partitions change too often for their search to be cached
+SPANNED_DEVICES_MAX = tunable(256, tests=(0,))  # for up to this many, parts of shared files are skipped by their times
 CACHED_SERIES_MAX = 50_000  # per cached search
 CACHED_BYTES_MAX = 2 * MIB  # per cached search
 VERSION_BYTES = 100
@@ -87,6 +89,7 @@ class _Search:
         # The devices that are searched, which include all with a missing series.
         self._positions = np.arange(len(devices))
         self._names = NameList.of(devices)
+        self._time_ranges: dict[ChunkFile, tuple[int, int]] = {}  # of those devices in shared files
 
     def search_shard(self, reader: SnapshotReader) -> list[SeriesPoints]:
         """Search one shard for the series that have no point yet. Return the points, and mark their series as done."""
@@ -108,6 +111,7 @@ class _Search:
             if len(missing) <= max(SCALAR_DEVICES_MAX, NARROWED_SHARE_MAX * len(self._names)):
                 self._positions = missing
                 self._names = NameList(map(self._devices.__getitem__, missing.tolist()))
+                self._time_ranges.clear()
         return points
 
     def search_history(self, readers: Sequence[SnapshotReader]) -> list[SeriesPoints]:
@@ -126,13 +130,32 @@ class _Search:
         if entry and (entry.versions, entry.score_max) == (versions, score_max) and entry.score_min <= bounds.score_min:
             return [_where(piece, bounds.score(piece.times) >= bounds.score_min) for piece in entry.points]
         points = _concat_by_type(
-            [piece for reader in readers if self.missing_count for piece in self.search_shard(reader)]
+            [
+                piece
+                for reader in interruptible(readers)
+                if self.missing_count and self._may_have_devices(reader)
+                for piece in self.search_shard(reader)
+            ]
         )
         size = sum(ENTRY_BYTES + 2 * piece.times.nbytes + piece.column.values.nbytes for piece in points)
         if size <= CACHED_BYTES_MAX:
             entry = _CachedSearch(versions, bounds.score_min, score_max, points)
             cache.put(cache_key, entry, ENTRY_BYTES + VERSION_BYTES * len(versions) + size)
         return points
+
+    def _may_have_devices(self, reader: SnapshotReader) -> bool:
+        """Return False if a shard is part of a shared file in which the searched devices have only other times."""
+        if len(self._names) > SPANNED_DEVICES_MAX or (rows := reader.shared_rows()) is None:
+            return True
+        file, first_time, last_time = rows
+        if file not in self._time_ranges:
+            try:
+                self._time_ranges[file] = file.time_range_of(self._names)
+            except CorruptData as error:
+                reader.report_corruption(error)
+                raise
+        low, high = self._time_ranges[file]
+        return low <= last_time and high >= first_time
 
     def _extends_past_bound(self, reader: SnapshotReader) -> bool:
         """Return whether a shard may have points beyond the bound at which the search starts."""

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from hashlib import sha256
 
 from iotdb_cluster.storage.read.flushed_shard import FlushedShard
-from iotdb_cluster.storage.read.packed_reader import PackedShardReader, PackedShardStore
+from iotdb_cluster.storage.read.packed_reader import PackedFiles, PackedShardReader, PackedShardStore
 from iotdb_cluster.storage.sections import SectionKey
 from iotdb_cluster.storage.shards.packed import PackedShard, encode_flushed
 
@@ -53,7 +53,8 @@ class PinnedSection:
 
     def _decode(self, packed: PackedShard) -> FlushedShard:
         shard = packed.decode(self._store.directory)
-        return FlushedShard(shard.id, shard.name, shard.state, PackedShardReader(self._store, shard.id, packed, None))
+        reader = PackedShardReader(PackedFiles(self._store), *shard.id, packed)
+        return FlushedShard(shard.id, shard.name, shard.state, reader)
 
     def release(self) -> None:
         """Unpin the files. Call this once."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from iotdb_cluster.common.errors import InvariantViolation
-from iotdb_cluster.storage.read.packed_reader import PackedShardReader, PackedShardStore
+from iotdb_cluster.storage.read.packed_reader import PackedFiles, PackedShardReader, PackedShardStore
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.sections import SectionKey
 from iotdb_cluster.storage.shards.packed import PackedShard
@@ -34,7 +34,7 @@ class PinnedStore:
         if shard is None:
             raise InvariantViolation(f"shard {shard_id} is not open")
         if isinstance(shard, PackedShard):
-            return PackedShardReader(self._store, shard_id, shard, None)
+            return PackedShardReader(PackedFiles(self._store), *shard_id, shard)
         return self._unpacked[shard_id]
 
     def close(self) -> None:

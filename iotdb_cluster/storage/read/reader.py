@@ -18,7 +18,7 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.merge import PagedSource, in_batches, merge_sources
 from iotdb_cluster.storage.rows.row_set import RowSet, output_column, without_empty_rows
 from iotdb_cluster.storage.shards.latest_cache import LatestCache
-from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
+from iotdb_cluster.storage.shards.snapshot import ShardSnapshot, SharedRows
 from iotdb_cluster.storage.shared.parts import ShardFile, whole_file
 from iotdb_cluster.storage.tombstones import NOTHING_DELETED, TimeRangeSet, deleted_ranges
 from iotdb_cluster.storage.types import ShardId
@@ -37,7 +37,7 @@ class ShardReader:
         self.snapshot = snapshot
         self._on_close = on_close
         self._on_corrupt = on_corrupt
-        self.latest_cache = latest_cache
+        self._latest_cache = latest_cache
         self._closed = False
         self.met_corruption = False
 
@@ -58,6 +58,10 @@ class ShardReader:
         self.close()
 
     @property
+    def latest_cache(self) -> LatestCache:
+        return self._latest_cache
+
+    @property
     def shard_id(self) -> ShardId:
         return self.snapshot.shard
 
@@ -65,6 +69,14 @@ class ShardReader:
     def version(self) -> tuple[int, int]:
         """The version of the shard's content, which changes with every write or deletion and with nothing else."""
         return self.snapshot.instance_id, self.snapshot.sequence
+
+    @property
+    def is_closed(self) -> bool:
+        return self._closed
+
+    def shared_rows(self) -> SharedRows | None:
+        """Return where the rows of a packed shard are, if they are in a shared file."""
+        return None
 
     def close(self) -> None:
         """Release the pinned files and memtables. Closing twice has no effect."""
@@ -74,7 +86,7 @@ class ShardReader:
 
     @contextmanager
     def _guard(self) -> Iterator[None]:
-        check(not self._closed, "a reader of shard %s is used after it was closed", self.shard_id)
+        check(not self.is_closed, "a reader of shard %s is used after it was closed", self.shard_id)
         try:
             yield
         except CorruptData as error:

@@ -190,6 +190,19 @@ class Garbage:
             removed = self._remove_unused()
         return removed + self.remove_leftovers()
 
+    def close(self) -> None:
+        """Close the files that are not removed yet. The next start removes them."""
+        with self._lock:
+            withheld = [item for pins in self._pins.values() for pin in pins for item in pin.withheld]
+            items = [*self._unlisted, *self._dropped, *withheld]
+            files = [*self._never_listed, *(item.file for item in items if item.file is not None)]
+        files += [
+            file for item in items if item.file is None and isinstance(item.shard, Shard) for file in item.shard.files
+        ]
+        for file in files:
+            if not isinstance(file, FilePart):  # the pool closes shared files
+                file.close()
+
     def remove_leftovers(self) -> int:
         """Remove what the start found unused, unless a shard is corrupt: that may be the only copy of its points."""
         if self._corrupt:

@@ -35,7 +35,7 @@ _OUTVOTED_BY_0_7 = re.compile(r"it has \d+ points, but ")
 
 
 @dataclass(slots=True)
-class StoredShards:
+class LoadFindings:
     """What a start has found on disk besides the shards, with the reason for each corrupt one.
 
     `next_directory` has a number above those of a shard's directories, if it has others than its current one.
@@ -64,12 +64,12 @@ class ShardLoader:
         expected: Mapping[ShardId, ExpectedShard],
         spills: Mapping[ShardId, Spill],
         accept: Callable[[Shard, int], None],
-    ) -> StoredShards:
+    ) -> LoadFindings:
         """Load the shards of the directories with these names, and those of the shared manifest.
 
         Each is passed to `accept` at once, with the number of shards, so that they need not all be in memory.
         """
-        stored = StoredShards()
+        stored = LoadFindings()
         listed = set(names)
         names_by_shard: dict[ShardId, list[str]] = {}
         for name in sorted(listed.union(self._shared.states)):
@@ -110,7 +110,7 @@ class ShardLoader:
 
     def _load_newest(
         self,
-        stored: StoredShards,
+        stored: LoadFindings,
         shard_id: ShardId,
         names: list[str],
         expected: ExpectedShard | None,

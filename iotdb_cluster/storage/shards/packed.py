@@ -134,6 +134,13 @@ class PackedShard(msgspec.Struct, gc=False, eq=False):
         shard_id = ShardId(record.database_id, record.shard_key)
         return [FileExtent(shard_id, file.bytes, file.first_time) for file in record.files]
 
+    def shared_part(self) -> tuple[int, int, int] | None:
+        """Return the number of the shard's file and its first and last time there, if that file is shared."""
+        files = _decode_record(self.record).files
+        if len(files) != 1 or (part_of := files[0].part_of) is None:
+            return None
+        return part_of[0], files[0].first_time, files[0].last_time
+
     def decode(self, store_directory: str) -> DecodedShard:
         record = _decode_record(self.record)
         shard_id = ShardId(record.database_id, record.shard_key)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.chunk.counters import ScanCounters
+from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.memory.memtable import Memtable
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet
@@ -15,6 +16,8 @@ from iotdb_cluster.storage.shards.latest_cache import LatestCache
 from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import ShardId
+
+SharedRows: TypeAlias = tuple[ChunkFile, int, int]  # a shared file, and the first and last time of a shard's part
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +36,8 @@ class ShardSnapshot:
 class SnapshotReader(Protocol):
     """The part of a `ShardReader` that multi-device scans use."""
 
-    latest_cache: LatestCache
+    @property
+    def latest_cache(self) -> LatestCache: ...
 
     @property
     def shard_id(self) -> ShardId: ...
@@ -43,6 +47,8 @@ class SnapshotReader(Protocol):
 
     @property
     def snapshot(self) -> ShardSnapshot: ...
+
+    def shared_rows(self) -> SharedRows | None: ...
 
     def rows(
         self,

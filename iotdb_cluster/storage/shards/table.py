@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from typing import TypeAlias
@@ -111,6 +111,15 @@ class ShardTable(Mapping[ShardId, Shard]):
 
     def section(self, key: SectionKey) -> Section:
         return self._sections.get(key, _EMPTY_SECTION)
+
+    def find_many(
+        self, database_id: int, keys: Sequence[int]
+    ) -> tuple[list[AnyShard | None], dict[SectionKey, Section]]:
+        """Return shards of a database without unpacking them, and the sections that they are in."""
+        numbers = [key >> SECTION_BITS for key in keys]
+        by_number = {number: self.section(SectionKey(database_id, number)) for number in dict.fromkeys(numbers)}
+        shards = [by_number[number][key & _OFFSET_MASK] for number, key in zip(numbers, keys, strict=True)]
+        return shards, {SectionKey(database_id, number): section for number, section in by_number.items()}
 
     def snapshot(self) -> tuple[dict[SectionKey, Section], list[Shard]]:
         """Return all sections as they are now, and the unpacked shards among them, which keep changing."""
