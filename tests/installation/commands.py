@@ -8,10 +8,11 @@ from __future__ import annotations
 import asyncio
 import io
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from contextlib import redirect_stderr, redirect_stdout
 from functools import partial
 from queue import SimpleQueue
+from threading import Thread
 from typing import Any
 from unittest.mock import patch
 
@@ -84,6 +85,7 @@ async def run_command(login: Login, command: click.Command, *arguments: str) -> 
     options = ["-h", host, "-p", str(port), "-u", login.user, f"--password={login.password}", "--zone=UTC"]
     calls = SimpleQueue[tuple[Call, Future] | None]()
     output = io.StringIO()
+    exit_code = Future[int]()
 
     def on_loop(call: Call) -> Any:
         calls.put((call, result := Future()))
@@ -96,27 +98,26 @@ async def run_command(login: Login, command: click.Command, *arguments: str) -> 
             resume()
             return calls.get()
 
-    def run() -> int:
+    def run() -> None:
         try:
-            may_start.result()
-            return _exit_code(command, [*options, *arguments])
+            exit_code.set_result(_exit_code(command, [*options, *arguments]))
+        except BaseException as error:
+            exit_code.set_exception(error)
         finally:
             calls.put(None)
 
-    may_start = Future()
-    with ThreadPoolExecutor(1) as pool:
-        exit_code = pool.submit(run)
-        waiting = take_turn(partial(may_start.set_result, None))
-        try:
-            while waiting:
-                call, result = waiting
-                try:
-                    async with asyncio.timeout(TIMEOUT_S):
-                        resume = partial(result.set_result, await call())
-                except OSError as error:
-                    resume = partial(result.set_exception, error)
-                waiting = take_turn(resume)
-        finally:
-            while waiting:  # the run has failed, and the thread must still end
-                waiting = take_turn(partial(waiting[1].set_exception, ConnectionAbortedError()))
+    # A failed simulation abandons its tasks. A thread that still waits for one must not keep the process from ending.
+    waiting = take_turn(Thread(target=run, daemon=True).start)
+    try:
+        while waiting:
+            call, result = waiting
+            try:
+                async with asyncio.timeout(TIMEOUT_S):
+                    resume = partial(result.set_result, await call())
+            except OSError as error:
+                resume = partial(result.set_exception, error)
+            waiting = take_turn(resume)
+    finally:
+        while waiting:  # the task was cancelled
+            waiting = take_turn(partial(waiting[1].set_exception, ConnectionAbortedError()))
     return exit_code.result(), output.getvalue()
