@@ -106,17 +106,11 @@ class Compaction:
             await self._shorten_manifests(group_id, store)
         if store.has_garbage:  # also after drops, and after the last reader of a replaced file has closed
             await self._checkpoints.collect_garbage(group_id)
-        await self._pack_idle(store)
-        return job is not None or store.compaction.is_search_incomplete or store.has_unexamined
-
-    async def _pack_idle(self, store: Store) -> None:
-        had_unexamined = store.has_unexamined
         for _ in range(PACKING_STEPS_MAX):
             if not store.pack_idle():
                 break
             await next_turn()
-        if had_unexamined and not store.has_unexamined:  # loading a store takes more memory than keeping it
-            await self._node.world.workers.run(self._node.world.release_memory)
+        return job is not None or store.compaction.is_search_incomplete or store.has_unexamined
 
     def _update_current_partition(self, store: Store) -> None:
         settings = self._node.settings

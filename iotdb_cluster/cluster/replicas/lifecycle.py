@@ -387,7 +387,9 @@ class Replicas:
         path = live_directory(files, base, compacted_index)
         make_durable_directories(files, path)
         with advising_on_lost_files(self._node):
-            return DataGroup.open(record.id, files, path, log_start=compacted_index)
+            data = DataGroup.open(record.id, files, path, log_start=compacted_index)
+        self._world.release_memory()  # loading many shards takes twice the memory of keeping them
+        return data
 
     async def _skip_to_checkpoint(self, view: ReplicaLog, replica: int, data: DataGroup) -> None:
         """Restart the log after the latest checkpoint, following an accepted loss of entries that it includes."""
