@@ -19,7 +19,8 @@ from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.simulation.thresholds import use_thresholds
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
 from iotdb_cluster.storage.disk.manifest import ManifestState
-from iotdb_cluster.storage.maintenance import packing
+from iotdb_cluster.storage.maintenance import packing, stranded
+from iotdb_cluster.storage.maintenance.compaction_policy import IDLE_MS
 from iotdb_cluster.storage.shards.shard import Shard
 from tests.storage import store_model
 from tests.storage.latest_lookup import Series, latest_by_series
@@ -297,6 +298,51 @@ def test_compaction_examines_the_shards_that_start_packed() -> None:
     history.maintain()
     history.maintain()
     assert info.path not in chunk_paths(history.disk)
+    history.check()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_shards_stay_packed_until_their_shared_file_is_rewritten(
+    restarts: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Slots that move away take a part out of every shared file. Unpacking all others would exceed a node's memory."""
+    woken_max = 8
+    monkeypatch.setattr(stranded, "WOKEN_SHARDS_MAX", woken_max)
+    history = PackingHistory(SimulatedDisk(random.Random(1)), random.Random(1))
+    shards = [ShardId(database_id, key) for database_id in range(2) for key in range(20)]
+    for shard in shards:
+        history.add(shard, "open")
+        history.add(shard, "write", blocks_of(history.rng, shard))
+    history.merge()
+    history.restart()  # which forgets the FULL MERGE
+    history.maintain()
+    old_paths = chunk_paths(history.disk)
+    for shard in (shards[0], shards[-1]):
+        history.add(shard, "drop")
+    history.store.collect_garbage()
+    if restarts:
+        history.store = open_store(history.disk)
+    store = history.store
+
+    def run_rounds() -> int:
+        """Compact and pack without letting time pass, and return the largest number of unpacked shards."""
+        unpacked_count = 0
+        for _ in range(12):
+            job = store.compaction.pick(history.now_ms)
+            unpacked_count = max(unpacked_count, len(store.unpacked_shards()))
+            if job is not None:
+                job.run()
+                job.finish()
+                store.collect_garbage()
+            survey(store)
+            history.pack()
+        return unpacked_count
+
+    run_rounds()
+    assert (store.unpacked_shards(), chunk_paths(history.disk)) == ([], old_paths)
+    history.now_ms += 2 * IDLE_MS
+    assert run_rounds() <= 2 * woken_max
+    assert chunk_paths(history.disk).isdisjoint(old_paths)
     history.check()
 
 

@@ -33,7 +33,7 @@ from iotdb_cluster.storage.maintenance.sharing import (
 )
 from iotdb_cluster.storage.shards.activity import GROWTH_SHARE_MIN
 from iotdb_cluster.storage.shards.shard import Shard, applied_position
-from iotdb_cluster.storage.shared.parts import FilePart, ShardFile
+from iotdb_cluster.storage.shared.parts import FilePart, ShardFile, SharedFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo, MergeRequest, StoreOptions
 
@@ -167,17 +167,22 @@ def _schedule_rewrites(shard: Shard, now_ms: float) -> None:
     """Begin the wait of the shard's shared files that have a dead part, or will have one after a deletion."""
     for part in parts_of(shard):
         if part.shared.has_dead_parts or _has_unapplied_deletions(shard, part):
-            due_ms = now_ms + _erasure_wait_ms(part.info.whole_bytes)
-            part.shared.rewrite_from_ms = min(part.shared.rewrite_from_ms, due_ms)
+            begin_rewrite_wait(part.shared, now_ms)
+
+
+def begin_rewrite_wait(file: SharedFile, now_ms: float) -> None:
+    """Set the time from which a shared file may keep no dead part, unless it has an earlier one."""
+    due_ms = now_ms + _erasure_wait_ms(file.size)
+    file.rewrite_from_ms = min(file.rewrite_from_ms, due_ms)
 
 
 def _choose_parts(shard: Shard, conditions: Conditions) -> CompactionInput | None:
     """Choose parts that must leave their shared files, because the shard has grown or other parts are dead."""
     if (separation := _choose_separation(shard, conditions)) is not None and not _is_loading(shard, conditions):
         return separation
-    for part in stranded_parts(shard):
-        is_due = shard.activity.has_reached(part.shared.rewrite_from_ms, conditions.now_ms)
-        if part.shared.is_largely_dead or (is_due and _has_room(shard, [part], conditions)):
+    for part in stranded_parts(shard):  # `StrandedShards` ends the wait of the others
+        file = part.shared
+        if file.is_largely_dead or (file.is_due(conditions.now_ms) and _has_room(shard, [part], conditions)):
             return CompactionInput([part])
     return None
 

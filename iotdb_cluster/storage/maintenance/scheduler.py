@@ -26,6 +26,7 @@ from iotdb_cluster.storage.maintenance.rewrite import SPLIT_SHARDS_MAX
 from iotdb_cluster.storage.maintenance.separation_job import SeparationJob
 from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, SharedCompactionJob
 from iotdb_cluster.storage.maintenance.sharing import has_grown, stranded_parts
+from iotdb_cluster.storage.maintenance.stranded import StrandedShards
 from iotdb_cluster.storage.maintenance.survey import SURVEY_SHARDS_MAX, CompactionSurvey, SurveyTarget, unsurveyed_files
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.shards.shard import Shard
@@ -75,6 +76,7 @@ class CompactionScheduler:
         self.is_search_incomplete = False  # the last `pick` left shards for the next call
         self._store_ref = weakref.ref(store)  # a cycle would keep the memtables and caches of a closed store
         self._shards = shards
+        self._stranded = StrandedShards(shards, store.corrupt)
         self._visits_left = 0  # in the running search
         self._postponed_under: tuple[float, ...] = ()  # the settings under which shards were postponed
 
@@ -139,7 +141,8 @@ class CompactionScheduler:
         shared files is combined across the shards of a database. A search ends after `VISITED_SHARDS_MAX` shards
         without work; see `is_search_incomplete`. Merges that can wait use at most `room_bytes` of disk space.
         """
-        self._wake_stranded()
+        self._note_shrunk_files()
+        has_unwoken = self._stranded.wake(now_ms)
         conditions = Conditions(
             self._store.options, now_ms, room_bytes, self._store.first_open_partition, self._store.writes_latest_version
         )
@@ -153,13 +156,12 @@ class CompactionScheduler:
             job = self._database_job(database_id, conditions)
             if job is not None or self._visits_left <= 0:
                 return job
-        self.is_search_incomplete = self.backlog.next_due_ms <= now_ms
+        self.is_search_incomplete = has_unwoken or self.backlog.next_due_ms <= now_ms
         return None
 
-    def _wake_stranded(self) -> None:
-        for shard in map(self._shards.get, self._store.shared.take_stranded()):
-            if shard is not None:
-                shard.mark_changed()
+    def _note_shrunk_files(self) -> None:
+        for file in self._store.shared.take_shrunk():
+            self._stranded.add(file)
 
     def _database_job(self, database_id: int, conditions: Conditions) -> AnyCompactionJob | None:
         """Return a job for some of a database's ready shards, or end the database's turn."""
@@ -184,6 +186,8 @@ class CompactionScheduler:
                 blocked.append(shard)
                 continue
             chosen = choose_files(shard, conditions)
+            if chosen is None or chosen.sparse:
+                self._stranded.note_examined(shard)
             if chosen is not None and (self._store.shared_shards_min or not chosen.sparse):
                 yield shard, chosen
                 continue
@@ -310,6 +314,7 @@ class CompactionScheduler:
 
     def pending_merges(self) -> list[ShardId]:
         """Return the sorted ids of the shards with an unfinished MERGE request."""
-        self._wake_stranded()
-        shards = self._shards.unpacked.copy().values()
-        return sorted(shard.id for shard in shards if _awaits_merge(shard) and shard.id not in self._store.corrupt)
+        self._note_shrunk_files()
+        shards = filter(_awaits_merge, self._shards.unpacked.copy().values())
+        shard_ids = {shard.id for shard in shards if shard.id not in self._store.corrupt}
+        return sorted(shard_ids.union(self._stranded.hastened()))

@@ -241,11 +241,11 @@ class SharedFiles:
         self.pool.forget(info.path)
         return [info.path]
 
-    def take_stranded(self) -> list[ShardId]:
-        """Return the shards that may have a part in a file that has lost another part since the last call."""
+    def take_shrunk(self) -> list[SharedFile]:
+        """Return the files in use that have lost a part since the last call."""
         with self._lock:
             shrunk, self._shrunk = self._shrunk, {}
-            return [shard_id for file in shrunk for shard_id in file.shards]
+        return list(shrunk)
 
     def hasten_rewrites(self) -> None:
         """Let compaction rewrite each of the present files as soon as it has a dead part."""

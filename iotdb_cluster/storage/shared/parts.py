@@ -29,13 +29,14 @@ class SharedFile:
     `users` is the number of parts in use and `live_bytes` their size. `SharedFiles` maintains both.
     """
 
-    __slots__ = ("_shard_numbers", "live_bytes", "rewrite_from_ms", "size", "users")
+    __slots__ = ("_shard_numbers", "live_bytes", "rewrite_from_ms", "size", "users", "was_due")
 
     def __init__(self, size: int) -> None:
         self.size = size
         self.users = 0
         self.live_bytes = 0
         self.rewrite_from_ms = math.inf  # set by compaction: the time from which it may keep no dead part
+        self.was_due = False  # set by compaction, when it begins to wake the file's shards
         self._shard_numbers = array("q")  # database id and key, in turn
 
     def add_part(self, shard_id: ShardId, info: FileInfo) -> None:
@@ -49,6 +50,10 @@ class SharedFile:
         return list(map(ShardId, self._shard_numbers[::2], self._shard_numbers[1::2]))
 
     @property
+    def first_shard(self) -> ShardId:
+        return ShardId(*self._shard_numbers[:2])
+
+    @property
     def has_dead_parts(self) -> bool:
         """Whether the file may have rows that no shard refers to any more, and that no deletion can therefore reach.
 
@@ -60,6 +65,10 @@ class SharedFile:
     def is_largely_dead(self) -> bool:
         """Whether dead parts take up enough of the file to pay for rewriting the others."""
         return self.live_bytes <= (1 - DEAD_SHARE_MIN) * self.size
+
+    def is_due(self, now_ms: float) -> bool:
+        """Return whether the file's live parts should be rewritten now, provided that it has a dead one."""
+        return self.is_largely_dead or now_ms >= self.rewrite_from_ms
 
 
 class FilePart:
