@@ -1,7 +1,6 @@
 """Each kind of statement and each nodetool command is sent by the scenario, or `kinds.toml` says why not."""
 
 import tomllib
-from collections.abc import Iterator
 from pathlib import Path
 from typing import get_args
 
@@ -13,26 +12,21 @@ from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.tables.changes import AnyChange
 from iotdb_cluster.tables.parsing.parser import parse_statement
-from iotdb_cluster.tables.statements import Define, TableStatement, TreeStatement
+from iotdb_cluster.tables.statements import Define, TreeStatement
 from tests.installation.plan import STEPS_PER_ROUND, Plan, PlannedStep, pack_rounds, parse_rounds
 from tests.installation.simulated import simulate
 from tests.installation.steps import STEPS
+from tests.support.statement_kinds import leaf_classes, table_statement_kinds
 
 KINDS = tomllib.loads(Path(__file__).with_name("kinds.toml").read_text())
 
 
-def _leaves(base: type) -> Iterator[type]:
-    for subclass in base.__subclasses__():
-        if subclass.__module__.startswith("iotdb_cluster."):
-            yield from list(_leaves(subclass)) or [subclass]
-
-
 def existing_kinds() -> dict[str, set[str]]:
-    tables = {*_leaves(TableStatement), *get_args(AnyChange)} - {Define, TreeStatement}
+    tables = {*table_statement_kinds(), *get_args(AnyChange)} - {Define, TreeStatement}
     return {
         "tables": {kind.__name__ for kind in tables},
-        "tree": {kind.__name__ for kind in _leaves(Statement)},
-        "nodetool": {kind.__struct_config__.tag for kind in _leaves(nodetool.Request)},
+        "tree": {kind.__name__ for kind in leaf_classes(Statement)},
+        "nodetool": {kind.__struct_config__.tag for kind in leaf_classes(nodetool.Request)},
     }
 
 
