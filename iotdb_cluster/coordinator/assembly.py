@@ -48,9 +48,12 @@ from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
 from iotdb_cluster.coordinator.table_queries.rounded_values import RoundingCheck
 from iotdb_cluster.coordinator.table_statements import TableExecutors, TableStatements
 from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
+from iotdb_cluster.coordinator.tables.catalog_statements import CatalogStatements
 from iotdb_cluster.coordinator.tables.definitions import DefinitionStatements
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.coordinator.tables.secrets import SecretStatements
+from iotdb_cluster.coordinator.tables.statement_guard import StatementGuard
+from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.tree_statements import TreeStatements
 from iotdb_cluster.coordinator.views.creation import RollupStatements
@@ -136,7 +139,7 @@ class Coordinator:
             changes,
             queries,
             statements,
-            TableStatements(node, tables, privileges, audit, self._next_query_id),
+            TableStatements(node, tables, self._next_query_id),
             tables.influx,
             self._lines,
             self.mqtt,
@@ -157,7 +160,7 @@ class Coordinator:
         self._login_history = history = LoginHistory(node)
         self.logins: Logins = Logins(node, self.audit, mqtt_clients.forget_user, history)
         self._accounts: AccountStatements = AccountStatements(node, self.logins.hashing, self._kept_warning)
-        self._secrets = SecretStatements(node, self._accounts, history, maintenance.links, self.privileges, self.audit)
+        self._secrets = SecretStatements(node, self._accounts, history, maintenance.links)
 
     def _table_executors(
         self,
@@ -197,21 +200,28 @@ class Coordinator:
         self.mqtt = MqttComponents(
             refreshing, self.privileges, writer, self._lines, devices, lambda: self.port.service.published
         )
+        handlers = StatementHandlers(
+            [
+                CatalogStatements(node, statements.update),
+                definitions,
+                devices,
+                RollupStatements(refreshing, saved_queries),
+                saved_queries,
+                HistoryStatements(refreshing),
+                self.mqtt.rule_statements,
+                self.mqtt.kept_statements,
+                LinkStatements(node, self.queries),
+                self._secrets,
+            ]
+        )
         return TableExecutors(
             tree=statements,
             queries=queries,
             inserts=TableInserts(node, writer, queries),
             writer=writer,
-            devices=devices,
-            definitions=definitions,
-            views=RollupStatements(refreshing, saved_queries),
-            saved_queries=saved_queries,
-            history=HistoryStatements(refreshing),
-            mqtt=self.mqtt.rule_statements,
-            kept_messages=self.mqtt.kept_statements,
+            batches=devices.batches,
             influx=InfluxStatements(node, self.privileges, self.audit),
-            links=LinkStatements(node, self.queries, self.privileges, self.audit),
-            secrets=self._secrets,
+            guard=StatementGuard(node, self.privileges, self.audit, handlers),
         )
 
     async def postgres_writer(self) -> PostgresWriter:

@@ -2,39 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TypeVar
-
-import msgspec
 
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.blocks import Tablet
-from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
 from iotdb_cluster.common.postgres.queries import BoundParameter
-from iotdb_cluster.coordinator.access.audit import AuditLog
-from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.access.statement_clock import confirm_clock_for
-from iotdb_cluster.coordinator.corrections.device_statements import DeviceStatements
+from iotdb_cluster.coordinator.corrections.batches import BatchGuard
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
-from iotdb_cluster.coordinator.links.statements import LinkStatements
-from iotdb_cluster.coordinator.mqtt.replay import KeptStatements
-from iotdb_cluster.coordinator.mqtt.rule_statements import MqttStatements
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
 from iotdb_cluster.coordinator.tables import results
 from iotdb_cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.coordinator.tables.definitions import DefinitionStatements
-from iotdb_cluster.coordinator.tables.secrets import SecretStatements
+from iotdb_cluster.coordinator.tables.statement_guard import StatementGuard
 from iotdb_cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.coordinator.tree_statements import TreeStatements
-from iotdb_cluster.coordinator.views.creation import RollupStatements
-from iotdb_cluster.coordinator.views.history import HistoryStatements
-from iotdb_cluster.coordinator.views.saved_queries import SavedQueryStatements
 from iotdb_cluster.coordinator.views.source_deletes import table_delete_warning
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.rpc.clients.replies import EXECUTED
@@ -43,12 +31,10 @@ from iotdb_cluster.rpc.prepared import PreparedText
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, UNBOUNDED_COST, fits_inline, run_by_cost
 from iotdb_cluster.sql import ParseContext
-from iotdb_cluster.sql.ast import statements as tree
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.errors import no_database_selected, semantic_error
 from iotdb_cluster.tables.line_protocol import requests as line_requests
-from iotdb_cluster.tables.link_statements import LinkStatement
 from iotdb_cluster.tables.parsing.parser import (
     has_quotes,
     is_execute,
@@ -58,30 +44,19 @@ from iotdb_cluster.tables.parsing.parser import (
     parse_statement,
 )
 from iotdb_cluster.tables.rows import TableRows
-from iotdb_cluster.tables.secret_statements import SecretStatement
-
-T = TypeVar("T")
-_WITH_CONDITIONS = (st.Update, st.Delete, st.DeleteDevices, st.ShowTableDevices, st.CountTableDevices)
 
 
 @dataclass(frozen=True, slots=True)
 class TableExecutors:
-    """The components that execute the statements of table sessions."""
+    """The components that `TableStatements` calls itself. The `guard` has the handlers of all other statements."""
 
     tree: TreeStatements
     queries: TableQueries
     inserts: TableInserts
     writer: TableWriter
-    devices: DeviceStatements
-    definitions: DefinitionStatements
-    views: RollupStatements
-    saved_queries: SavedQueryStatements
-    history: HistoryStatements
-    mqtt: MqttStatements
-    kept_messages: KeptStatements
+    batches: BatchGuard
     influx: InfluxStatements
-    links: LinkStatements
-    secrets: SecretStatements
+    guard: StatementGuard
 
 
 @dataclass(eq=False, repr=False)
@@ -90,8 +65,6 @@ class TableStatements:
 
     _node: NodeContext
     _executors: TableExecutors
-    _privileges: PrivilegeChecker
-    _audit: AuditLog
     _next_query_id: Callable[[], int]
 
     async def insert_tablet(self, session: Session, tablet: Tablet, codes: bytes) -> None:
@@ -121,7 +94,7 @@ class TableStatements:
                 return most_severe(error.parts) or error
             return None
 
-        return await self._executors.devices.batches.execute(session, statements, run)
+        return await self._executors.batches.execute(session, statements, run)
 
     async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Completion | None:
         """Parse and execute a table statement. `kind` restricts it to a query or an update, or allows both."""
@@ -129,20 +102,13 @@ class TableStatements:
             return results.rows_result(
                 "Response", [(await self._executors.influx.serve_import(call.session, call.text),)]
             )
-        node = self._node
         statement, context = await self._parse(call)
         if isinstance(statement, st.ExecuteStatement):
             return await self.execute_prepared(call, await self._executed(call, statement), statement.parameters, kind)
         if isinstance(statement, st.TreeStatement):
             return await self._executors.tree.execute(replace(call, text=statement.text), kind)
-        if kind == "update" and isinstance(statement, st.DeleteDevices):  # discard its result, a count
-            if (count := await self.execute(call, "any")) is not None and not isinstance(count, Completion):
-                await count.close()
-            table = node.meta.state.tables.get(*statement.table)
-            return None if table is None else table_delete_warning(node, call.session, table)
-        if kind == "update" and isinstance(statement, st.KeptMessagesStatement):  # its counts need not be closed
-            await self.execute(call, "any")
-            return None
+        if kind == "update" and statement.returns_only_counts:
+            return await self._execute_without_counts(call, statement)
         if kind != "any" and statement.is_query is not (kind == "query"):
             negation = "" if statement.is_query else "not "
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f"Statement is {negation}a query statement.")
@@ -162,9 +128,15 @@ class TableStatements:
             case st.SetDialect(tables):
                 call.session.tables = tables
                 return Completion(EXECUTED, tables=tables)
-        await node.meta.barrier(self._node.write_deadline())
-        call.session.require_open()
-        return await self._execute_with_catalog(call, statement, context)
+        return await self._executors.guard.execute(call, statement, context)
+
+    async def _execute_without_counts(self, call: StatementCall, statement: st.TableStatement) -> Completion | None:
+        """Execute a statement whose result set has only counts, for a call that expects none."""
+        if (counts := await self.execute(call, "any")) is not None and not isinstance(counts, Completion):
+            await counts.close()
+        if isinstance(statement, st.DeleteDevices) and (table := self._node.meta.state.tables.get(*statement.table)):
+            return table_delete_warning(self._node, call.session, table)
+        return None
 
     async def _parse(self, call: StatementCall) -> tuple[st.TableStatement, ParseContext]:
         node = self._node
@@ -196,7 +168,7 @@ class TableStatements:
             raise semantic_error("PREPARE, EXECUTE and DEALLOCATE cannot be prepared: run the statement directly")
         if not prepared.parameter_count or isinstance(statement, st.TableSelect | st.TableInsertStatement):
             return prepared
-        if not isinstance(statement, _WITH_CONDITIONS):
+        if not statement.accepts_parameters:
             raise semantic_error("a definition cannot have parameters: write the values into the statement")
         return prepared._replace(needs_literals=True)  # the audit log and the detection of resends rely on the text
 
@@ -226,69 +198,3 @@ class TableStatements:
         except CallerError as error:
             error.prepared_text = prepared.text
             raise
-
-    async def _execute_with_catalog(
-        self, call: StatementCall, statement: st.TableStatement, context: ParseContext
-    ) -> ResultSet | Completion | None:
-        session = call.session
-        access = TableAccess(self._node, session)
-        executors = self._executors
-        match statement:
-            case st.Use(name):
-                session.database = access.database(name).name
-                return Completion(EXECUTED, database=name)
-            case st.ShowDatabases() | st.ShowTables() | st.Describe() | st.ShowCreate():
-                return results.catalog_result(access, statement)
-            case st.ListPrivileges():
-                return results.privileges_result(self._node.meta.state, session, statement)
-            case st.ShowTableDevices() | st.CountTableDevices():
-                return await executors.devices.show(call, statement)
-            case st.TableFlush(databases):
-                for name in databases:
-                    access.database(name)
-                return await executors.tree.update(session, tree.Flush(()))
-            case st.DeleteDevices():
-                return await self._run_audited(call, statement, executors.devices.delete_devices, context)
-            case st.Delete():
-                return await self._run_audited(call, statement, executors.devices.delete, context)
-            case st.Update():
-                return await self._run_audited(call, statement, executors.devices.update, context)
-            case st.ForgetCorrections():
-                return await self._run_audited(call, statement, executors.devices.forget_corrections)
-            case st.Define():
-                return await self._run_audited(call, statement, executors.definitions.define)
-            case st.CreateView():
-                return await self._run_audited(call, statement, executors.saved_queries.create, context)
-            case st.CreateMaterializedView():
-                return await self._run_audited(call, statement, executors.views.create, context)
-            case st.RefreshMaterializedView():
-                return await executors.history.refresh(call, statement)
-            case st.RecomputeMaterializedView():
-                return await self._run_audited(call, statement, executors.history.recompute, context)
-            case st.FreezeWindows() | st.AcceptGaps():
-                return await self._run_audited(call, statement, executors.history.alter)
-            case st.CreateMqttRule() | st.DropMqttRule():
-                return await self._run_audited(call, statement, executors.mqtt.change)
-            case st.ShowMqttRules() | st.ShowMqttRejections() | st.PreviewMqttRule():
-                return await executors.mqtt.show(session, statement)
-            case st.ReplayMqttMessages() | st.DiscardMqttMessages():
-                return await self._run_audited(call, statement, executors.kept_messages.execute)
-            case LinkStatement():
-                return await executors.links.execute(call, statement, context)
-            case SecretStatement():
-                return await executors.secrets.execute(session, statement)
-            case st.Grant():
-                return await self._run_audited(call, statement, executors.definitions.grant)
-        raise UnhandledStatement(type(statement).__name__)
-
-    async def _run_audited(
-        self, call: StatementCall, statement: st.TableStatement, work: Callable[..., Awaitable[T]], *arguments: object
-    ) -> T:
-        """Run a statement that changes something, and record it in the audit log."""
-        # The meta group itself refuses the definitions that would disturb a restore.
-        is_metadata = isinstance(statement, st.Define | st.Grant | st.CreateMqttRule | st.DropMqttRule)
-        self._privileges.require_writable(allowed_during_restore=is_metadata)
-        subject: msgspec.Struct = statement.change if isinstance(statement, st.Define) else statement
-        session, operation = call.session, type(subject).__name__
-        running = work(call, statement, *arguments)
-        return await self._audit.run_operation(session.user, session.client, operation, {}, running, text=call.text)

@@ -8,7 +8,8 @@ from typing import ClassVar, TypeAlias
 from msgspec import structs
 
 from iotdb_cluster.common.link_records import Link, LinkOptions, Site
-from iotdb_cluster.tables.statements import Condition, TableStatement
+from iotdb_cluster.tables.statement_checks import Allowed, Caller
+from iotdb_cluster.tables.statements import Condition, ReadOnlyStatement, TableStatement
 
 OptionChanges: TypeAlias = Mapping[str, int | str | None]  # new values by field of `LinkOptions`
 
@@ -17,16 +18,29 @@ def with_changes(options: LinkOptions, changes: OptionChanges) -> LinkOptions:
     return structs.replace(options, **changes)
 
 
-class LinkStatement(TableStatement, frozen=True):
-    """The base of all statements about links and sites."""
+class LinkChange(TableStatement, frozen=True):
+    """The base of the statements that change links and sites."""
+
+    allowed: ClassVar[Allowed] = Allowed.DURING_RESTORE
+    checks_before_audit: ClassVar = ()
+
+    def authorize(self, caller: Caller) -> None:
+        caller.require_administrator(
+            "No permissions for this operation: only the administrator can change links and sites"
+        )
 
 
-class CreateLink(LinkStatement, frozen=True):
+class _LinkMonitoring(ReadOnlyStatement, frozen=True):
+    def authorize(self, caller: Caller) -> None:
+        caller.require_operation("MONITOR_LINKS")
+
+
+class CreateLink(LinkChange, frozen=True):
     link: Link
     if_not_exists: bool
 
 
-class AlterLink(LinkStatement, frozen=True):
+class AlterLink(LinkChange, frozen=True):
     """A change of a link's address, password or options. None keeps the present value."""
 
     name: str
@@ -38,58 +52,60 @@ class AlterLink(LinkStatement, frozen=True):
         return f"AlterLink({self.name!r})"  # without the passwords
 
 
-class PauseLink(LinkStatement, frozen=True):
+class PauseLink(LinkChange, frozen=True):
+    allowed: ClassVar = Allowed.ALWAYS
     name: str
 
 
-class ResumeLink(LinkStatement, frozen=True):
+class ResumeLink(LinkChange, frozen=True):
+    allowed: ClassVar = Allowed.ALWAYS
     name: str
 
 
-class OverwriteTable(LinkStatement, frozen=True):
+class OverwriteTable(LinkChange, frozen=True):
     name: str
     table: str
 
 
-class AcceptLinkGaps(LinkStatement, frozen=True):
+class AcceptLinkGaps(LinkChange, frozen=True):
     name: str
 
 
-class DropLink(LinkStatement, frozen=True):
+class DropLink(LinkChange, frozen=True):
     name: str
     if_exists: bool
 
 
-class FlushLink(LinkStatement, frozen=True):
+class FlushLink(_LinkMonitoring, frozen=True):
+    is_query: ClassVar = False
     name: str
 
 
-class VerifyLink(LinkStatement, frozen=True):
-    is_query: ClassVar = True
+class VerifyLink(_LinkMonitoring, frozen=True):
     name: str
     condition: Condition | None
 
 
-class ShowLinks(LinkStatement, frozen=True):
-    is_query: ClassVar = True
+class ShowLinks(_LinkMonitoring, frozen=True):
+    pass
 
 
-class CreateSite(LinkStatement, frozen=True):
+class CreateSite(LinkChange, frozen=True):
     site: Site
     if_not_exists: bool
 
 
-class DecideDeletes(LinkStatement, frozen=True):
+class DecideDeletes(LinkChange, frozen=True):
     """ALTER SITE with ACCEPT DELETES or REJECT DELETES."""
 
     name: str
     accept: bool
 
 
-class DropSite(LinkStatement, frozen=True):
+class DropSite(LinkChange, frozen=True):
     name: str
     if_exists: bool
 
 
-class ShowSites(LinkStatement, frozen=True):
-    is_query: ClassVar = True
+class ShowSites(_LinkMonitoring, frozen=True):
+    pass

@@ -15,32 +15,87 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import AnyChange
 from iotdb_cluster.tables.columns import ColumnSpec
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.statement_checks import Allowed, Caller, Check
 
 
 class TableStatement(msgspec.Struct, frozen=True):
-    """The base of all parsed table statements. Class names appear as operations in the audit log."""
+    """The base of all parsed table statements. A class declares how its statements are checked and audited.
 
-    is_query: ClassVar[bool] = False
+    The defaults are the safe ones: audited, only for the administrator, and refused during a restore.
+    """
+
+    allowed: ClassVar[Allowed] = Allowed.WHILE_WRITABLE
+    is_audited: ClassVar[bool] = True
+    # A refusal by these checks is not recorded as the statement's outcome. The others follow, the privilege first.
+    checks_before_audit: ClassVar[tuple[Check, ...]] = (Check.MODE,)
+    is_query: ClassVar[bool] = False  # it has a result set
+    returns_only_counts: ClassVar[bool] = False  # a call that expects no result set may discard it
+    accepts_parameters: ClassVar[bool] = False  # when it is prepared; their values are written into its text
+
+    def authorize(self, caller: Caller) -> None:
+        """Raise CallerError unless the caller has the statement's privileges."""
+        caller.require_administrator("No permissions for this operation: only the administrator can run it")
+
+    @property
+    def audit_operation(self) -> str:
+        """The operation in the audit log. Renaming a class would therefore change its records."""
+        return type(self).__name__
 
 
-class _WithRows(TableStatement, frozen=True):
-    is_query: ClassVar = True
+class ReadOnlyStatement(TableStatement, frozen=True):
+    """The base of the statements that change no rows, definitions or accounts. Most of them are queries."""
+
+    allowed: ClassVar = Allowed.ALWAYS
+    is_audited: ClassVar = False
+    is_query: ClassVar[bool] = True
 
 
-class Use(TableStatement, frozen=True):
+class StatementOnTable(TableStatement, frozen=True):
+    """The base of the statements that need a `privilege` on one table or view.
+
+    With `accepts_tag_grants`, a grant by tag suffices, and the handler must keep to the granted devices.
+    """
+
+    privilege: ClassVar[TablePrivilege | None] = None  # None for the administrator only
+    accepts_tag_grants: ClassVar[bool] = False
+    table: ObjectName
+
+    def authorize(self, caller: Caller) -> None:
+        if self.privilege is None:
+            super().authorize(caller)
+        else:
+            caller.require_on_table(self.privilege, self.table, by_tag=self.accepts_tag_grants)
+
+
+class DirectStatement(TableStatement, frozen=True):
+    """The base of the statements that have no handler, and to which the declared checks and audit do not apply.
+
+    They concern only their session, or are passed to the query engine, the writer or the tree, which check them.
+    """
+
+
+class _CatalogLookup(ReadOnlyStatement, frozen=True):
+    """The base of the statements that need no particular privilege, but refuse or omit what the user cannot see."""
+
+    def authorize(self, caller: Caller) -> None:
+        """Leave the check to the handler's lookup."""
+
+
+class Use(_CatalogLookup, frozen=True):
+    is_query: ClassVar = False
     database: str
 
 
-class SetDialect(TableStatement, frozen=True):
+class SetDialect(DirectStatement, frozen=True):
     tables: bool
 
 
-class PrepareNamed(TableStatement, frozen=True):
+class PrepareNamed(DirectStatement, frozen=True):
     name: str
     text: str
 
 
-class ExecuteStatement(TableStatement, frozen=True):
+class ExecuteStatement(DirectStatement, frozen=True):
     """An EXECUTE. `target` is the name of a prepared statement or, with IMMEDIATE, the text of a statement."""
 
     target: str
@@ -49,7 +104,7 @@ class ExecuteStatement(TableStatement, frozen=True):
     explain: str  # the keywords before EXECUTE, such as EXPLAIN ANALYZE
 
 
-class DeallocateNamed(TableStatement, frozen=True):
+class DeallocateNamed(DirectStatement, frozen=True):
     name: str
 
 
@@ -74,10 +129,25 @@ def check_kind(table: Table, kind: RelationKind | None) -> None:
 class Define(TableStatement, frozen=True):
     """A statement that changes the catalog. `columns` are resolved later into its `CreateTable` or `AddColumns`."""
 
+    allowed: ClassVar = Allowed.DURING_RESTORE
     change: AnyChange
     columns: tuple[ColumnSpec, ...] = ()
     partition_interval: int | None = None  # the TIME_PARTITION_INTERVAL property of a database
     kind: RelationKind | None = None  # what the changed table must be
+
+    def authorize(self, caller: Caller) -> None:
+        """Leave the check to the handler, because a rename needs privileges that depend on the user's grants."""
+
+    @property
+    def audit_operation(self) -> str:
+        return type(self.change).__name__
+
+
+def _authorize_view(caller: Caller, view: ObjectName, replace: bool) -> None:
+    """Require the privileges on a new view. Those on its sources are checked when its query is analyzed."""
+    caller.require_on_table(TablePrivilege.CREATE, view)
+    if replace:
+        caller.require_on_table(TablePrivilege.DROP, view)
 
 
 class CreateView(TableStatement, frozen=True):
@@ -91,6 +161,9 @@ class CreateView(TableStatement, frozen=True):
     replace: bool
     zone: str | None  # None for that of the session
 
+    def authorize(self, caller: Caller) -> None:
+        _authorize_view(caller, self.table, self.replace)
+
 
 class CreateMaterializedView(TableStatement, frozen=True):
     table: ObjectName
@@ -101,40 +174,50 @@ class CreateMaterializedView(TableStatement, frozen=True):
     replace: bool
     zone: str | None = None  # None for that of the session
 
+    def authorize(self, caller: Caller) -> None:
+        _authorize_view(caller, self.table, self.replace)
 
-class RefreshMaterializedView(TableStatement, frozen=True):
+
+class RefreshMaterializedView(_CatalogLookup, frozen=True):
+    """A REFRESH without a condition, which only waits until the view is current."""
+
+    is_query: ClassVar = False
     table: ObjectName
 
 
-class RecomputeMaterializedView(TableStatement, frozen=True):
+class RecomputeMaterializedView(StatementOnTable, frozen=True):
     """A REFRESH of the windows whose start meets a condition, whether they are frozen or not."""
 
-    table: ObjectName
+    privilege: ClassVar = TablePrivilege.ALTER
     condition: Condition
 
 
-class FreezeWindows(TableStatement, frozen=True):
-    table: ObjectName
+class FreezeWindows(StatementOnTable, frozen=True):
+    privilege: ClassVar = TablePrivilege.ALTER
     if_exists: bool
     before: int
 
 
-class AcceptGaps(TableStatement, frozen=True):
-    table: ObjectName
+class AcceptGaps(StatementOnTable, frozen=True):
+    privilege: ClassVar = TablePrivilege.ALTER
     if_exists: bool
 
 
-class TableFlush(TableStatement, frozen=True):
+class TableFlush(_CatalogLookup, frozen=True):
+    """A FLUSH. It runs the tree's statement, which has its own privilege and audit record."""
+
+    is_query: ClassVar = False
     databases: tuple[str, ...]
 
 
-class TreeStatement(TableStatement, frozen=True):
+class TreeStatement(DirectStatement, frozen=True):
     """A statement that both models share, such as CREATE USER, with names quoted as the tree's grammar needs them."""
 
     text: str
 
 
-class TableSelect(_WithRows, frozen=True):
+class TableSelect(DirectStatement, frozen=True):
+    is_query: ClassVar = True
     text: str
 
 
@@ -158,7 +241,7 @@ class CellKind(Enum):
 Cell: TypeAlias = tuple[CellKind, str]  # the text is without quotes
 
 
-class TableInsertStatement(TableStatement, frozen=True):
+class TableInsertStatement(DirectStatement, frozen=True):
     """An INSERT of either literal `rows` or a `query`. `columns` is None for all columns."""
 
     table: ObjectName
@@ -168,35 +251,52 @@ class TableInsertStatement(TableStatement, frozen=True):
     expressions: tuple[str, ...] = ()  # the distinct values in `rows` that are neither literals nor parameters
 
 
-class Update(TableStatement, frozen=True):
-    """An UPDATE of fields or of attributes. `assignments` are (column, SQL expression) pairs."""
+class _OnSelectedDevices(StatementOnTable, frozen=True):
+    """The base of the statements whose condition selects among the devices that are granted to the user."""
 
-    table: ObjectName
+    accepts_tag_grants: ClassVar = True
+    accepts_parameters: ClassVar = True
+
+
+class Update(_OnSelectedDevices, frozen=True):
+    """An UPDATE of fields or of attributes. `assignments` are (column, SQL expression) pairs.
+
+    For fields, the handler also requires SELECT or, if the statement reads no column, DELETE in its place.
+    """
+
+    privilege: ClassVar = TablePrivilege.INSERT
     assignments: tuple[tuple[str, str], ...]
     where: str | None
 
 
-class ForgetCorrections(TableStatement, frozen=True):
-    table: ObjectName
+class ForgetCorrections(StatementOnTable, frozen=True):
+    privilege: ClassVar = TablePrivilege.ALTER
 
 
-class Delete(TableStatement, frozen=True):
-    table: ObjectName
+class Delete(_OnSelectedDevices, frozen=True):
+    privilege: ClassVar = TablePrivilege.DELETE
     where: str | None
 
 
-class DeleteDevices(_WithRows, frozen=True):
-    table: ObjectName
+class DeleteDevices(_OnSelectedDevices, frozen=True):
+    privilege: ClassVar = TablePrivilege.DELETE
+    is_query: ClassVar = True
+    returns_only_counts: ClassVar = True
     where: str | None
 
 
-class CountTableDevices(_WithRows, frozen=True):
-    table: ObjectName
+class _DeviceListing(_OnSelectedDevices, frozen=True):
+    privilege: ClassVar = TablePrivilege.SELECT
+    allowed: ClassVar = Allowed.ALWAYS
+    is_audited: ClassVar = False
+    is_query: ClassVar = True
+
+
+class CountTableDevices(_DeviceListing, frozen=True):
     where: str | None
 
 
-class ShowTableDevices(_WithRows, frozen=True):
-    table: ObjectName
+class ShowTableDevices(_DeviceListing, frozen=True):
     where: str | None
     offset: int = 0
     limit: int | None = None
@@ -223,69 +323,91 @@ Condition: TypeAlias = DeleteComparison | Junction
 # --- the catalog and the session --------------------------------------------------------------------------------------
 
 
-class ShowDatabases(_WithRows, frozen=True):
+class ShowDatabases(_CatalogLookup, frozen=True):
     details: bool
 
 
-class ShowTables(_WithRows, frozen=True):
+class ShowTables(_CatalogLookup, frozen=True):
     database: str
     details: bool
 
 
-class Describe(_WithRows, frozen=True):
+class Describe(_CatalogLookup, frozen=True):
     table: ObjectName
     details: bool
 
 
-class ShowCreate(_WithRows, frozen=True):
+class ShowCreate(_CatalogLookup, frozen=True):
     """SHOW CREATE for a table or view, or for a database if the scope has no table."""
 
     scope: ObjectName
     kind: RelationKind | None = None
 
 
-class ShowCurrent(_WithRows, frozen=True):
+class ShowCurrent(DirectStatement, frozen=True):
+    is_query: ClassVar = True
     subject: str  # CURRENT_DATABASE, CURRENT_USER, CURRENT_SQL_DIALECT or CURRENT_TIMESTAMP
 
 
 # --- MQTT rules -------------------------------------------------------------------------------------------------------
 
 
-class CreateMqttRule(TableStatement, frozen=True):
+class _MqttRuleChange(TableStatement, frozen=True):
+    allowed: ClassVar = Allowed.DURING_RESTORE
+
+    def authorize(self, caller: Caller) -> None:
+        caller.require_operation("MANAGE_MQTT_RULES")  # a rule redirects the messages of all users
+
+
+class CreateMqttRule(_MqttRuleChange, frozen=True):
     rule: MqttRule
     replace: bool
     if_not_exists: bool
 
 
-class DropMqttRule(TableStatement, frozen=True):
+class DropMqttRule(_MqttRuleChange, frozen=True):
     name: str
     if_exists: bool
 
 
-class PreviewMqttRule(_WithRows, frozen=True):
+class _MqttListing(ReadOnlyStatement, frozen=True):
+    def authorize(self, caller: Caller) -> None:
+        caller.require_operation("MANAGE_MQTT_RULES")
+
+
+class PreviewMqttRule(_MqttListing, frozen=True):
     rule: MqttRule
     topic: str
     payload: str
 
 
-class ReplayMqttMessages(_WithRows, frozen=True):
-    user: str | None
-    topic_filter: str
-
-
-class DiscardMqttMessages(_WithRows, frozen=True):
-    user: str | None
-    topic_filter: str
-
-
-KeptMessagesStatement = ReplayMqttMessages | DiscardMqttMessages
-
-
-class ShowMqttRules(_WithRows, frozen=True):
+class ShowMqttRules(_MqttListing, frozen=True):
     pass
 
 
-class ShowMqttRejections(_WithRows, frozen=True):
+class ShowMqttRejections(_MqttListing, frozen=True):
+    pass
+
+
+class KeptMessagesStatement(TableStatement, frozen=True):
+    """The base of the statements that remove the kept messages of a user and a topic filter."""
+
+    is_query: ClassVar = True
+    returns_only_counts: ClassVar = True
+    user: str | None
+    topic_filter: str
+
+    def authorize(self, caller: Caller) -> None:
+        caller.require_administrator(
+            f"No permissions for this operation: only {caller.administrator} can replay or discard MQTT messages"
+        )
+
+
+class ReplayMqttMessages(KeptMessagesStatement, frozen=True):
+    pass
+
+
+class DiscardMqttMessages(KeptMessagesStatement, frozen=True):
     pass
 
 
@@ -295,6 +417,7 @@ class ShowMqttRejections(_WithRows, frozen=True):
 class Grant(TableStatement, frozen=True):
     """GRANT or REVOKE. `option`: WITH GRANT OPTION, or GRANT OPTION FOR. `global_names` are the tree's privileges."""
 
+    allowed: ClassVar = Allowed.DURING_RESTORE
     grant: bool
     is_role: bool
     name: str
@@ -304,7 +427,10 @@ class Grant(TableStatement, frozen=True):
     option: bool
     condition: TagCondition = ()
 
+    def authorize(self, caller: Caller) -> None:
+        """Leave the check to the handler, which compares the statement with the user's grant options."""
 
-class ListPrivileges(_WithRows, frozen=True):
+
+class ListPrivileges(_CatalogLookup, frozen=True):
     is_role: bool
     name: str

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -31,6 +30,7 @@ from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.coordinator.tables.results import columns_result, rows_result
+from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.steps import delete_steps, range_steps, update_steps
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
 from iotdb_cluster.coordinator.views.source_deletes import table_delete_warning
@@ -96,6 +96,14 @@ class DeviceStatements:
             services.node, services.catalog, changes, self._queue, queries, privileges
         )
 
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add(st.ShowTableDevices, self.show)
+        handlers.add(st.CountTableDevices, self.show)
+        handlers.add_with_context(st.Update, self._update)
+        handlers.add(st.ForgetCorrections, self._forget_corrections)
+        handlers.add_with_context(st.Delete, self.delete)
+        handlers.add_with_context(st.DeleteDevices, self.delete_devices)
+
     async def _load_listing_module(self, table: Table) -> Any:
         if table.is_system or table.query is not None:
             raise semantic_error(f"'{table.full_name}' has no devices: use SELECT")
@@ -144,9 +152,9 @@ class DeviceStatements:
 
     async def show(self, call: StatementCall, statement: st.ShowTableDevices | st.CountTableDevices) -> BufferedResult:
         access = TableAccess(self._node, call.session)
-        table = access.table(statement.table, TablePrivilege.SELECT, by_tag=True)
+        table = access.table(statement.table, statement.privilege, by_tag=True)
         if not table.is_system:
-            table = restricted(table, access.require_devices(TablePrivilege.SELECT, table))
+            table = restricted(table, access.require_devices(statement.privilege, table))
         if isinstance(statement, st.CountTableDevices):
             count = await self._count(call, table, statement.where, latest=False)
             return rows_result("count(devices):INT64", [(count,)])
@@ -181,8 +189,8 @@ class DeviceStatements:
             current_definition(self._node, table)
             raise
 
-    async def update(self, call: StatementCall, statement: st.Update, context: ParseContext) -> Completion:
-        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.INSERT, by_tag=True)
+    async def _update(self, call: StatementCall, statement: st.Update, context: ParseContext) -> Completion:
+        table = TableAccess(self._node, call.session).stored_table(statement.table, statement.privilege, by_tag=True)
         category = _assigned_category(table, statement)
         assignments = tuple((table.by_name[name], text) for name, text in statement.assignments)
         change = RowCorrection(table, assignments, statement.where)
@@ -209,8 +217,8 @@ class DeviceStatements:
                 count, notice = await self._corrections.execute(call, correction, storage, context, check)
         return Completion(notice or EXECUTED, counts={"deleted" if correction.deletes else "updated": count})
 
-    async def forget_corrections(self, call: StatementCall, statement: st.ForgetCorrections) -> None:
-        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.ALTER)
+    async def _forget_corrections(self, call: StatementCall, statement: st.ForgetCorrections) -> None:
+        table = TableAccess(self._node, call.session).stored_table(statement.table, statement.privilege)
         async with self._storage(table) as storage:
             await self._corrections.forget(storage)
 
@@ -232,9 +240,9 @@ class DeviceStatements:
 
     async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> Completion | None:
         access = TableAccess(self._node, call.session)
-        if (table := access.table(statement.table, TablePrivilege.DELETE, by_tag=True)).rollup is None:
-            table = access.stored_table(statement.table, TablePrivilege.DELETE, by_tag=True)
-        deletable = restricted(table, access.require_devices(TablePrivilege.DELETE, table))
+        if (table := access.table(statement.table, statement.privilege, by_tag=True)).rollup is None:
+            table = access.stored_table(statement.table, statement.privilege, by_tag=True)
+        deletable = restricted(table, access.require_devices(statement.privilege, table))
         try:
             ranges = await self._ranges(deletable, statement.where, context)
         except CallerError as error:  # patterns cannot express the condition; evaluating it reports an invalid one
@@ -284,7 +292,7 @@ class DeviceStatements:
     async def delete_devices(
         self, call: StatementCall, statement: st.DeleteDevices, context: ParseContext
     ) -> BufferedResult:
-        table = TableAccess(self._node, call.session).stored_table(statement.table, TablePrivilege.DELETE, by_tag=True)
+        table = TableAccess(self._node, call.session).stored_table(statement.table, statement.privilege, by_tag=True)
         table = await self._corrections.restrict(call, RowCorrection(table, (), statement.where), context)
         deleted = DeletedDevices(self._node, table)
         count = 0

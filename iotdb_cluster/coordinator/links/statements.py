@@ -14,12 +14,11 @@ from iotdb_cluster.common.link_records import Link, LinkOptions, sql_name
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.wording import count_of
-from iotdb_cluster.coordinator.access.audit import AuditLog
-from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.links import listings
 from iotdb_cluster.coordinator.links.histories import history_of
 from iotdb_cluster.coordinator.links.kept_rows import kept_rows
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
+from iotdb_cluster.coordinator.tables.statement_handlers import AuditDetails, StatementHandlers
 from iotdb_cluster.meta import META_GROUP, commands
 from iotdb_cluster.meta.links import linked_tables
 from iotdb_cluster.rpc.handler import Completion, ResultSet
@@ -31,43 +30,28 @@ from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknow
 from iotdb_cluster.tables.writes.deletes import selected_times
 
 AWAIT_TIMEOUT_MS = 30 * DAY_MS  # of FLUSH and VERIFY, unless the client sets one; they may read years of data
-_OPERATION = "MONITOR_LINKS"
 
 
 @dataclass(eq=False, repr=False)
 class LinkStatements:
-    """Manages links and sites. Only the administrator can change them, and all other statements need MAINTAIN.
-
-    The caller must first bring the meta replica up to date.
-    """
+    """Manages links and sites."""
 
     _node: NodeContext
     _queries: QueryExecutor
-    _privileges: PrivilegeChecker
-    _audit: AuditLog
 
-    async def execute(
-        self, call: StatementCall, statement: st.LinkStatement, context: ParseContext
-    ) -> ResultSet | Completion | None:
-        session = call.session
-        if not isinstance(statement, st.ShowLinks | st.ShowSites | st.FlushLink | st.VerifyLink):
-            details = {"statement": self._audited_text(call, statement)}
-            change = self._change(call, statement, context)
-            return await self._audit.run_operation(
-                session.user, session.client, type(statement).__name__, details, change
-            )
-        self._privileges.require_locally(session, _OPERATION)
-        if isinstance(statement, st.FlushLink):
-            return await self._flush(call, statement)
-        if isinstance(statement, st.VerifyLink):
-            return await self._verify(call, statement, context)
-        return await (listings.links_result if isinstance(statement, st.ShowLinks) else listings.sites_result)(
-            self._node
-        )
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add_with_context(st.LinkChange, self._change, self._describe)
+        handlers.add(st.FlushLink, self._flush)
+        handlers.add_with_context(st.VerifyLink, self._verify)
+        handlers.add(st.ShowLinks, lambda *_: listings.links_result(self._node))
+        handlers.add(st.ShowSites, lambda *_: listings.sites_result(self._node))
 
     # --- changes ------------------------------------------------------------------------------------------------------
 
-    def _audited_text(self, call: StatementCall, statement: st.LinkStatement) -> str:
+    def _describe(self, call: StatementCall, statement: st.LinkChange) -> AuditDetails:
+        return AuditDetails(fields={"statement": self._audited_text(call, statement)})
+
+    def _audited_text(self, call: StatementCall, statement: st.LinkChange) -> str:
         """Return the text of a statement, or an equivalent one without passwords."""
         precision = self._node.settings.timestamp_precision
         if isinstance(statement, st.CreateLink):
@@ -87,15 +71,8 @@ class LinkStatements:
             clauses.append(f"SET ({listings.options_text(changed, precision)})")
         return " ".join(clauses + ["PASSWORD ***"] * (statement.password is not None))
 
-    async def _change(
-        self, call: StatementCall, statement: st.LinkStatement, context: ParseContext
-    ) -> Completion | None:
+    async def _change(self, call: StatementCall, statement: st.LinkChange, context: ParseContext) -> Completion | None:
         node = self._node
-        if self._privileges.is_restricted(call.session.user):
-            text = "No permissions for this operation: only the administrator can change links and sites"
-            raise CallerError(Status.NO_PERMISSION, text)
-        if not isinstance(statement, st.PauseLink | st.ResumeLink):
-            self._privileges.require_writable(allowed_during_restore=True)
         deadline = node.write_deadline()
         try:
             value = await node.meta.propose(self._command(call, statement, context), deadline)
@@ -112,7 +89,7 @@ class LinkStatements:
             f"Kept {count_of(value, 'rows')}. The site can no longer remove the rows that these tables have."
         )
 
-    def _command(self, call: StatementCall, statement: st.LinkStatement, context: ParseContext) -> commands.Command:
+    def _command(self, call: StatementCall, statement: st.LinkChange, context: ParseContext) -> commands.Command:
         """Check a statement against the local meta replica, and return its command."""
         match statement:
             case st.CreateLink(link, if_not_exists):

@@ -38,7 +38,7 @@ class MqttComponents:
         self.kept_table = table = KeptTable(node, services.writes, services.queries, devices, services.next_query_id)
         self.writers = _writers(node, privileges, tables, lines, services.writes)
         self.keeper = MessageKeeper(node, privileges, table)
-        self.rule_statements = MqttStatements(node, privileges, published, table)
+        self.rule_statements = MqttStatements(node, published, table)
 
         # A replay runs the same code, and so the same checks, over a write service that replaces no value.
         fills = services.writes.filling()

@@ -26,6 +26,7 @@ from iotdb_cluster.coordinator.mqtt.tree_writer import TreeMessageWriter
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import rows_result
+from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.write.names import parse_device
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.meta.mqtt_records import account_of
@@ -93,11 +94,10 @@ class KeptStatements:
     def __post_init__(self) -> None:
         self._running = asyncio.Lock()
 
-    async def execute(self, call: StatementCall, statement: st.KeptMessagesStatement) -> ResultSet:
-        administrator = self._node.meta.state.auth.administrator
-        if call.session.user != administrator:
-            text = f"No permissions for this operation: only {administrator} can replay or discard MQTT messages"
-            raise CallerError(Status.NO_PERMISSION, text)
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add(st.KeptMessagesStatement, self._execute)
+
+    async def _execute(self, _: StatementCall, statement: st.KeptMessagesStatement) -> ResultSet:
         condition = _condition(statement)
         async with self._running:
             try:

@@ -10,13 +10,13 @@ from msgspec import structs
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, messages
 from iotdb_cluster.common.columns import Column
-from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import columns_result, rows_result
+from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session
 from iotdb_cluster.rpc.published_messages import TOPICS_MAX, PublishedMessages, RejectedTopic, RuleCounts
@@ -29,7 +29,6 @@ from iotdb_cluster.tables.mqtt.preview import preview_columns
 from iotdb_cluster.tables.mqtt.rows import ReadContext
 
 COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
-_OPERATION = "MANAGE_MQTT_RULES"
 _RULE_TITLES = (
     "name topic database table_name options stored:INT64 rejected:INT64 last_error_time:TIMESTAMP last_error "
     "ignored:INT64 replaced:INT64 diverted:INT64"
@@ -39,30 +38,29 @@ _PORT_IS_OFF = "This node's MQTT port is off: set enable_mqtt_service=true on th
 
 
 class MqttStatements:
-    """Manages MQTT rules. A rule redirects the messages of all users, so every statement needs MAINTAIN."""
+    """Manages MQTT rules."""
 
-    def __init__(
-        self,
-        node: NodeContext,
-        privileges: PrivilegeChecker,
-        published: Callable[[], PublishedMessages],
-        kept: KeptTable,
-    ) -> None:
+    def __init__(self, node: NodeContext, published: Callable[[], PublishedMessages], kept: KeptTable) -> None:
         self._node = node
-        self._privileges = privileges
         self._published = published
         self._kept = kept
         node.calls.serve(messages.MQTT_RULE_COUNTS, self._serve_counts)
         node.calls.serve(messages.MQTT_REJECTIONS, self._serve_rejections)
 
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add(st.CreateMqttRule, self._change)
+        handlers.add(st.DropMqttRule, self._change)
+        handlers.add(st.PreviewMqttRule, self._preview)
+        handlers.add(st.ShowMqttRules, lambda *_: self._rules())
+        handlers.add(st.ShowMqttRejections, lambda call, _: self._rejections(call.session))
+
     @property
     def _per_ms(self) -> int:
         return PER_MS[self._node.settings.timestamp_precision]
 
-    async def change(self, call: StatementCall, statement: st.CreateMqttRule | st.DropMqttRule) -> Completion | None:
+    async def _change(self, call: StatementCall, statement: st.CreateMqttRule | st.DropMqttRule) -> Completion | None:
         """Create or drop a rule, and wait until the reachable nodes use the change."""
         node = self._node
-        self._privileges.require_locally(call.session, _OPERATION)
         command: commands.Command
         if isinstance(statement, st.DropMqttRule):
             command = commands.DropMqttRule(name=statement.name, if_exists=statement.if_exists)
@@ -97,21 +95,9 @@ class MqttStatements:
             raise semantic_error(f"{error}: write time_zone like 'Europe/Berlin' or '+01:00'") from None
         return structs.replace(rule, time_zone=zone, created_ms=self._node.world.clock.wall_ms())
 
-    async def show(
-        self, session: Session, statement: st.ShowMqttRules | st.ShowMqttRejections | st.PreviewMqttRule
-    ) -> ResultSet:
-        self._privileges.require_locally(session, _OPERATION)
-        if isinstance(statement, st.PreviewMqttRule):
-            return await self._preview(session, statement)
-        if isinstance(statement, st.ShowMqttRules):
-            return await self._rules()
-        if isinstance(statement, st.ShowMqttRejections):
-            return await self._rejections(session)
-        raise UnhandledStatement(type(statement).__name__)
-
-    async def _preview(self, session: Session, statement: st.PreviewMqttRule) -> ResultSet:
+    async def _preview(self, call: StatementCall, statement: st.PreviewMqttRule) -> ResultSet:
         node = self._node
-        rule = self._resolve(session, statement.rule)
+        rule = self._resolve(call.session, statement.rule)
         message = RuleMessage(rule, statement.topic, statement.payload.encode(errors="replace"))
         if len(message.payload) > node.settings.mqtt_message_bytes_max:
             raise semantic_error("the payload exceeds mqtt_max_message_size")

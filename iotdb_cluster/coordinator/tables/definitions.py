@@ -21,6 +21,7 @@ from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.coordinator.tables.rename_warnings import displaced_label_warning, writer_warning
+from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.tag_grants import check_condition, check_size, may_grant, reused_name_warning
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.links.schemas import misdirected_tables
@@ -61,6 +62,10 @@ class DefinitionStatements:
     def __post_init__(self) -> None:
         self._node = self._services.node
         self._granting = asyncio.Lock()  # concurrent grants must not pass the check of their size together
+
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add(st.Define, self.define)
+        handlers.add(st.Grant, self._grant)
 
     async def define(self, call: StatementCall, statement: st.Define) -> Completion | None:
         """Check and propose a CREATE, ALTER or DROP, and wait until all nodes have applied it."""
@@ -130,7 +135,7 @@ class DefinitionStatements:
         steps = view_columns(source, tags, specs, all_fields=all_fields)
         return await read_schema(self._services, call.session, call.timeout_ms, steps)
 
-    async def grant(self, call: StatementCall, grant: st.Grant) -> Completion | None:
+    async def _grant(self, call: StatementCall, grant: st.Grant) -> Completion | None:
         """Grant or revoke privileges. Global privileges are those of the tree model."""
         meta = self._node.meta
         session = call.session

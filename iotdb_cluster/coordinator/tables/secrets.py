@@ -10,17 +10,17 @@ from msgspec import structs
 from iotdb_cluster.auth.passwords import SALT_BYTES, has_password
 from iotdb_cluster.cluster.replicas import NodeContext, PeerLinks
 from iotdb_cluster.cluster.transport import Deadline, messages
-from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
+from iotdb_cluster.common.errors import UnhandledStatement
 from iotdb_cluster.common.login_gaps import LoginGap
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.secrets import fingerprint_of, generate_secret, hash_secret
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
-from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.login_history import PASSWORD, LoginHistory
-from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import rows_result
+from iotdb_cluster.coordinator.tables.statement_handlers import AuditDetails, StatementHandlers
 from iotdb_cluster.meta import commands
-from iotdb_cluster.rpc.handler import ResultSet, Session
+from iotdb_cluster.rpc.handler import ResultSet
 from iotdb_cluster.runtime.turns import paced, paced_batches
 from iotdb_cluster.tables import secret_statements as st
 from iotdb_cluster.tables.information_schema import Row
@@ -30,54 +30,34 @@ LAST_LOGINS_MS = 1_000  # how long a listing waits for another node
 _LISTING = "User Kind Name Fingerprint Created:TIMESTAMP LastLogin:TIMESTAMP"
 
 
+def _describe(_: StatementCall, statement: st.AccountChange) -> AuditDetails:
+    fields = structs.asdict(statement)
+    del fields["users"]
+    return AuditDetails(fields=fields, users=statement.users)
+
+
 @dataclass(eq=False, repr=False)
 class SecretStatements:
-    """Authorizes, executes and audits the statements about secrets."""
+    """Executes the statements about secrets."""
 
     _node: NodeContext
     _accounts: AccountStatements
     _history: LoginHistory
     _links: PeerLinks
-    _privileges: PrivilegeChecker
-    _audit: AuditLog
 
     def __post_init__(self) -> None:
         self._node.calls.serve(messages.LAST_LOGINS, self._serve_last_logins)
         self._node.calls.serve(messages.LOGIN_COVERAGE, self._serve_coverage)
 
-    async def execute(self, session: Session, statement: st.SecretStatement) -> ResultSet | None:
-        """Execute a statement. The caller has passed a barrier of the meta group."""
-        self._authorize(session, statement)
-        if isinstance(statement, st.ShowSecrets):
-            return await self._show(statement.users or self._node.meta.state.auth.users())
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add(st.AccountChange, self._change, _describe)
+        handlers.add(st.ShowSecrets, self._show)
 
-        self._privileges.require_writable(allowed_during_restore=True)
-        details = structs.asdict(statement)
-        users = details.pop("users")
-        operation = type(statement).__name__
-        return await self._audit.run_for_users(session, operation, details, users, self._change(session, statement))
-
-    def _authorize(self, session: Session, statement: st.SecretStatement) -> None:
-        require = self._privileges.require_locally
-        if isinstance(statement, st.CreateUsers):
-            require(session, "CREATE_USER")
-            require(session, "GRANT_USER_ROLE")
-        elif isinstance(statement, st.ShowSecrets):
-            if statement.users != (session.user,):
-                require(session, "LIST_USER")
-        else:
-            # Also for the session's own account: a stolen login could otherwise outlast its revocation.
-            require(session, "MODIFY_PASSWORD")
-            administrator = self._node.meta.state.auth.administrator
-            if administrator in statement.users and session.user != administrator:
-                text = f"Only {administrator} can change the administrator's secrets and password"
-                raise CallerError(Status.NO_PERMISSION, text)
-
-    async def _change(self, session: Session, statement: st.SecretStatement) -> ResultSet | None:
+    async def _change(self, call: StatementCall, statement: st.AccountChange) -> ResultSet | None:
         world = self._node.world
 
         def propose(command: commands.Command) -> Awaitable[None]:
-            session.require_open()
+            call.session.require_open()
             return self._accounts.propose(command, self._node.write_deadline())
 
         match statement:
@@ -97,8 +77,9 @@ class SecretStatements:
                 raise UnhandledStatement(type(statement).__name__)
         return None
 
-    async def _show(self, users: Sequence[str]) -> ResultSet:
+    async def _show(self, _: StatementCall, statement: st.ShowSecrets) -> ResultSet:
         node = self._node
+        users = statement.users or node.meta.state.auth.users()
         reachable = node.registered
         rows: list[Row] = []
         async for batch in paced_batches(users, LISTED_PER_CALL):

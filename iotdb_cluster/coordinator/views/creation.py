@@ -17,6 +17,7 @@ from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
+from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before, source_cutoff
 from iotdb_cluster.coordinator.views.counter_probe import impossible_reading_warnings
 from iotdb_cluster.coordinator.views.health import current_time, time_text
@@ -56,19 +57,19 @@ def _property_warnings(statement: st.CreateMaterializedView, plan: RollupPlan, z
 
 
 class RollupStatements:
-    """Creates and replaces materialized views. The caller must first bring the meta replica up to date."""
+    """Creates and replaces materialized views."""
 
     def __init__(self, services: RefreshServices, saved_queries: SavedQueryStatements) -> None:
         self._services, self._node = services, services.node
         self._saved_queries = saved_queries
 
-    async def create(
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add_with_context(st.CreateMaterializedView, self._create)
+
+    async def _create(
         self, call: StatementCall, statement: st.CreateMaterializedView, context: ParseContext
     ) -> Completion | None:
         node, session, access = self._node, call.session, TableAccess(self._node, call.session)
-        access.require(TablePrivilege.CREATE, statement.table)
-        if statement.replace:
-            access.require(TablePrivilege.DROP, statement.table)
         if len(statement.query) > QUERY_CHARS_MAX:
             raise semantic_error(f"the query of a materialized view may have at most {QUERY_CHARS_MAX} characters")
 

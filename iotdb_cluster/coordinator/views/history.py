@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.transport import ROLLUP_STATUS, RefreshFailure
-from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup, current_view, frozen_before
 from iotdb_cluster.coordinator.tables.view_listing import failure_text, view_label
 from iotdb_cluster.coordinator.views import health
@@ -36,12 +37,18 @@ if TYPE_CHECKING:
 
 
 class HistoryStatements:
-    """Executes REFRESH, FREEZE and ACCEPT GAPS. The caller must first bring the meta replica up to date."""
+    """Executes REFRESH, FREEZE and ACCEPT GAPS."""
 
     def __init__(self, services: RefreshServices) -> None:
         self._services = services
         self._node = services.node
         self._precision = services.node.settings.timestamp_precision
+
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add(st.RefreshMaterializedView, self._refresh)
+        handlers.add_with_context(st.RecomputeMaterializedView, self._recompute_selected)
+        handlers.add(st.FreezeWindows, self._freeze)
+        handlers.add(st.AcceptGaps, self._accept_gaps)
 
     def _view(self, call: StatementCall, scope: ObjectName, privilege: TablePrivilege | None) -> Table:
         view = TableAccess(self._node, call.session).table(scope, privilege)
@@ -69,7 +76,7 @@ class HistoryStatements:
                 return f"'{view.full_name}' is {status.state}: {status.failure.message}."
         return ""
 
-    async def refresh(self, call: StatementCall, statement: st.RefreshMaterializedView) -> Completion | None:
+    async def _refresh(self, call: StatementCall, statement: st.RefreshMaterializedView) -> Completion | None:
         """Wait until a view reflects all earlier changes, including those of the views that it is computed from."""
         view = self._view(call, statement.table, None)
         chain = refresh_order(self._node, view)
@@ -91,11 +98,11 @@ class HistoryStatements:
 
         return await self._node.world.workers.run(create, pool=Pool.LONG)
 
-    async def recompute(
+    async def _recompute_selected(
         self, call: StatementCall, statement: st.RecomputeMaterializedView, context: ParseContext
     ) -> Completion:
         """Recompute the windows that a condition selects, and report which of them kept their rows."""
-        node, view = self._node, self._view(call, statement.table, TablePrivilege.ALTER)
+        node, view = self._node, self._view(call, statement.table, statement.privilege)
         arguments = statement.condition, context, view.time.name, "REFRESH recomputes whole windows"
         starts = await node.world.workers.run(selected_times, *arguments, pool=Pool.SHORT)
         *sources, _ = refresh_order(node, view)
@@ -141,15 +148,15 @@ class HistoryStatements:
         cutoff = frozen_before(self._node, view)
         return f"Windows before {health.time_text(cutoff, self._precision)} are frozen." if cutoff > INT64_MIN else ""
 
-    async def alter(self, call: StatementCall, statement: st.FreezeWindows | st.AcceptGaps) -> Completion | None:
-        TableAccess(self._node, call.session).require(TablePrivilege.ALTER, statement.table)
+    def _altered_view(self, call: StatementCall, statement: st.FreezeWindows | st.AcceptGaps) -> Table | None:
+        """Return the view of an ALTER, or None if it is missing and the statement has IF EXISTS."""
         if statement.if_exists and self._node.meta.state.tables.get(*statement.table) is None:
             return None
-        view = self._view(call, statement.table, TablePrivilege.ALTER)
-        if isinstance(statement, st.FreezeWindows):
-            return await self._freeze(call, view, statement.before)
-        if not isinstance(statement, st.AcceptGaps):
-            raise UnhandledStatement(type(statement).__name__)
+        return self._view(call, statement.table, statement.privilege)
+
+    async def _accept_gaps(self, call: StatementCall, statement: st.AcceptGaps) -> None:
+        if (view := self._altered_view(call, statement)) is None:
+            return
         await wait_until_current(self._node, self._services.executor, call, view)  # it may find more gaps
         # Windows that still fail and are not frozen are recorded again by the next refresh.
         await change_catalog(
@@ -158,10 +165,11 @@ class HistoryStatements:
         await self._node.meta.barrier(self._node.write_deadline())
         await clear_suspects(self._node, view, ALL_TIME)
         await update_stalled(self._node, view, (), ALL_TIME)
-        return None
 
-    async def _freeze(self, call: StatementCall, view: Table, before: int) -> Completion | None:
+    async def _freeze(self, call: StatementCall, statement: st.FreezeWindows) -> Completion | None:
         """Refresh a view, and freeze its windows that start before a time."""
+        if (view := self._altered_view(call, statement)) is None:
+            return None
         node, warning = self._node, ""
         limit = health.current_time(node)
         try:
@@ -169,7 +177,7 @@ class HistoryStatements:
         except RollupStopped:
             warning = f"'{view.full_name}' is stopped, so its frozen windows may lack recent changes."
         limit -= view.rollup.lookback if view.rollup else 0
-        if before > limit:
+        if statement.before > limit:
             raise semantic_error(
                 f"new rows would not reach '{view.full_name}': freeze it before a time of at most "
                 f"{health.time_text(limit, self._precision)}"
@@ -177,6 +185,6 @@ class HistoryStatements:
         if not warning:
             await self._wait(call, refresh_order(node, view))
         deadline = self._node.write_deadline()
-        await change_catalog(node, changes.RecordExpiry(view.database, view.id, (((), before),)), deadline)
+        await change_catalog(node, changes.RecordExpiry(view.database, view.id, (((), statement.before),)), deadline)
         await node.meta.settle(deadline)
         return Completion(" ".join(filter(None, [self._frozen_text(view), warning])))

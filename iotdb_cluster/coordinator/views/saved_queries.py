@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
-from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
@@ -17,6 +17,7 @@ from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.views.nesting import crossed_window_warnings
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
@@ -45,17 +46,17 @@ def checked_zone(name: str) -> str:
 
 @dataclass(eq=False, repr=False)
 class SavedQueryStatements:
-    """Creates and replaces saved queries. The caller must first bring the meta replica up to date."""
+    """Creates and replaces saved queries."""
 
     _node: NodeContext
     _queries: TableQueries
 
-    async def create(self, call: StatementCall, statement: st.CreateView, context: ParseContext) -> Completion | None:
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add_with_context(st.CreateView, self._create)
+
+    async def _create(self, call: StatementCall, statement: st.CreateView, context: ParseContext) -> Completion | None:
         node, session = self._node, call.session
         access = TableAccess(node, session)
-        access.require(TablePrivilege.CREATE, statement.table)
-        if statement.replace:
-            access.require(TablePrivilege.DROP, statement.table)
         if len(statement.query) > QUERY_CHARS_MAX:
             raise semantic_error(f"the query of a view may have at most {QUERY_CHARS_MAX} characters")
         old = node.meta.state.tables.get(*statement.table)
