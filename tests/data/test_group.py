@@ -385,8 +385,8 @@ def test_reading_many_shards_refuses_the_same_requests_as_reading_one(log: Log) 
 
     log.create("s")
     log.open()
-    group = log.group
-    state = group._state
+    state = DataGroupState()
+    group = DataGroup(1, log.files, "/data/group1", log.group.store, state, 0, 0)
     slot_states = [SlotState(2, 3), SlotState(2, 3, owned=False), SlotState(2, 3, move=7, fence=3)]
     shard_states = [ShardState(SLOT, 5, 0), ShardState(SLOT, 5, 0, generation=1)]
     states = itertools.product(slot_states, shard_states, ({}, {DATABASE_ID: 9}), (2, 3))
