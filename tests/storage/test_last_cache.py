@@ -186,6 +186,41 @@ def test_latest_point_search_skips_old_shards_for_a_cached_silent_device(
     assert latest_times() == [1_150, 5]
 
 
+def test_a_late_row_repeats_the_search_only_in_its_run_of_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search, "RUN_PARTITIONS", 4)
+    store = Store.open(SimulatedDisk(random.Random(1)), "/s")
+    shape = shape_of(("a",), (DataType.DOUBLE,))
+    keys = range(22)
+    newest = {"root.sg.active": 2_100, "root.sg.retired": 1_300, "root.sg.first": 0}
+
+    def insert(device: str, time: int) -> None:
+        shard = ShardId(1, time // 100)
+        tablet = Tablet(device, shape, np.array([time]), [Column.of(DataType.DOUBLE, [1.0])])
+        store.write(shard, 1, store.position(shard)[1] + 1, [tablet])
+
+    def searched_partitions() -> set[int]:
+        visits.clear()
+        with ExitStack() as pins:
+            points = latest_by_series(store.readers(1, keys, pins), list(newest), [SERIES[0][1:]])
+        assert {series[0]: time for series, (time, _) in points.items()} == newest
+        return visits - {20, 21}
+
+    visits: set[int] = set()
+    has_device = search.has_device
+    monkeypatch.setattr(search, "has_device", lambda shard, name: visits.add(shard.shard[1]) or has_device(shard, name))
+    for key in keys:
+        store.open_shard(ShardId(1, key), (1, 0))
+    for device, time in newest.items():
+        insert(device, time)
+    assert searched_partitions() == set(range(20))
+    assert searched_partitions() == set()
+    insert("root.sg.active", 900)
+    assert searched_partitions() == {8, 9, 10, 11}
+    newest["root.sg.first"] = 500
+    insert("root.sg.first", 500)
+    assert searched_partitions() == {5, 6, 7}
+
+
 def test_latest_point_lookup_detects_a_corrupt_file_index() -> None:
     disk = SimulatedDisk(random.Random(1))
     store = Store.open(disk, "/s")

@@ -1,10 +1,11 @@
 """Searches shards, newest first, until every series has a point.
 
-Series that went silent would make every query visit the whole history, so the result for the older shards is cached.
+Series that went silent would make every query visit the whole history, so the results for the older shards are cached.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from hashlib import sha256
 from itertools import groupby
@@ -37,6 +38,7 @@ SCALAR_DEVICES_MAX = tunable(8, tests=(0, 1_000_000))  # up to this many devices
 NARROWED_SHARE_MAX = tunable(1 / 4, tests=(0, 1))
 RECENT_PARTITIONS = tunable(2, tests=(0,))  # the nearest partitions change too often for their search to be cached
 SPANNED_DEVICES_MAX = tunable(256, tests=(0,))  # for up to this many, parts of shared files are skipped by their times
+RUN_PARTITIONS = tunable(64, tests=(1, 3))  # share a cached search, which a late row in any of them makes invalid
 CACHED_SERIES_MAX = 50_000  # per cached search
 CACHED_BYTES_MAX = 2 * MIB  # per cached search
 VERSION_BYTES = 100
@@ -103,8 +105,13 @@ class _Search:
         except CorruptData as error:
             reader.report_corruption(error)
             raise
-        self.missing_count -= sum([len(piece.series) for piece in points])
-        if points and self.missing_count:
+        self._mark_done(points)
+        return points
+
+    def _mark_done(self, points: Sequence[SeriesPoints]) -> None:
+        found_count = sum([len(piece.series) for piece in points])
+        self.missing_count -= found_count
+        if found_count and self.missing_count:
             for piece in points:
                 self._done.put(piece.series, True)
             missing = np.flatnonzero(~self._done.all(axis=0))
@@ -112,14 +119,26 @@ class _Search:
                 self._positions = missing
                 self._names = NameList(map(self._devices.__getitem__, missing.tolist()))
                 self._time_ranges.clear()
-        return points
 
     def search_history(self, readers: Sequence[SnapshotReader]) -> list[SeriesPoints]:
-        """Search the remaining shards for the series that have no point yet, or reuse a cached result."""
+        """Search the remaining shards for the series that have no point yet, in runs whose results are cached."""
+        request = repr((self._names.digest(), self._wanted, len(self._devices))).encode() + self._positions.tobytes()
+        points: list[SeriesPoints] = []
+        digested_count = 0
+        digest = b""
+        for run in _runs(readers):
+            if not self.missing_count:
+                break
+            if digested_count != self.missing_count:
+                digested_count = self.missing_count
+                digest = sha256(request + np.packbits(self._done).tobytes()).digest()
+            points += self._search_run(run, digest)
+        return _concat_by_type(points)
+
+    def _search_run(self, readers: Sequence[SnapshotReader], digest: bytes) -> list[SeriesPoints]:
+        """Search some shards, or reuse a cached result. `digest` identifies the series that have no point yet."""
         bounds, cache = self._bounds, readers[0].latest_cache
-        digest = sha256(repr((self._names.digest(), self._wanted, len(self._devices))).encode())
-        digest.update(np.packbits(self._done).tobytes() + self._positions.tobytes())
-        cache_key = readers[0].version[0], bounds.earliest, digest.digest()
+        cache_key = readers[0].version[0], bounds.earliest, digest
         versions = [reader.version for reader in readers]
         score_max = (
             bounds.score_max
@@ -128,7 +147,9 @@ class _Search:
         )
         entry: _CachedSearch | None = cache.get(cache_key)
         if entry and (entry.versions, entry.score_max) == (versions, score_max) and entry.score_min <= bounds.score_min:
-            return [_where(piece, bounds.score(piece.times) >= bounds.score_min) for piece in entry.points]
+            points = [_where(piece, bounds.score(piece.times) >= bounds.score_min) for piece in entry.points]
+            self._mark_done(points)
+            return points
         points = _concat_by_type(
             [
                 piece
@@ -204,6 +225,20 @@ class _Search:
                     offer_source(candidates, item, reader.latest_cache)
             if (best := candidates.result()) is not None:
                 yield SeriesPoints(self._positions[best[0]] + number * len(self._devices), *best[1:])
+
+
+def _runs(readers: Sequence[SnapshotReader]) -> Iterator[Sequence[SnapshotReader]]:
+    """Divide shards at multiples of `RUN_PARTITIONS`, so that most runs stay the same when partitions are added."""
+
+    def run_of(reader: SnapshotReader) -> int:
+        return key_partition(reader.shard_id.shard_key) // RUN_PARTITIONS
+
+    start = 0
+    while start < len(readers):
+        run = run_of(readers[start])
+        end = bisect_left(readers, True, start + 1, key=lambda reader: run_of(reader) != run)
+        yield readers[start:end]
+        start = end
 
 
 def _where(points: SeriesPoints, kept: BoolArray) -> SeriesPoints:
