@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
 import click
@@ -91,13 +91,14 @@ def _stores(members: Iterable[nodetool.MemberCheckup]) -> list[_Store]:
     ]
 
 
-def _describe_scrubs(scrubs: Iterable[_Scrub]) -> str:
+def _describe_scrubs(scrubs: Sequence[_Scrub]) -> str:
     """Describe the last complete scrub of the node whose files have gone unverified the longest."""
     oldest = min(scrubs, key=lambda row: row.completed_ms or 0, default=None)
     if oldest is None or oldest.completed_ms is None:
         return "last complete scrub: none yet" + (f" on {oldest.node}" if oldest else "")
     time = datetime.fromtimestamp(oldest.completed_ms // 1000, UTC)
-    return f"last complete scrub: {time:%Y-%m-%d %H:%M} UTC on {oldest.node}, and no earlier on any other node"
+    others = ", and no earlier on any other node" if len(scrubs) > 1 else ""
+    return f"last complete scrub: {time:%Y-%m-%d %H:%M} UTC on {oldest.node}{others}"
 
 
 def _describe_end(kind: str, end: nodetool.LinkEnd) -> str:

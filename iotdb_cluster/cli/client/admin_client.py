@@ -43,6 +43,8 @@ def send_admin_request(
                 if not chunk:
                     break
                 received += chunk
+        if not received:
+            raise ConnectionError("the node closed the connection without a response")
         response = json.loads(received)
     except (OSError, ValueError) as error:
         kind = AdminTlsRefused if isinstance(error, sockets.TlsRefused) else AdminUnreachable
