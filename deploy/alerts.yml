@@ -327,7 +327,16 @@ groups:
         annotations:
           summary: "The cluster has had no successful backup for over a day"
           description: >-
-            `journalctl -u iotdb-backup` shows why the scheduled backup failed.
+            `iotdb nodetool schedule` shows why, or with the timer `journalctl -u iotdb-backup`.
+
+      - alert: IotdbBackupOverdue
+        expr: min without (instance) (iotdb_backup_overdue_seconds) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The backup schedule is overdue"
+          description: >-
+            `iotdb nodetool schedule` shows the last snapshot and the last error; see docs/backup.md, "Scheduling".
 
       - alert: IotdbBackupMissing
         expr: min without (instance) (iotdb_backup_age_seconds) == +Inf

@@ -1,4 +1,4 @@
-"""Pins what a backup copies: the meta state, and a fresh checkpoint of each data group on its leader.
+"""Pins what a backup copies: the meta state, and a fresh checkpoint of each data group, normally on its leader.
 
 A capture has every write that was acknowledged before it began. Writes, compaction and slot moves continue while its
 files are copied.
@@ -98,9 +98,10 @@ class PinnedCopy:
 
 @dataclass(frozen=True, slots=True)
 class Capture:
-    """A private copy of the meta state, and the pinned data groups."""
+    """A private copy of the meta state, and the data groups, which were pinned between two Unix times."""
 
     taken_ms: int
+    pinned_ms: int
     meta: MetaState
     copies: list[PinnedCopy]
 
@@ -139,7 +140,7 @@ async def kept_pinned(node: NodeContext, copies: list[PinnedCopy]) -> AsyncItera
 
 @dataclass(eq=False, repr=False)
 class Capturer:
-    """Captures the cluster, and pins the groups that this node leads for the captures of any node.
+    """Captures the cluster, and pins this node's replicas for the captures of any node.
 
     `take_checkpoint(group)` checkpoints everything that is applied and pins the files.
     """
@@ -162,11 +163,15 @@ class Capturer:
         self._node.calls.serve(BACKUP_IS_PINNING, self._serve_is_pinning)
 
     @asynccontextmanager
-    async def capture(self, job: Job, *, local_replicas: bool = False) -> AsyncIterator[Capture]:
+    async def capture(
+        self, job: Job, *, local_replicas: bool = False, preferred_sources: Mapping[int, int] | None = None
+    ) -> AsyncIterator[Capture]:
         """Keep a capture of the cluster pinned during the block. A corrupt file is reported to its node.
 
         With `local_replicas`, the groups of which this node has a replica are copied from it, not from their leaders.
+        `preferred_sources` has the nodes to copy from even if they are followers, by group.
         """
+        sources = preferred_sources or {}
         node, taken_ms = self._node, self._node.world.clock.wall_ms()
         async with AsyncExitStack() as pinned:
             self._is_pinning = True
@@ -175,7 +180,13 @@ class Capturer:
                 dump, slots, groups = state.dump(), state.table.dump(), state.groups
                 job.begin_phase("flushing", len(groups), "groups")
                 copies = await gather_all(
-                    self._pin(group.id, pinned, job, is_local=local_replicas and node.id in group.nodes)
+                    self._pin(
+                        group.id,
+                        pinned,
+                        job,
+                        is_local=local_replicas and node.id in group.nodes,
+                        preferred=sources[group.id] if sources.get(group.id) in group.nodes else 0,
+                    )
                     for group in groups
                 )
             finally:
@@ -186,7 +197,7 @@ class Capturer:
                 raise CallerError(Status.QUERY_PROCESS_ERROR, "slots were moved during the backup: start it again")
             meta.reconcile_backup(state)
             try:
-                yield Capture(taken_ms, meta, copies)
+                yield Capture(taken_ms, node.world.clock.wall_ms(), meta, copies)
             except CorruptPinnedFile as error:
                 await self._fetcher.end(error.copy.node, error.copy.listing.copy, error)
                 raise
@@ -202,25 +213,36 @@ class Capturer:
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         return state
 
-    async def _pin(self, group: int, pinned: AsyncExitStack, job: Job, *, is_local: bool) -> PinnedCopy:
+    async def _pin(self, group: int, pinned: AsyncExitStack, job: Job, *, is_local: bool, preferred: int) -> PinnedCopy:
         node = self._node
         request = OpenBackup(group, node.id, in_sections=node.meta.state.features.backup_sections)
 
         async def attempt(leader: int, deadline: Deadline) -> PinnedCopy:
             return PinnedCopy(group, leader, await node.calls.call(leader, BACKUP_OPEN, request, deadline))
 
-        deadline = node.deadline(OPEN_MS)
         if is_local:
-            listing = await self._open(request, deadline, leader_only=False)
-            copy = PinnedCopy(group, node.id, listing)
+            copy = PinnedCopy(group, node.id, await self._open(request, node.deadline(OPEN_MS), as_it_is=True))
+        elif preferred and (listing := await self._open_on(preferred, request)):
+            copy = PinnedCopy(group, preferred, listing)
         else:
-            copy = await node.leaders.run(group, attempt, deadline, repeatable=False, search_ms=BARRIER_MS)
+            copy = await node.leaders.run(
+                group, attempt, node.deadline(OPEN_MS), repeatable=False, search_ms=BARRIER_MS
+            )
         pinned.push_async_callback(self._fetcher.end, copy.node, copy.listing.copy)
         job.done += 1
         return copy
 
-    async def _open(self, request: OpenBackup, deadline: Deadline, *, leader_only: bool = True) -> BackedUpGroup:
+    async def _open_on(self, source: int, request: OpenBackup) -> BackedUpGroup | None:
+        """Pin the replica of a node, whether it leads or not. Return None if it is unavailable, behind or corrupt."""
+        try:
+            return await self._node.send(source, BACKUP_OPEN, structs.replace(request, allows_follower=True), OPEN_MS)
+        except CallerError as error:
+            logger.info("group %d is copied from its leader, not node %d: %s", request.group, source, error.message)
+            return None
+
+    async def _open(self, request: OpenBackup, deadline: Deadline, *, as_it_is: bool = False) -> BackedUpGroup:
         """Pin and share a copy of this node's replica of a group, with all writes acknowledged before the call."""
+        leader_only = not (as_it_is or request.allows_follower)
         await self._node.meta.barrier(deadline)
         if leader_only:
             await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
@@ -233,7 +255,7 @@ class Capturer:
                 raise group.not_leader()
             deadline.check(f"group {group.id} applied the latest moves of its slots")
             await asyncio.sleep(POLL_MS / 1000)
-        if leader_only:  # a copy of local replicas is meant to save them as they are, even if they differ
+        if not as_it_is:  # a copy of local replicas is meant to save them as they are, even if they differ
             await self._comparison.confirm_group(group.id)
         if request.coordinator and request in self._last_copies:  # still pinned if the coordinator crashed
             await self._fetcher.end(self._node.id, self._last_copies.pop(request))
@@ -241,7 +263,7 @@ class Capturer:
             raise CallerError(
                 Status.WRITE_PROCESS_REJECT, f"node {self._node.id} is already serving {COPIES_MAX} copies, try again"
             )
-        listing = await self._offer(request, may_merge=leader_only)
+        listing = await self._offer(request, may_merge=not as_it_is)
         self._last_copies[request] = listing.copy
         return listing
 

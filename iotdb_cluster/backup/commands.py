@@ -15,10 +15,17 @@ from iotdb_cluster.backup.archive import Archive
 from iotdb_cluster.backup.capture import BARRIER_MS, Capturer
 from iotdb_cluster.backup.creation import BackupCreation
 from iotdb_cluster.backup.full_copy import FullCopy
+from iotdb_cluster.backup.job_steps import (
+    BRIEF_RETRIES,
+    lock_holder,
+    open_repository,
+    reporting_faults,
+    snapshots_in_use,
+)
 from iotdb_cluster.backup.jobs import Job, JobRunner
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.locks import locked
-from iotdb_cluster.backup.repository.pruning import Pruning, Retention
+from iotdb_cluster.backup.repository.pruning import Pruning
 from iotdb_cluster.backup.repository.reader import SnapshotArchive, choose_snapshot, find_snapshot
 from iotdb_cluster.backup.repository.stores import RetryPolicy, parse_location, redact_location
 from iotdb_cluster.backup.repository.uploads import Uploader
@@ -32,29 +39,38 @@ from iotdb_cluster.backup.restore.installation import RestoreServices
 from iotdb_cluster.backup.restore.metadata import INCOMPLETE
 from iotdb_cluster.backup.restore.scratch import remove_scratch, scratch_directory
 from iotdb_cluster.backup.restore.selective import RestoreSelection, SelectiveRestore, abort_restores
+from iotdb_cluster.backup.schedule.commands import ScheduleCommands
+from iotdb_cluster.backup.schedule.dispatch import ScheduleDispatcher
+from iotdb_cluster.backup.schedule.runs import ScheduleRunner
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.maintenance import ContentDigests, Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.common import nodetool
-from iotdb_cluster.common.errors import CallerError, Status, SystemFault
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.wording import format_utc
 from iotdb_cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
 from iotdb_cluster.meta import MetaState
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 _JobRequestT = TypeVar("_JobRequestT", bound=nodetool.JobRequest)
-LISTING_RETRY_S = 5  # `backups` is not a job, so it can neither show an outage nor be cancelled
 DAMAGED_REPOSITORIES_MAX = 16
+FUTURE_MS_MAX = 60_000  # by which the operator's clock may be ahead of the cluster's
 
 
 class BackupCommands:
     """Validates nodetool requests and runs them. `backup`, `restore`, `verify` and `prune` are background jobs."""
 
     def __init__(
-        self, node: NodeContext, maintenance: Maintenance, slot_moves: SlotMoveServices, audit: AuditLog
+        self,
+        node: NodeContext,
+        maintenance: Maintenance,
+        slot_moves: SlotMoveServices,
+        audit: AuditLog,
+        scheduler: JobScheduler,
     ) -> None:
         self._node = node
         self._world = node.world
@@ -76,7 +92,10 @@ class BackupCommands:
         self.damaged_repositories = deque[str](maxlen=DAMAGED_REPOSITORIES_MAX)  # their last verification failed
         node.exit_stack.push_async_callback(self._jobs.close)
         remove_scratch(node.world.files, scratch_directory(node))  # left behind by a crash
+        ScheduleRunner(node, self._capturer, self._jobs, audit)
+        scheduler.sources.append(ScheduleDispatcher(node).jobs)
         self.commands = [
+            *ScheduleCommands(node).commands,
             nodetool.Backup.served_by(partial(self._start, self._backup)),
             nodetool.Restore.served_by(partial(self._start, self._restore)),
             nodetool.Verify.served_by(partial(self._start, self._verify)),
@@ -104,30 +123,34 @@ class BackupCommands:
         self, work: Callable[[_JobRequestT, Job], Awaitable[Struct]], request: _JobRequestT
     ) -> nodetool.JobProgress:
         _normalize_location(request)
+        if isinstance(request, nodetool.Restore) and request.before_ms:
+            self._check_time(request)
         arguments = to_builtins(request)
         name = arguments.pop("command")
 
         def run(job: Job) -> Awaitable[Struct]:
             return self._audit.run_operation(
-                "nodetool", "this machine", f"{name} job", arguments, _reporting_faults(work(request, job))
+                "nodetool", "this machine", f"{name} job", arguments, reporting_faults(work(request, job))
             )
 
         return self._jobs.start(name, run, **arguments).progress(self._world.clock.monotonic_ms())
 
+    def _check_time(self, request: nodetool.Restore) -> None:
+        """Raise CallerError unless a time can select a snapshot. One in the future usually has the wrong zone."""
+        if request.snapshot or request.repository is UNSET:
+            raise CallerError(Status.ILLEGAL_PARAMETER, "--before needs --repository, and excludes --snapshot")
+        now_ms = self._world.clock.wall_ms()
+        if request.before_ms > now_ms + FUTURE_MS_MAX:
+            text = f"--before is in the future, because it is now {format_utc(now_ms)}: check its date and zone"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text)
+
     async def _open(
         self, request: nodetool.JobRequest, job: Job, *, create: bool = False, is_salvage: bool = False
     ) -> Repository:
-        location = parse_location(request.repository or "")
-        open_repository = partial(Repository, create=create, is_salvage=is_salvage)
-        return await blocking(
-            self._world, open_repository, self._world, location, RetryPolicy(on_outage=job.report_outage)
+        retries = RetryPolicy(on_outage=job.report_outage)
+        return await open_repository(
+            self._node, request.repository or "", retries, create=create, is_salvage=is_salvage
         )
-
-    @property
-    def _holder(self) -> int:
-        """A number that identifies this node among those of all clusters."""
-        record = self._node.meta.state.node(self._node.id)
-        return record.incarnation if record and record.registered else self._world.random.getrandbits(64)
 
     async def _backup(self, request: nodetool.Backup, job: Job) -> nodetool.BackupResult:
         creation = BackupCreation(self._node, self._capturer, job)
@@ -135,7 +158,7 @@ class BackupCommands:
             return await creation.write_full_copy(request.directory, local_replicas=request.local_replicas)
         if request.local_replicas:  # a snapshot would reuse another replica's shards, which have the same log positions
             raise CallerError(Status.ILLEGAL_PARAMETER, "--local-replicas needs a DIRECTORY, not --repository")
-        return await creation.add_snapshot(await self._open(request, job, create=True), self._holder)
+        return await creation.add_snapshot(await self._open(request, job, create=True), lock_holder(self._node))
 
     async def _restore(self, request: nodetool.Restore, job: Job) -> nodetool.RestoreResult:
         node, world, selection = self._node, self._world, _selection(request)
@@ -147,8 +170,8 @@ class BackupCommands:
             held.push_async_callback(self._remove_scratch)
             if request.repository is not UNSET:
                 repository = await self._open(request, job, is_salvage=options.is_salvage)
-                await held.enter_async_context(locked(repository, self._holder, job, read_only=True))
-                archive, warnings = await self._open_snapshot(repository, request.snapshot, selection)
+                await held.enter_async_context(locked(repository, lock_holder(self._node), job, read_only=True))
+                archive, warnings = await self._open_snapshot(repository, request, selection)
             else:
                 archive = await blocking(world, FullCopy, world, request.directory, options.is_salvage)
             data = DataRestore(node, self._restore_services, archive, options, job)
@@ -161,7 +184,7 @@ class BackupCommands:
         return structs.replace(result, snapshot=archive.fingerprint, warnings=warnings + (result.warnings or []))
 
     async def _open_snapshot(
-        self, repository: Repository, snapshot_id: str, selection: RestoreSelection
+        self, repository: Repository, request: nodetool.Restore, selection: RestoreSelection
     ) -> tuple[Archive, list[str]]:
         """Open the snapshot to restore. Also return warnings about its choice."""
         state = self._node.meta.state
@@ -170,14 +193,16 @@ class BackupCommands:
             incomplete.append(state.restore_attempt.backup)
         cluster_id = cluster_id_of(state) if selection.database else ""
         snapshot, warnings = await blocking(
-            self._world, choose_snapshot, repository, snapshot_id, incomplete, cluster_id
+            self._world, choose_snapshot, repository, request.snapshot, incomplete, cluster_id, request.before_ms
         )
         archive = await blocking(self._world, SnapshotArchive, repository, snapshot)
         if selection.database and not selection.is_in(archive.meta):
             other = await blocking(self._world, find_snapshot, repository, cluster_id, selection.is_in)
             advice = f"use --snapshot {other.id}, the newest that has it" if other else "no other snapshot has it"
             raise selection.not_found(archive.meta, advice)
-        may_be_mistaken = not (snapshot_id or selection.database or _has_databases(archive.meta))
+        may_be_mistaken = not (
+            request.snapshot or request.before_ms or selection.database or _has_databases(archive.meta)
+        )
         if may_be_mistaken and (other := await blocking(self._world, find_snapshot, repository, "", _has_databases)):
             text = f"the newest snapshot has no databases: use --snapshot {other.id}, the newest that has some"
             raise CallerError(Status.ILLEGAL_PARAMETER, text)
@@ -188,7 +213,7 @@ class BackupCommands:
 
     async def _verify(self, request: nodetool.Verify, job: Job) -> nodetool.VerifyResult:
         repository = await self._open(request, job)
-        async with locked(repository, self._holder, job, read_only=True):
+        async with locked(repository, lock_holder(self._node), job, read_only=True):
             report = await RepositoryVerification(repository, job).run(request.snapshot)
         if not report.ok and repository.location not in self.damaged_repositories:
             self.damaged_repositories.append(repository.location)
@@ -197,23 +222,20 @@ class BackupCommands:
         return report
 
     async def _prune(self, request: nodetool.Prune, job: Job) -> nodetool.PruneResult:
-        retention = Retention(
-            request.keep_last, request.keep_daily, request.keep_weekly, request.keep_monthly, request.keep_yearly
-        )
+        retention = nodetool.requested_retention(request)
         try:
             await self._node.meta.barrier(self._node.write_deadline())  # another node may have begun a restore
         except CallerError as error:  # a prune may be the only way to free the disk that keeps the cluster down
             logger.warning("the prune may not know of a restore that has just begun: %s", error.message)
-        in_use = _snapshots_in_use(self._node.meta.state)
+        in_use = snapshots_in_use(self._node.meta.state)
         repository = await self._open(request, job)
         return await Pruning(repository, retention, request.snapshots, in_use, bool(request.dry_run), job).run(
-            self._holder
+            lock_holder(self._node)
         )
 
     async def _list(self, request: nodetool.ListBackups) -> nodetool.RepositoryListing:
-        location, retries = parse_location(request.repository), RetryPolicy(LISTING_RETRY_S)
-        repository = await _reporting_faults(blocking(self._world, Repository, self._world, location, retries))
-        snapshots, corrupt = await _reporting_faults(blocking(self._world, repository.snapshots))
+        repository = await open_repository(self._node, request.repository, BRIEF_RETRIES)
+        snapshots, corrupt = await reporting_faults(blocking(self._world, repository.snapshots))
         listed = [
             nodetool.ListedSnapshot(item.id, item.taken_ms, item.cluster_id, item.bytes, item.added_bytes)
             for item in snapshots
@@ -247,22 +269,8 @@ def _has_databases(state: MetaState) -> bool:
     return bool(state.databases() or state.tables.databases())
 
 
-def _snapshots_in_use(state: MetaState) -> list[str]:
-    """Return the snapshots that the cluster's incomplete restores need in order to resume."""
-    full = [] if state.restore_attempt is None else [state.restore_attempt.backup]
-    return full + [restore.subject.snapshot for restore in state.partial_restores.pending]
-
-
 def _selection(request: nodetool.Restore | nodetool.AbortRestore) -> RestoreSelection:
     selection = RestoreSelection(request.database, request.table, request.new_database or "")
     if any(selection) and not selection.database:
         raise CallerError(Status.ILLEGAL_PARAMETER, "--table and --as need --database")
     return selection
-
-
-async def _reporting_faults(work: Awaitable[T]) -> T:
-    """Await `work`, and convert a failure of the backup's storage to an error for the operator."""
-    try:
-        return await work
-    except (SystemFault, OSError) as error:
-        raise CallerError(Status.QUERY_PROCESS_ERROR, str(error)) from None

@@ -11,6 +11,7 @@ from iotdb_cluster.backup.full_copy import FullCopyWriter
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.locks import locked
+from iotdb_cluster.backup.repository.stores import is_shared
 from iotdb_cluster.backup.repository.writer import SnapshotWriter, cluster_id_of
 from iotdb_cluster.backup.retries import retry_copy
 from iotdb_cluster.backup.workers import blocking
@@ -30,13 +31,14 @@ _NODE_FAILURES = (Status.NO_CONNECTION, Status.TIME_OUT, Status.PARTITION_NOT_RE
 
 
 class BackupCreation:
-    """One run of `nodetool backup`."""
+    """One run of `nodetool backup`, or one backup of the schedule."""
 
     def __init__(self, node: NodeContext, capturer: Capturer, job: Job) -> None:
         self._node = node
         self._capturer = capturer
         self._job = job
         self._capture_warnings: list[str] = []
+        self._preferred_sources: dict[int, int] = {}  # nodes, by group
 
     async def write_full_copy(self, directory: str, *, local_replicas: bool) -> BackupResult:
         """Back up to a new directory, and return the job's result."""
@@ -68,6 +70,8 @@ class BackupCreation:
         # once it is complete, because later backups trust a recorded one and reuse its shards.
         async with locked(repository, holder, self._job) as lock:
             writer = await SnapshotWriter.prepare(self._node, repository, lock, self._job)
+            if self._job.is_scheduled:  # each replica has other files, so a new source means a copy of changed shards
+                self._preferred_sources = dict(writer.earlier_sources)
             backup, groups = await self._write_capture(writer)
         await self._record(backup)
 
@@ -90,11 +94,22 @@ class BackupCreation:
 
     async def _record(self, backup: CompletedBackup) -> None:
         node = self._node
-        record = commands.RecordBackup(cluster_id=cluster_id_of(node.meta.state), backup=backup)
+        may_share_disk = node.meta.state.features.backup_schedule and not is_shared(backup.location)
+        is_on_data_disk = may_share_disk and await blocking(node.world, self._is_on_data_disk, backup.location)
+        record = commands.RecordBackup(cluster_id_of(node.meta.state), backup, is_on_data_disk)
         try:
             await node.meta.propose(record, node.deadline(BARRIER_MS))
         except CallerError as error:
             logger.warning("the backup is complete, but its metric is not updated: %s", error.message)
+
+    def _is_on_data_disk(self, directory: str) -> bool:
+        """Return whether a directory shares a file system with this node's data or log. Blocks."""
+        settings, device = self._node.settings, self._node.world.files.device
+        try:
+            return device(directory) in map(device, (*settings.data_paths, settings.wal_path))
+        except OSError as error:
+            logger.warning("the backup is complete, but its disk is unknown: %s", error)
+            return False
 
     async def _write_capture(
         self, writer: FullCopyWriter | SnapshotWriter, *, local_replicas: bool = False
@@ -106,7 +121,9 @@ class BackupCreation:
         node_failures = replica_failures = 0
 
         async def attempt() -> tuple[CompletedBackup, int]:
-            async with self._capturer.capture(self._job, local_replicas=local_replicas) as capture:
+            async with self._capturer.capture(
+                self._job, local_replicas=local_replicas, preferred_sources=self._preferred_sources
+            ) as capture:
                 corrections = [item for copy in capture.copies for item in copy.listing.corrections]
                 self._capture_warnings = backup_warnings(capture.meta, corrections)
                 return await writer.write(capture), len(capture.copies)
@@ -114,6 +131,8 @@ class BackupCreation:
         def may_retry(error: CallerError | CorruptData) -> bool:
             nonlocal node_failures, replica_failures
             code = error.code if isinstance(error, CallerError) else None
+            if isinstance(error, CorruptPinnedFile):
+                self._preferred_sources.pop(error.copy.group, None)
             if isinstance(error, CorruptPinnedFile) or code in _REPLICA_FAILURES:
                 replica_failures += 1
                 return self._node.meta.state.replication > 1 and replica_failures < REPAIR_ATTEMPTS_MAX

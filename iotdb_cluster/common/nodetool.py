@@ -12,6 +12,7 @@ from typing import Annotated, Any, ClassVar, Generic, NewType, Self, TypeAlias, 
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from iotdb_cluster.common.findings import Finding, LocatedFinding, OutlierFinding
+from iotdb_cluster.common.retention import Retention
 
 ResponseT = TypeVar("ResponseT", bound=Struct)
 Relayed = NewType("Relayed", dict[str, object])  # another node's response, which may have fields of a newer release
@@ -19,6 +20,7 @@ Response: TypeAlias = Struct | Relayed
 Command: TypeAlias = tuple[type["Request[Any]"], Callable[[Any], Awaitable[Response]]]  # see `Request.served_by`
 _Number: TypeAlias = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
 _Count: TypeAlias = Annotated[int, Meta(ge=1, le=(1 << 63) - 1)]
+_Duration: TypeAlias = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class Request(Struct, Generic[ResponseT], tag_field="command"):
@@ -611,6 +613,7 @@ class ClusterCheckup(Struct):
     placement: Placement | None = None
     sickness: Sequence[LocatedFinding] = ()
     replication: LinkCheckup | UnsetType = UNSET
+    backups: Sequence[LocatedFinding] = ()
 
 
 class GracePeriod(Struct):
@@ -841,6 +844,34 @@ class RepositoryListing(Struct):
     corrupt_snapshots: Sequence[str] = ()
 
 
+class ScheduleStatus(Struct, kw_only=True):
+    """A backup schedule. `node` runs it while it can, and `retention` has the `keep_*` fields of its request.
+
+    `snapshot` is its latest, and `failures` counts the attempts since then. Of these, `error` describes the last.
+    """
+
+    repository: str
+    interval_ms: int
+    retention: Mapping[str, int]
+    node: int
+    paused: bool
+    overdue: bool
+    due_in_ms: int
+    waits_for: str
+    snapshot: str
+    snapshot_age_ms: int | None
+    failures: int
+    error: str
+    prune_error: str
+
+
+class ScheduleReport(Struct):
+    """The cluster's backup schedule, if it has one. Setting it may have `created` the repository."""
+
+    schedule: ScheduleStatus | None
+    created: bool = False
+
+
 class Contents(Struct, rename={"digests": "storage_groups"}):
     """The digest of each database's content, by path. `table_names` has the table that each hidden path stores."""
 
@@ -862,7 +893,10 @@ class Backup(JobRequest, tag="backup"):
 
 
 class Restore(JobRequest, tag="restore"):
-    """A request to restore everything, or one database or table, from a repository or else from a directory."""
+    """A request to restore everything, or one database or table, from a repository or else from a directory.
+
+    `before_ms` selects the last snapshot before that Unix time.
+    """
 
     directory: str = ""
     snapshot: str = ""
@@ -872,6 +906,7 @@ class Restore(JobRequest, tag="restore"):
     without_ttl: bool = False
     salvage: bool = False
     insert_rows: bool = False
+    before_ms: _Count = 0
 
 
 class Verify(JobRequest, tag="verify"):
@@ -890,6 +925,40 @@ class Prune(JobRequest, tag="prune"):
     keep_yearly: _Count = 0
     snapshots: Sequence[str] = ()
     dry_run: bool | None = False
+    keep_within_ms: _Duration | UnsetType = UNSET
+
+
+class SetSchedule(Request[ScheduleReport], tag="set-schedule", omit_defaults=True):
+    """A request to back up to a repository at an interval, and to prune it. It replaces any earlier schedule."""
+
+    repository: str | UnsetType = UNSET
+    interval_ms: _Count = 0
+    keep_last: _Count = 0
+    keep_daily: _Count = 0
+    keep_weekly: _Count = 0
+    keep_monthly: _Count = 0
+    keep_yearly: _Count = 0
+    keep_within_ms: _Duration | UnsetType = UNSET
+
+
+def requested_retention(request: Prune | SetSchedule) -> Retention:
+    """Return the rules of a request, with the default for recent snapshots unless it has its own."""
+    counts = request.keep_last, request.keep_daily, request.keep_weekly, request.keep_monthly, request.keep_yearly
+    if request.keep_within_ms is UNSET:
+        return Retention(*counts).with_default_window()
+    return Retention(*counts, request.keep_within_ms)
+
+
+class GetSchedule(Request[ScheduleReport], tag="schedule"):
+    """A request for the backup schedule and the outcome of its last run."""
+
+
+class ResumeSchedule(Request[ScheduleReport], tag="resume-schedule"):
+    """A request to start the backup schedule, if a restore has paused it."""
+
+
+class EndSchedule(Request[ScheduleReport], tag="end-schedule"):
+    """A request to remove the backup schedule, if there is one. The snapshots stay."""
 
 
 class GetJob(Request[JobProgress], tag="job"):

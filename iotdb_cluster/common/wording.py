@@ -1,6 +1,8 @@
-"""Formats counts, sizes and durations for messages."""
+"""Formats counts, sizes, times and durations for messages."""
 
 from __future__ import annotations
+
+from datetime import UTC, datetime
 
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 
@@ -13,6 +15,11 @@ def rounded_duration(duration_ms: float) -> str:
     """Format a duration in the largest unit of which it has at least two, such as `24 h` or `365 ms`."""
     unit, length_ms = next((item for item in _UNITS_MS if duration_ms >= 2 * item[1]), ("ms", 1))
     return f"{round(duration_ms / length_ms)} {unit}"
+
+
+def format_utc(time_ms: int) -> str:
+    """Format a Unix time to the second, such as `2026-03-01 09:30:00 UTC`."""
+    return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def count_of(count: int, plural: str) -> str:

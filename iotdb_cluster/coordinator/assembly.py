@@ -120,7 +120,7 @@ class Coordinator:
         self._create_account_services(mqtt_clients, maintenance)
 
         executors = (ClusterMaintenance(node), privileges, self._accounts, administration)
-        scheduler = JobScheduler(node)
+        self.scheduler = scheduler = JobScheduler(node)
         continuous = ContinuousQueryRunner(
             node, scheduler, queries, lambda: maintenance.gossip.median_clock_ms(node.registered), self._next_query_id
         )

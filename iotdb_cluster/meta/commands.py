@@ -26,6 +26,7 @@ from iotdb_cluster.common.link_records import (
 )
 from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.meta.backup_schedule import BackupSchedule, ScheduledRun
 from iotdb_cluster.meta.backups import CompletedBackup
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.meta.mqtt_records import RecordChange
@@ -634,11 +635,30 @@ class RecordSiteContact(_Command, tag="record_site_contact"):
 # --- backups and restores ---------------------------------------------------------------------------------------------
 
 
-class RecordBackup(_Command, tag="record_backup"):
+class RecordBackup(_Command, tag="record_backup", omit_defaults=True):
     """Record a completed backup. Since level 6."""
 
     cluster_id: str
     backup: CompletedBackup
+    is_on_data_disk: bool = False  # since level 11
+
+
+class SetBackupSchedule(_Command, tag="set_backup_schedule"):
+    """Set or replace the backup schedule. A paused one replaces none. Since level 11, as are the next two commands."""
+
+    schedule: BackupSchedule
+
+
+class EndBackupSchedule(_Command, tag="end_backup_schedule"):
+    """Remove the backup schedule, if there is one."""
+
+
+class RecordScheduledRun(_Command, tag="record_scheduled_run"):
+    """Record a run of the backup schedule and the time of the next, unless the schedule has another revision."""
+
+    revision: int
+    run: ScheduledRun
+    due_ms: int
 
 
 class BeginRestore(_Command, tag="begin_restore"):
@@ -900,6 +920,7 @@ ReceiverCommand: TypeAlias = (
     AcceptConnection | RecordSiteSource | BindSiteColumns | ChargeDeletes | RecordSiteContact | RecordTableVersions
 )
 ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand  # frequent, and in no cache
+BackupCommand: TypeAlias = RecordBackup | SetBackupSchedule | EndBackupSchedule | RecordScheduledRun
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
 CredentialCommand: TypeAlias = AlterPassword | CreateSecrets | DropSecrets | DropPasswords
@@ -921,7 +942,7 @@ Command: TypeAlias = (
     | ChangeMqttRecords
     | LinkCommand
     | SiteCommand
-    | RecordBackup
+    | BackupCommand
     | FullRestoreCommand
     | PartialRestoreCommand
     | AccountCommand

@@ -56,6 +56,7 @@ class Features(NamedTuple):
     certified_hosts: bool  # a node reports whether its certificate for clients lists its host
     link_site_tags: bool  # a link records the column in which its center stores the site's name
     backup_sections: bool  # a backup reads pinned groups section by section, and divides their indexes likewise
+    backup_schedule: bool  # the meta state has a backup schedule, and knows whether a backup is on the data's disk
 
 
 FEATURE_LEVELS: Final = {
@@ -81,6 +82,7 @@ FEATURE_LEVELS: Final = {
     "certified_hosts": 11,
     "link_site_tags": 11,
     "backup_sections": 11,
+    "backup_schedule": 11,
 }
 
 

@@ -39,6 +39,7 @@ CLUSTER_SPECIFIC = {
     "MetaState._restore": "a cluster cannot be backed up while a restore is incomplete",
     "MetaState.grace": "counts this cluster's running time; restored TTLs start a grace period of their own",
     "MetaState.backups": "vouches for the log positions in this cluster's snapshots",
+    "MetaState.backup_schedule": "a restore copies it, paused, unless the target has a schedule of its own",
     "MetaState.partial_restores": "their data is incomplete",
     "DatabaseRecord.hashed_path": "a restore sets it only if it keeps the backup's buckets",
     "DatabaseRecord.staged": "staged databases are not backed up",

@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any
 
+import msgspec
+
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common import packing
 from iotdb_cluster.common.errors import CallerError, Status, check, incomplete_restore_error
@@ -23,6 +25,7 @@ from iotdb_cluster.meta import (
     table_storage,
     tag_grants,
 )
+from iotdb_cluster.meta.backup_schedule import BackupSchedule
 from iotdb_cluster.meta.backups import BackupHistory
 from iotdb_cluster.meta.cluster import ClusterState, command_error
 from iotdb_cluster.meta.continuous import ContinuousQueries
@@ -95,6 +98,7 @@ class MetaState:
         self.sites = Sites()
         self.grace = ExpiryGrace()
         self.backups = BackupHistory()
+        self.backup_schedule: BackupSchedule | None = None
         self.partial_restores = PartialRestores()
 
     # --- reading ------------------------------------------------------------------------------------------------------
@@ -315,6 +319,7 @@ class MetaState:
         tag_grants.forget_dropped_tables(self.auth, self.tables)
         self.grace.erased = dict(newer.grace.erased)
         self.backups, self.partial_restores = BackupHistory(), PartialRestores()
+        self.backup_schedule = self.backup_schedule and self.backup_schedule.for_backup()
         self.links = self.links.for_backup()
         self.sites = self.sites.for_backup()
         self.sites.forget_dropped_tables(self.tables)
@@ -445,8 +450,8 @@ class MetaState:
             apply_grace_command(self, index, command)
         elif isinstance(command, commands.ChangeMqttRecords):
             self.mqtt_records.apply(command.changes, self.auth)
-        elif isinstance(command, commands.RecordBackup):
-            self.backups.record(command.backup, self.backups.cluster_id or command.cluster_id)
+        elif isinstance(command, commands.BackupCommand):
+            self._change_backups(index, command)
         elif isinstance(command, commands.SetSystemMode):
             self._read_only = command.read_only
         else:
@@ -659,6 +664,21 @@ class MetaState:
             self.continuous.disown(user)
             self.tables.disown(user)
 
+    def _change_backups(self, index: int, command: commands.BackupCommand) -> None:
+        schedule = self.backup_schedule
+        match command:
+            case commands.RecordBackup(backup=backup):
+                cluster_id = self.backups.cluster_id or command.cluster_id
+                self.backups.record(backup, cluster_id, is_on_data_disk=command.is_on_data_disk)
+            case commands.SetBackupSchedule():
+                if schedule is None or not command.schedule.is_paused:
+                    self.backup_schedule = command.schedule.replacing(schedule, index)
+            case commands.EndBackupSchedule():
+                self.backup_schedule = None
+            case commands.RecordScheduledRun():
+                if schedule is not None and schedule.revision == command.revision:
+                    self.backup_schedule = schedule.after(command.run, command.due_ms, index)
+
     def _restore_fully(self, index: int, command: commands.FullRestoreCommand) -> Any:
         if isinstance(command, commands.BeginRestore):
             self.check_restorable(command.backup)
@@ -753,6 +773,7 @@ class MetaState:
                 **({"mqtt_records": record_counts} if record_counts else {}),
                 **({"grace": self.grace.dump()} if self.grace else {}),
                 **({"backups": self.backups.dump()} if self.backups.last else {}),
+                **({"backup_schedule": msgspec.to_builtins(self.backup_schedule)} if self.backup_schedule else {}),
                 **({"partial_restores": self.partial_restores.dump()} if self.partial_restores.pending else {}),
             },
             record_buffers,
@@ -787,5 +808,6 @@ class MetaState:
         state.mqtt_records = MqttRecords.load(dumped.get("mqtt_records", ()), buffers)
         state.grace = ExpiryGrace.load(dumped.get("grace"))
         state.backups = BackupHistory(*dumped.get("backups", ()))
+        state.backup_schedule = msgspec.convert(dumped.get("backup_schedule"), BackupSchedule | None)
         state.partial_restores = PartialRestores(dumped.get("partial_restores", ()))
         return state

@@ -44,7 +44,7 @@ class Operations:
         usage: Callable[[], Mapping[str, float]],
         machine: Callable[[], Mapping[str, float]],
     ) -> None:
-        backup_commands = BackupCommands(node, maintenance, slot_moves, coordinator.audit)
+        backup_commands = BackupCommands(node, maintenance, slot_moves, coordinator.audit, coordinator.scheduler)
         self.exposure = SecurityWarnings(node)
         pending_expiry = PendingExpiry(node)
 

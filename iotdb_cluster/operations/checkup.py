@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from msgspec import UNSET
 
 from iotdb_cluster.auth import GroupedPrivilege
+from iotdb_cluster.backup.findings import backup_findings
 from iotdb_cluster.cluster.config import comparable_values
 from iotdb_cluster.cluster.maintenance import Maintenance, scrub_duration_findings
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -76,6 +77,8 @@ class Checkup:
         placement = await self._placement(nodetool.GetPlacement())
         gaps = _creation_gaps(self._node.meta.state)
         checkup = nodetool.ClusterCheckup(nodes, gaps, placement, self._sickness.findings())
+        now_ms = self._node.world.clock.wall_ms()
+        checkup.backups = [finding.at("") for finding in backup_findings(self._node.meta.state, now_ms)]
         if self._node.meta.state.links or self._node.meta.state.sites:
             checkup.replication = await check_links(self._node)
         return checkup

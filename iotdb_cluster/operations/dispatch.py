@@ -21,6 +21,7 @@ AUDITED_REQUESTS = (
     nodetool.AbortRestore,
     nodetool.Backup,
     nodetool.CancelJob,
+    nodetool.EndSchedule,
     nodetool.EraseExpired,
     nodetool.ForceGroup,
     nodetool.ForceMeta,
@@ -30,7 +31,9 @@ AUDITED_REQUESTS = (
     nodetool.RemoveNode,
     nodetool.Restore,
     nodetool.ResumeChange,
+    nodetool.ResumeSchedule,
     nodetool.SetReplication,
+    nodetool.SetSchedule,
 )
 CONSOLE_COMMANDS = frozenset(
     ("checkup", "clients", "groups", "host", "hottest", "load", "migration", "placement", "snapshots", "status")

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import TypeAlias
 
 from iotdb_cluster.backup.commands import BackupCommands
+from iotdb_cluster.backup.schedule import timing
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import DataMachine, NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
@@ -123,10 +124,11 @@ class MetricsCollector:
         text = "Tables and databases with rows on this node that a shorter TTL or a clock step will erase"
         counts = [((cause,), float(sum(item.cause == cause for item in pending))) for cause in ("clock", "ttl")]
         yield Metric("expiry_pending", text, counts, ("cause",))
-        backup = state.backups.last
-        # A backup that a wrong clock has dated in the future must not count as fresh until then.
-        age_s = float("inf") if backup is None else abs(node.world.clock.wall_ms() - backup.taken_ms) / 1000
+        backup, now_ms = state.backups.last, node.world.clock.wall_ms()
+        age_s = float("inf") if backup is None else timing.age_ms(backup.taken_ms, now_ms) / 1000
         yield _scalar("backup_age_seconds", "Age of the cluster's last successful backup; +Inf if there is none", age_s)
+        text = "Time for which the backup schedule has been overdue; 0 if it is on time or there is none"
+        yield _scalar("backup_overdue_seconds", text, timing.overdue_ms(state.backup_schedule, now_ms) / 1000)
         text = "Backup repositories in which the last verification on this node found damage"
         yield _scalar("backup_damaged_repositories", text, len(self._backups.damaged_repositories))
         text = "Event loop lag; above 10 ms, something is blocking the loop"

@@ -36,6 +36,7 @@ def findings(checkup: nodetool.ClusterCheckup, groups: nodetool.Groups) -> list[
     results += [item.finding.at(addresses.get(item.node, "")) for item in outliers.values()]
     results += group_findings(groups)
     results += checkup.replication.findings if checkup.replication else ()
+    results += checkup.backups
     of_cluster = [
         *(placement_findings(checkup.placement) if checkup.placement else ()),
         *_difference_findings(reports),

@@ -14,10 +14,11 @@ import pytest
 
 from iotdb_cluster.backup import capture
 from iotdb_cluster.backup.repository import locks
-from iotdb_cluster.backup.repository.pruning import Pruning, Retention
+from iotdb_cluster.backup.repository.pruning import Pruning, expired_snapshots
 from iotdb_cluster.backup.repository.stores import DirectoryStore
 from iotdb_cluster.backup.repository.writer import SnapshotWriter
 from iotdb_cluster.backup.workers import blocking
+from iotdb_cluster.common.retention import Retention
 from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.world import replace_file
@@ -287,13 +288,13 @@ def test_retention_keeps_the_newest_snapshot_of_each_period_and_cluster() -> Non
         (Retention(keep_weekly=2), "0134"),
         (Retention(keep_monthly=2, keep_yearly=2), "234"),
     ):
-        assert retention.expired(snapshots) == list(expired)
+        assert expired_snapshots(retention, snapshots) == list(expired)
 
 
 def test_retention_keeps_the_last_snapshot_before_each_accepted_loss() -> None:
     losses = enumerate([0, 0, 7, 7, 9, 9])
     snapshots: Any = [SimpleNamespace(id=str(n), taken_ms=n, cluster_id="a", last_loss=loss) for n, loss in losses]
-    assert Retention(keep_last=1).expired(snapshots) == ["0", "2", "4"]
+    assert expired_snapshots(Retention(keep_last=1), snapshots) == ["0", "2", "4"]
 
 
 def test_a_table_that_is_dropped_before_it_is_pinned_is_not_in_the_snapshot() -> None:

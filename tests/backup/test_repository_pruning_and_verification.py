@@ -13,12 +13,13 @@ import pytest
 from iotdb_cluster.backup.archive import ArchivedFile, ArchiveIndex
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.repository.layout import BackupSnapshot, Repository
-from iotdb_cluster.backup.repository.pruning import PENDING_MS_MAX, Pruning, Retention
+from iotdb_cluster.backup.repository.pruning import PENDING_MS_MAX, Pruning
 from iotdb_cluster.backup.repository.reader import SnapshotArchive
 from iotdb_cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.backup.repository.verification import RepositoryVerification
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.nodetool import PruneResult
+from iotdb_cluster.common.retention import Retention
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from tests.backup.archived_shards import random_shard
 from tests.backup.scenario import Plant

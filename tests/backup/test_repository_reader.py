@@ -42,6 +42,42 @@ def test_choice_of_a_snapshot(readable: str, corrupt: str, named: str, incomplet
     assert re.fullmatch(outcome, text)
 
 
+@pytest.mark.parametrize(
+    ("readable", "corrupt", "before_s", "outcome"),
+    [
+        ("10-a 20-a 30-a", "", 25, "20-a"),
+        ("10-a 20-a 30-a", "", 22, "10-a"),  # the second was still pinning its groups
+        ("10-a 20-a", "", 5, "/r has no snapshots before 1970-01-01 00:00:05 UTC: the oldest is .*10Z-a"),
+        ("10-a 20-a 01-a", "", 25, "20-a"),  # the clock was set back before the third
+        ("10-a 59-a 20-a", "", 25, "20-a"),
+        ("10-a", "30-a", 25, "10-a"),
+        ("10-a", "20-a", 25, "snapshot .*20Z-a is missing .*"),
+        ("10-a 20-b", "", 25, "10-a .* several clusters, and this is the newest before .*"),
+        ("10-b 20-b 30-a", "", 25, r"/r has snapshots of several clusters: .* are \S+20Z-b \(cluster b, 0 bytes\)"),
+    ],
+)
+def test_choice_of_the_last_snapshot_before_a_time(readable: str, corrupt: str, before_s: int, outcome: str) -> None:
+    """Each snapshot is given by its second and its cluster, and needs two seconds to pin its groups."""
+
+    def id_of(name: str) -> str:
+        return f"19700101T0000{name.replace('-', 'Z-')}"
+
+    snapshots = [
+        SimpleNamespace(id=id_of(name), sequence=number, cluster_id=name[-1], bytes=0, taken_ms=int(name[:2]) * 1000)
+        for number, name in enumerate(readable.split())
+    ]
+    for snapshot in snapshots:
+        snapshot.pinned_ms = snapshot.taken_ms + 2_000
+    listing = snapshots, list(map(id_of, corrupt.split()))
+    repository = SimpleNamespace(location="/r", is_salvage=False, snapshots=lambda: listing)
+    try:
+        chosen, warnings = choose_snapshot(repository, "", [], "a", before_s * 1000)
+        text = " ".join([chosen.id[-5:].replace("Z", ""), *warnings])
+    except (CallerError, CorruptData) as error:
+        text = getattr(error, "message", str(error))
+    assert re.fullmatch(outcome, text), text
+
+
 def test_locations_are_normalized_and_never_show_credentials() -> None:
     longest = "/".ljust(LOCATION_CHARS_MAX, "a")
     for text, canonical in {

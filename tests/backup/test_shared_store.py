@@ -8,47 +8,10 @@ import pytest
 
 from iotdb_cluster.backup.repository import layout
 from iotdb_cluster.backup.repository.stores import RetryPolicy
-from tests.backup.scenario import Fleet
+from tests.backup.scenario import Bucket, Fleet
 from tests.support.simulated_backups import run_job
 
 LOCATION = "s3://bucket/prefix"
-
-
-class Bucket:
-    """An `ObjectStore`. If it `archives`, chunk files are listed as archived and cannot be read."""
-
-    def __init__(self) -> None:
-        self.files: dict[tuple[str, str], bytes] = {}
-        self.archives = False
-        self.is_full = False
-
-    def chunks(self) -> set[str]:
-        return {name for (_, name), data in self.files.items() if data.startswith(b"ITSCHUNK")}
-
-    def get(self, folder: str, name: str) -> bytes:
-        if self.archives and name in self.chunks():
-            raise OSError("the object is in an archive storage class")
-        if (folder, name) not in self.files:
-            raise FileNotFoundError(name)
-        return self.files[folder, name]
-
-    def put(self, folder: str, name: str, data: bytes) -> None:
-        if self.is_full and data.startswith(b"ITSCHUNK"):
-            raise OSError("the quota is exceeded")
-        self.files[folder, name] = bytes(data)
-
-    def durable_size(self, folder: str, name: str) -> int | None:
-        return len(self.files[folder, name]) if (folder, name) in self.files else None
-
-    def names(self, folder: str) -> Iterator[str]:
-        return iter(sorted(name for parent, name in self.files if parent == folder))
-
-    def listing(self, folder: str) -> Iterator[tuple[str, int, bool]]:
-        archived = self.chunks() if self.archives else ()
-        return ((name, len(self.files[folder, name]), name in archived) for name in self.names(folder))
-
-    def delete(self, folder: str, name: str) -> None:
-        self.files.pop((folder, name), None)
 
 
 class Site(Fleet):

@@ -63,6 +63,7 @@ class Definitions:
 class Backup:
     states: States
     definitions: Definitions
+    is_scheduled: bool = False  # it then has the schedule that took it
 
 
 @dataclass

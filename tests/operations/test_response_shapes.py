@@ -74,6 +74,10 @@ def status_and_backups() -> Iterator[Exchange]:
             plant.tree(statement)
         plant.until(lambda: not plant.state().databases(hidden=True, dropping=True))
         yield job(plant, "restore", directory="/backup")
+        yield exchange(plant, "set-schedule", repository="/scheduled", interval_ms=3_600_000)
+        plant.until(lambda: plant.state().backup_schedule.snapshot)
+        for command in ("schedule", "resume-schedule", "end-schedule"):
+            yield exchange(plant, command)
 
 
 def has_estimates(migration: dict[str, Any]) -> bool:

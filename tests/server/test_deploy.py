@@ -124,5 +124,6 @@ def test_the_timers_back_up_verify_and_prune_even_after_a_failure() -> None:
             options[name] = nodetool.commands[name].make_context(name, arguments).params
             steps.append((step, name))
     assert steps == [("ExecStart", "backup"), ("ExecStopPost", "prune"), ("ExecStart", "verify")]
+    assert options["prune"]["keep_within_ms"] == 48 * 3_600_000
     assert options["verify"]["repository"] == options["backup"]["repository"]
     assert options["backup"]["repository"] == options["prune"]["repository"] == "/var/backups/iotdb"

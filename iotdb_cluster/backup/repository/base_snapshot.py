@@ -44,6 +44,7 @@ class BaseSnapshot:
         self.next_sequence = snapshots[-1].sequence + 1 if snapshots else 1
         self.last_loss = last_loss
         self.is_same_history = False
+        self.sources: dict[int, int] = {}  # see `BackupSnapshot`; empty for another history
         self.top_objects: list[str] = []  # of the meta state, the roots and the catalogs
         self.unreadable: set[ArchivedFile] = set()  # parts of the index that have turned out to be corrupt
         self.listing = ObjectListing(repository)
@@ -56,6 +57,7 @@ class BaseSnapshot:
         if snapshots:
             base = max(reversed(snapshots), key=lambda old: (old.id in ancestors, old.cluster_id == cluster_id))
             self.is_same_history = base.id in ancestors and base.last_loss == last_loss
+            self.sources = base.sources if self.is_same_history else {}
             self._load(base)
         self._finder = _FileFinder(self, [section for sections in self._sections.values() for section in sections])
 

@@ -9,6 +9,7 @@ import logging
 import re
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime
 from functools import partial
 
 import msgspec
@@ -29,6 +30,7 @@ logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.layout")
 
 FORMAT_FILE, FORMAT = "format", b"iotdb backup repository 1\n"
 DIVIDED_FORMAT = b"iotdb backup repository 2\n"  # may have indexes with catalogs; releases before 0.9.0 refuse it
+IDENTITY_FILE = "identity"  # a random number, by which a schedule recognizes its repository
 SNAPSHOTS = "snapshots"
 PENDING = "pending"  # snapshots that are being committed; they only protect their objects
 GENERATIONS = "generations"  # the highest name is the current generation, which every prune advances
@@ -38,12 +40,15 @@ INCOMPLETE_COPY = "If this repository is a copy, it may be incomplete: copy it a
 _SNAPSHOT_ID = re.compile(r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{8}")
 
 
-class BackupSnapshot(msgspec.Struct, frozen=True):
+class BackupSnapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     """The root of a snapshot. `meta` and the root of each group's index are compressed.
 
     `sequence` orders snapshots even if a clock is wrong. It is at least `taken_ms`, which orders those that were added
     to different copies of the repository. `last_loss` is the meta index of the cluster's last accepted data loss, after
     which log positions can repeat.
+
+    The snapshot has no change that was made after `pinned_ms`. `sources` has the node whose files were copied, by
+    group. Releases before 0.9.0 record neither.
     """
 
     id: str
@@ -55,6 +60,8 @@ class BackupSnapshot(msgspec.Struct, frozen=True):
     added_bytes: int
     meta: ArchivedFile
     indexes: list[ArchivedFile]
+    pinned_ms: int = 0
+    sources: dict[int, int] = {}
 
     @property
     def root_objects(self) -> list[str]:
@@ -159,6 +166,16 @@ class Repository:
         """Make earlier releases refuse the repository."""
         if self._get_record("", FORMAT_FILE) in (FORMAT, None):
             self.store.put("", FORMAT_FILE, DIVIDED_FORMAT)
+
+    def identity(self) -> str:
+        """Return the value that tells this repository from others at the same path, or "" if it has none."""
+        return (self._get_record("", IDENTITY_FILE) or b"").decode(errors="replace").strip()
+
+    def ensure_identity(self) -> str:
+        """Return the repository's identity, after giving it one if necessary."""
+        if not self.identity():
+            self.store.put("", IDENTITY_FILE, b"%032x\n" % self.world.random.getrandbits(128))
+        return self.identity()
 
     def for_salvage(self) -> Repository:
         salvage = copy.copy(self)
@@ -307,6 +324,11 @@ class Repository:
     def unknown_snapshot(self, snapshot_id: str) -> CallerError:
         text = f"{self.location} has no snapshot {snapshot_id}: `iotdb nodetool backups` lists them"
         return CallerError(Status.ILLEGAL_PARAMETER, text)
+
+
+def time_label(time_ms: int) -> str:
+    """Return the beginning of the id of a snapshot that is taken at a Unix time. Labels sort as their times do."""
+    return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y%m%dT%H%M%SZ}"
 
 
 def _get_checked(name: str, get: Callable[[str], bytes], paths: Iterable[str]) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Container, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
-from typing import NamedTuple
+from itertools import pairwise
 
 from iotdb_cluster.backup.archive import ArchivedFile
 from iotdb_cluster.backup.jobs import Job
@@ -25,48 +25,59 @@ from iotdb_cluster.backup.repository.stores import OBJECT_NAME
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.nodetool import PruneResult
+from iotdb_cluster.common.retention import Retention
 from iotdb_cluster.common.time_units import DAY_MS
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.pruning")
 
 PENDING_MS_MAX = 30 * DAY_MS  # an older pending snapshot belongs to a backup that died during its commit
+_PERIOD_PATTERNS = ("", "%Y-%j", "%G-%V", "%Y-%m", "%Y")  # for `Retention.counts`
 
 
-class Retention(NamedTuple):
-    """How many snapshots of each cluster to keep: the newest ones, and the newest of each recent period, in UTC."""
+def expired_snapshots(retention: Retention, snapshots: Sequence[BackupSnapshot]) -> list[str]:
+    """Return the ids of the snapshots, given oldest first, that no rule keeps. Without rules, all are kept.
 
-    keep_last: int = 0
-    keep_daily: int = 0
-    keep_weekly: int = 0
-    keep_monthly: int = 0
-    keep_yearly: int = 0
+    The last snapshot before an accepted loss is always kept, because the later ones lack the lost rows.
+    """
+    histories: dict[str, list[BackupSnapshot]] = {}
+    for snapshot in reversed(snapshots):
+        histories.setdefault(snapshot.cluster_id, []).append(snapshot)
+    kept: set[str] = set()
+    for newest_first in histories.values():
+        kept.update(older.id for newer, older in pairwise(newest_first) if older.last_loss < newer.last_loss)
+        kept.update(_recent(newest_first, retention.keep_within_ms))
+        for count, pattern in zip(retention.counts, _PERIOD_PATTERNS, strict=True):
+            kept.update(_newest_of_periods(newest_first, pattern)[:count])
+    return [snapshot.id for snapshot in snapshots if any(retention) and snapshot.id not in kept]
 
-    def expired(self, snapshots: Sequence[BackupSnapshot]) -> list[str]:
-        """Return the ids of the snapshots, given oldest first, that no rule keeps. Without rules, all are kept.
 
-        The last snapshot before an accepted loss is always kept, because the later ones lack the lost rows.
-        """
-        kept = set()
-        previous: dict[str, BackupSnapshot] = {}  # by cluster
-        for snapshot in snapshots:
-            if (before := previous.get(snapshot.cluster_id)) is not None and before.last_loss < snapshot.last_loss:
-                kept.add(before.id)
-            previous[snapshot.cluster_id] = snapshot
-        for limit, pattern in zip(self, ("", "%Y-%j", "%G-%V", "%Y-%m", "%Y"), strict=True):
-            periods_by_cluster: dict[str, set[str]] = {}
-            for snapshot in reversed(snapshots):
-                period = datetime.fromtimestamp(snapshot.taken_ms // 1000, UTC).strftime(pattern) or snapshot.id
-                periods = periods_by_cluster.setdefault(snapshot.cluster_id, set())
-                if len(periods) < limit and period not in periods:
-                    periods.add(period)
-                    kept.add(snapshot.id)
-        return [snapshot.id for snapshot in snapshots if any(self) and snapshot.id not in kept]
+def _recent(newest_first: Sequence[BackupSnapshot], window_ms: int) -> Iterator[str]:
+    """Yield the ids of the snapshots that are less than `window_ms` older than the newest.
+
+    A gap counts as at most half of the window, so that one outage or step of the clock cannot empty it.
+    """
+    age_ms, later_ms = 0.0, newest_first[0].taken_ms
+    for snapshot in newest_first:
+        age_ms += min(max(later_ms - snapshot.taken_ms, 0), window_ms / 2)
+        if age_ms >= window_ms:
+            return
+        later_ms = snapshot.taken_ms
+        yield snapshot.id
+
+
+def _newest_of_periods(newest_first: Sequence[BackupSnapshot], pattern: str) -> list[str]:
+    """Return the id of the newest snapshot in each period. With an empty pattern, each is a period of its own."""
+    by_period: dict[str, str] = {}
+    for snapshot in newest_first:
+        period = datetime.fromtimestamp(snapshot.taken_ms // 1000, UTC).strftime(pattern) or snapshot.id
+        by_period.setdefault(period, snapshot.id)
+    return list(by_period.values())
 
 
 class Pruning:
     """One run of `nodetool prune`. It removes what `retention` does not keep, and the `named` snapshots.
 
-    The snapshots `in_use` are removed only if they are named.
+    The snapshots `in_use` are removed only if they are named. With `cluster_id`, so are those of all other clusters.
     """
 
     def __init__(
@@ -77,6 +88,7 @@ class Pruning:
         in_use: Sequence[str],
         dry_run: bool,
         job: Job,
+        cluster_id: str = "",
     ) -> None:
         self._repository = repository
         self._retention = retention
@@ -84,6 +96,7 @@ class Pruning:
         self._in_use = in_use
         self._dry_run = dry_run
         self._job = job
+        self._cluster_id = cluster_id
         self._needed = ObjectSet()
         self._kept_indexes: set[ArchivedFile] = set()  # parts of indexes whose objects are all in `_needed`
         self._freed_bytes = 0
@@ -110,7 +123,10 @@ class Pruning:
         repository, world = self._repository, self._repository.world
         await blocking(world, self._keep_pending)  # first, because a pending snapshot may be published meanwhile
         snapshots, corrupt = await blocking(world, repository.snapshots)
-        expired = self._retention.expired([snapshot for snapshot in snapshots if snapshot.id not in self._named])
+        candidates = [
+            old for old in snapshots if old.id not in self._named and self._cluster_id in ("", old.cluster_id)
+        ]
+        expired = expired_snapshots(self._retention, candidates)
         removed = [snapshot_id for snapshot_id in expired if snapshot_id not in self._in_use]
         for snapshot_id in self._named:
             if snapshot_id not in (*corrupt, *(snapshot.id for snapshot in snapshots)):

@@ -8,11 +8,12 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from iotdb_cluster.backup.archive import ArchiveDamage, ArchivedFile, ArchiveIndex, unreadable_metadata
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.repository.index import SectionEntry
-from iotdb_cluster.backup.repository.layout import BackupSnapshot, ObjectListing, Repository
+from iotdb_cluster.backup.repository.layout import BackupSnapshot, ObjectListing, Repository, time_label
 from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.wording import format_utc
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import ShardId
@@ -24,15 +25,22 @@ CLUSTERS_SHOWN_MAX = 10
 
 
 def choose_snapshot(
-    repository: Repository, snapshot_id: str, incomplete: Collection[str], cluster_id: str
+    repository: Repository, snapshot_id: str, incomplete: Collection[str], cluster_id: str, before_ms: int = 0
 ) -> tuple[BackupSnapshot, list[str]]:
     """Return the named snapshot, else one whose restore is `incomplete`, else the newest, with warnings. Blocks.
 
     The snapshots of the cluster `cluster_id`, if there are any, take precedence. Otherwise the newest is chosen only
     if all are of one cluster: a replacement cluster may have been backed up before it is restored.
+    With `before_ms`, only snapshots that cannot have a change from that time on are considered.
     """
     snapshots, corrupt = repository.snapshots()
     matching = [snapshot for snapshot in reversed(snapshots) if snapshot_id in ("", snapshot.id)]
+    cluster_ids = {snapshot.cluster_id for snapshot in matching}
+    if before_ms:
+        # Sorted by time, because a clock that was set back gives an early time to a snapshot with later changes.
+        matching = [old for old in matching if max(old.taken_ms, old.pinned_ms) < before_ms]
+        matching.sort(key=lambda old: -old.taken_ms)
+        corrupt = [name for name in corrupt if name.partition("-")[0] <= time_label(before_ms)]
     chosen = max(matching, key=lambda old: (old.id in incomplete, old.cluster_id == cluster_id), default=None)
     for name in corrupt:
         may_be_newest = chosen is None or name.partition("-")[0] >= chosen.id.partition("-")[0]
@@ -41,17 +49,20 @@ def choose_snapshot(
             raise CorruptData(f"snapshot {name} is missing or corrupt: choose another with --snapshot{advice}")
     if chosen is None and snapshot_id:
         raise repository.unknown_snapshot(snapshot_id)
+    scope = f" before {format_utc(before_ms)}" if before_ms else ""
     if chosen is None:
-        raise CallerError(Status.ILLEGAL_PARAMETER, f"{repository.location} has no snapshots")
+        oldest = f": the oldest is {snapshots[0].id}" if snapshots else ""
+        raise CallerError(Status.ILLEGAL_PARAMETER, f"{repository.location} has no snapshots{scope}{oldest}")
     newest = next(old for old in matching if old.cluster_id == chosen.cluster_id)
     if newest is not chosen:
-        return chosen, [f"this resumed an incomplete restore of an older snapshot; the newest is {newest.id}"]
-    if chosen.id in incomplete or all(old.cluster_id == chosen.cluster_id for old in matching):
+        return chosen, [f"this resumed an incomplete restore of an older snapshot; the newest{scope} is {newest.id}"]
+    if chosen.id in incomplete or len(cluster_ids) == 1:
         return chosen, []
     shared = f"{repository.location} has snapshots of several clusters"
     if chosen.cluster_id == cluster_id:
-        return chosen, [f"{shared}, and this is the newest of the contacted one; --snapshot selects another"]
-    text = f"{shared}: choose one with --snapshot. The newest of each are {_newest_of_each_cluster(snapshots)}"
+        return chosen, [f"{shared}, and this is the newest{scope} of the contacted one; --snapshot selects another"]
+    choices = _newest_of_each_cluster(matching[::-1])
+    text = f"{shared}: choose one with --snapshot. The newest of each{scope} are {choices}"
     raise CallerError(Status.ILLEGAL_PARAMETER, text)
 
 

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections import ChainMap, deque
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing, nullcontext
-from datetime import UTC, datetime
 from functools import partial
 
 from iotdb_cluster.backup.archive import ArchivedFile, ArchiveIndex, index_group, is_shared_path
@@ -16,7 +15,7 @@ from iotdb_cluster.backup.repository.base_snapshot import BaseSnapshot
 from iotdb_cluster.backup.repository.comparison import Comparison, SectionPlan
 from iotdb_cluster.backup.repository.index import Inventory, SectionEntry
 from iotdb_cluster.backup.repository.index_writer import IndexWriter
-from iotdb_cluster.backup.repository.layout import PENDING, SNAPSHOTS, SPARES, BackupSnapshot, Repository
+from iotdb_cluster.backup.repository.layout import PENDING, SNAPSHOTS, SPARES, BackupSnapshot, Repository, time_label
 from iotdb_cluster.backup.repository.locks import check_lock
 from iotdb_cluster.backup.repository.reuse import ShardMatch
 from iotdb_cluster.backup.repository.stores import is_shared
@@ -127,6 +126,11 @@ class SnapshotWriter:
     def archived_count(self) -> int:
         return self._base.listing.archived_count
 
+    @property
+    def earlier_sources(self) -> Mapping[int, int]:
+        """The nodes whose files the base snapshot has, by group."""
+        return self._base.sources
+
     async def write(self, capture: Capture) -> CompletedBackup:
         world, repository, base = self._node.world, self._repository, self._base
         cluster_id, last_loss = cluster_id_of(self._node.meta.state), _last_loss(self._node.meta.state)
@@ -141,12 +145,19 @@ class SnapshotWriter:
         (meta, *indexes), total = await blocking(world, self._store_metadata, capture, uploads)
         if is_divided:
             await blocking(world, repository.allow_divided_indexes)
-        name = (
-            f"{datetime.fromtimestamp(capture.taken_ms // 1000, UTC):%Y%m%dT%H%M%SZ}-{world.random.getrandbits(32):08x}"
-        )
-        sequence = max(base.next_sequence, capture.taken_ms)
+        name = f"{time_label(capture.taken_ms)}-{world.random.getrandbits(32):08x}"
         snapshot = BackupSnapshot(
-            name, sequence, capture.taken_ms, cluster_id, last_loss, total, self._added_bytes, meta, indexes
+            id=name,
+            sequence=max(base.next_sequence, capture.taken_ms),
+            taken_ms=capture.taken_ms,
+            cluster_id=cluster_id,
+            last_loss=last_loss,
+            bytes=total,
+            added_bytes=self._added_bytes,
+            meta=meta,
+            indexes=indexes,
+            pinned_ms=capture.pinned_ms,
+            sources={copy.group: copy.node for copy in capture.copies},
         )
         await blocking(world, self._commit, snapshot)
         return CompletedBackup(capture.taken_ms, name, repository.location, total, self._added_bytes)

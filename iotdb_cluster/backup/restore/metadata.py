@@ -11,6 +11,7 @@ import msgspec
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
+from iotdb_cluster.backup.findings import PAUSED_SCHEDULE
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
@@ -30,6 +31,7 @@ INCOMPLETE = Finding.problem(
     "expired points are not deleted and continuous queries are paused",
     "to resume it, run the restore again; to abandon it, drop all databases",
 )
+_SCHEDULE_LEFT_OUT = "the backup schedule was not restored: upgrade all nodes, and run `iotdb nodetool set-schedule`"
 
 
 class MetadataRestore:
@@ -52,6 +54,7 @@ class MetadataRestore:
         self._items |= portable.export_tables(TableCatalog.load(*msgspec.to_builtins([databases, tables])))
         self._deadline = partial(node.deadline, COMMAND_MS)
         self._attempt = 0
+        self._warnings: list[str] = []
 
     async def begin(self, fingerprint: str) -> None:
         """Mark the cluster as being restored, and install the accounts so that they protect the data from the start."""
@@ -102,9 +105,23 @@ class MetadataRestore:
             )
 
     async def install_definitions(self) -> None:
-        """Install templates, TTLs, continuous queries, sites, links and the state of MQTT; the databases must exist."""
+        """Install templates, TTLs, continuous queries, sites, links, the state of MQTT and the backup schedule.
+
+        The databases must exist.
+        """
         await self._install(portable.DEFINITIONS)
         await self._install_mqtt_records()
+        await self._install_backup_schedule()
+
+    async def _install_backup_schedule(self) -> None:
+        if (schedule := self._backup.backup_schedule) is None:
+            return
+        if not self._meta.state.features.backup_schedule:
+            self._warnings.append(_SCHEDULE_LEFT_OUT)
+            return
+        await self._meta.propose(commands.SetBackupSchedule(schedule.for_backup()), self._deadline())
+        if (installed := self._meta.state.backup_schedule) and installed.is_paused:
+            self._warnings.append(PAUSED_SCHEDULE.sentence)
 
     async def _install_mqtt_records(self) -> None:
         auth = self._meta.state.auth
@@ -133,7 +150,7 @@ class MetadataRestore:
         await self._meta.settle(self._deadline())
 
     def add_counts(self, result: RestoreResult) -> RestoreResult:
-        """Add the number of restored items by kind, and the materialized views that a salvage has stopped."""
+        """Add the number of restored items by kind, the materialized views that a salvage has stopped, and warnings."""
         return structs.replace(
             result,
             users=len(self._items["user"]),
@@ -143,6 +160,7 @@ class MetadataRestore:
             continuous_queries=len(self._items["continuous query"]),
             databases=len(self._backup.databases()) + len(self._items["table database"]),
             stopped_views=self._stopped_views,
+            warnings=[*(result.warnings or ()), *self._warnings] if self._warnings else result.warnings,
         )
 
 

@@ -79,16 +79,22 @@ class NodetoolClient:
             address = format_host_ports(normalize_host(self._host), self._port)
             raise AdminUnreachable(f"{address}: invalid response to {request.command()}: {error}") from None
 
+    def send_or_exit_if_unreachable(
+        self, request: Request[ResponseT], timeout_s: float = 10, advice: str = ""
+    ) -> ResponseT | Failure | Forming:
+        """Send a request and return its response. If there is none, print the error and `advice`, and exit."""
+        try:
+            return self.send(request, timeout_s)
+        except AdminUnreachable as error:
+            text = f"nodetool: Failed to connect to '{self._host}:{self._port}' - {error}."
+            exit_with(f"{text}\n{advice}" if advice else text, BAD_ARGUMENTS)
+
     def send_or_exit(self, request: Request[ResponseT], timeout_s: float = 10, advice: str = "") -> ResponseT | Forming:
         """Send a request and return its response. On failure, print the error and exit the program.
 
         `advice` follows the error if the node does not respond.
         """
-        try:
-            response = self.send(request, timeout_s)
-        except AdminUnreachable as error:
-            text = f"nodetool: Failed to connect to '{self._host}:{self._port}' - {error}."
-            exit_with(f"{text}\n{advice}" if advice else text, BAD_ARGUMENTS)
+        response = self.send_or_exit_if_unreachable(request, timeout_s, advice)
         if isinstance(response, Failure) and response.code == Status.START_UP_ERROR:
             exit_with(f"refused: {response.error.removeprefix('504: ')}", REFUSED)
         if isinstance(response, Failure):

@@ -6,15 +6,22 @@ import sys
 import time
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from functools import partial
 from typing import Any
 
 import click
 import msgspec
 
 from iotdb_cluster.cli.client.admin_client import NodetoolClient, exit_with
+from iotdb_cluster.cli.nodetool.backup_options import (
+    given,
+    repository_option,
+    retention_options,
+    text_option,
+    time_option,
+)
 from iotdb_cluster.common import nodetool
-from iotdb_cluster.common.wording import format_size
+from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.wording import format_size, format_utc
 from iotdb_cluster.server.exit_codes import REFUSED
 
 POLL_S = 0.2
@@ -24,20 +31,6 @@ LISTING_TIMEOUT_S = 600.0
 CONTENT_TIMEOUT_S = 3_600.0  # the digest reads all data
 
 
-def _not_empty(_context: click.Context, _option: click.Parameter, value: str | None) -> str | None:
-    """Reject an empty value, such as an unset shell variable, which would otherwise select everything."""
-    if value == "":
-        raise click.BadParameter("must not be empty")
-    return value
-
-
-_option = partial(click.option, callback=_not_empty)
-_repository_option = partial(
-    _option, "--repository", metavar="LOCATION", help="An absolute path on the connected node, or s3://bucket/prefix."
-)
-_keep_option = partial(click.option, type=click.IntRange(min=1), metavar="N")
-
-
 def _require_one_location(options: dict[str, Any]) -> None:
     if (options["directory"] is None) == (options["repository"] is None):
         raise click.UsageError("give either DIRECTORY or --repository")
@@ -45,7 +38,7 @@ def _require_one_location(options: dict[str, Any]) -> None:
 
 @click.command()
 @click.argument("directory", required=False)
-@_repository_option()
+@repository_option()
 @click.option("--local-replicas", is_flag=True, help="Copy the connected node's replicas instead of the leaders'.")
 @click.pass_obj
 def backup(client: NodetoolClient, /, **options: Any) -> None:
@@ -69,7 +62,7 @@ def _backup_report(result: nodetool.BackupResult, request: nodetool.Backup) -> l
 
 
 @click.command()
-@_repository_option(required=True)
+@repository_option(required=True)
 @click.pass_obj
 def backups(client: NodetoolClient, repository: str) -> None:
     """List the snapshots of a backup repository, oldest first"""
@@ -83,8 +76,8 @@ def backups(client: NodetoolClient, repository: str) -> None:
 
 
 @click.command()
-@_repository_option(required=True)
-@_option("--snapshot", metavar="ID", help="Verify only this snapshot.")
+@repository_option(required=True)
+@text_option("--snapshot", metavar="ID", help="Verify only this snapshot.")
 @click.pass_obj
 def verify(client: NodetoolClient, /, **options: Any) -> None:
     """Read the snapshots of a backup repository and report missing or corrupt objects"""
@@ -108,17 +101,15 @@ def _verify_report(result: nodetool.VerifyResult) -> list[str]:
 
 
 @click.command()
-@_repository_option(required=True)
-@_keep_option("--keep-last", help="Keep the N newest snapshots.")
-@_keep_option("--keep-daily", help="Keep the newest snapshot of each of the last N days that have one.")
-@_keep_option("--keep-weekly", help="The same for weeks.")
-@_keep_option("--keep-monthly", help="The same for months.")
-@_keep_option("--keep-yearly", help="The same for years.")
+@repository_option(required=True)
+@retention_options
 @click.option("--snapshot", "snapshots", metavar="ID", multiple=True, help="Remove this snapshot; can be repeated.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be removed.")
 @click.pass_obj
 def prune(client: NodetoolClient, /, **options: Any) -> None:
     """Remove old snapshots and unused objects from a backup repository"""
+    if options["keep_within_ms"]:
+        _require_support(client, "--keep-within")
     _run_job(client, nodetool.Prune, options)
 
 
@@ -132,11 +123,12 @@ def _prune_report(result: nodetool.PruneResult, request: nodetool.Prune) -> list
 
 @click.command()
 @click.argument("directory", required=False)
-@_repository_option()
-@_option("--snapshot", metavar="ID", help="Restore this snapshot instead of the newest.")
-@_option("--database", metavar="NAME", help="Restore only this database, into a cluster that may be in use.")
-@_option("--table", metavar="NAME", help="Restore only this table of the database.")
-@_option("--as", "new_database", metavar="NEW_DATABASE", help="Restore into this database instead.")
+@repository_option()
+@text_option("--snapshot", metavar="ID", help="Restore this snapshot instead of the newest.")
+@time_option("--before", "before_ms", help="Restore the last snapshot before a time, such as '2026-03-01 09:30+01:00'.")
+@text_option("--database", metavar="NAME", help="Restore only this database, into a cluster that may be in use.")
+@text_option("--table", metavar="NAME", help="Restore only this table of the database.")
+@text_option("--as", "new_database", metavar="NEW_DATABASE", help="Restore into this database instead.")
 @click.option("--without-ttl", is_flag=True, help="Leave out the TTLs, so that no restored row expires.")
 @click.option("--salvage", is_flag=True, help="Restore the intact data of a damaged backup, and list what is missing.")
 @click.option("--insert-rows", is_flag=True, help="Insert all rows, which is slow but divides them for this cluster.")
@@ -153,6 +145,10 @@ def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
     _require_one_location(options)
     if options["snapshot"] and not options["repository"]:
         raise click.UsageError("--snapshot needs --repository")
+    if options["before_ms"]:
+        if options["snapshot"] or not options["repository"]:
+            raise click.UsageError("--before needs --repository, and excludes --snapshot")
+        _require_support(client, "--before")
     _run_job(client, nodetool.Restore, options)
 
 
@@ -162,6 +158,8 @@ def restore_report(result: nodetool.RestoreResult, request: nodetool.Restore) ->
     subject = ", ".join(result.restored or ()) or request.new_database or request.database or f"{databases} databases"
     rows = f"{result.rows} table rows, " if result.rows else ""
     lines = [f"snapshot {result.snapshot}"] if result.snapshot else []
+    if request.before_ms:
+        lines.append(f"it was chosen as the last one before {format_utc(request.before_ms)}")
     if result.installed_points:
         lines.append(f"installed {result.installed_points} points as files, verified by checksum")
     lines += [f"inserted {item.points} points as rows, because {item.reason}" for item in result.inserted]
@@ -238,8 +236,15 @@ COMMANDS = (backup, backups, verify, prune, restore, job, content)
 _JOB_REQUESTS = {kind.command(): kind for kind in nodetool.JobRequest.__subclasses__()}
 
 
+def _require_support(client: NodetoolClient, option: str) -> None:
+    """Exit if the node would ignore an option. The releases that do also lack the backup schedule."""
+    response = client.send_or_exit_if_unreachable(nodetool.GetSchedule())
+    if isinstance(response, nodetool.Failure) and response.code == Status.UNSUPPORTED_OPERATION:
+        exit_with(f"error: the node runs an older release, which would ignore {option}: upgrade it first", REFUSED)
+
+
 def _run_job(client: NodetoolClient, kind: type[nodetool.JobRequest], options: dict[str, Any]) -> None:
-    request = kind(**{name: value for name, value in options.items() if value})
+    request = kind(**given(options))
     _follow_job(client, client(request, forming_exit_code=REFUSED), request)
 
 

@@ -12,7 +12,7 @@ from msgspec import UNSET
 
 from iotdb_cluster.cli.client.admin_client import NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
-from iotdb_cluster.cli.nodetool import backup
+from iotdb_cluster.cli.nodetool import backup, schedule
 from iotdb_cluster.cli.nodetool import members as nodetool_members
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.limits import MIB
@@ -198,7 +198,7 @@ def log(client: NodetoolClient, path: str, detail: bool) -> None:
     sys.exit(show_log(path, detail, client.as_json))
 
 
-for _command in (*backup.COMMANDS, *nodetool_members.COMMANDS):
+for _command in (*backup.COMMANDS, *schedule.COMMANDS, *nodetool_members.COMMANDS):
     main.add_command(_command)
 
 

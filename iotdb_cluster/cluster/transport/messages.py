@@ -22,6 +22,7 @@ from iotdb_cluster.data.moves import SlotRun
 from iotdb_cluster.data.schema_outcomes import SetLookup
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import NodeAddress
+from iotdb_cluster.meta.backup_schedule import ScheduledRun
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.rpc.published_messages import RejectedTopic, RuleCounts
 from iotdb_cluster.rpc.rejected_writes import RejectedKind
@@ -358,6 +359,21 @@ class OpenBackup(PeerMessage, frozen=True, omit_defaults=True):
     group: int
     coordinator: int = 0
     in_sections: bool = False  # since level 11
+    allows_follower: bool = False  # since level 11
+
+
+class RunSchedule(PeerMessage, frozen=True):
+    """A request to run a revision of the backup schedule, or to wait a little for that run if it has begun."""
+
+    revision: int
+    began_ms: int
+
+
+class RunProgress(PeerMessage, frozen=True):
+    """The state of a run of the backup schedule. Another node may take over a run that has not `found_repository`."""
+
+    outcome: ScheduledRun | None = None  # None until it has ended
+    found_repository: bool = True
 
 
 class StoreObject(PeerMessage, frozen=True):
@@ -407,6 +423,7 @@ BACKUP_WITHOUT_OVERWRITES = PeerMethod(
     "backup without overwrites", SectionsRequest, tuple[ShardId, ...], needs=lambda flags: flags.backup_sections
 )
 BACKUP_STORE = PeerMethod("backup store", StoreObject, StoredObject)
+BACKUP_SCHEDULED = PeerMethod("backup scheduled", RunSchedule, RunProgress, needs=lambda flags: flags.backup_schedule)
 # The response has (shard key, checksum) pairs. A schema has key 0.
 RESTORE_CHECKSUMS = PeerMethod("restore checksums", ChecksumRequest, list[tuple[int, int]], read=True)
 

@@ -1,4 +1,4 @@
-"""Runs continuous queries, refreshes of materialized views and links on the leader of the meta group."""
+"""Runs continuous queries, refreshes of materialized views, links and scheduled backups on the meta leader."""
 
 from __future__ import annotations
 

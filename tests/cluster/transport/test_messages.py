@@ -170,6 +170,8 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("moves", "null", None),
     ("backup open", '{"group":4}', m.OpenBackup(4)),
     ("backup open", '{"group":4,"coordinator":1,"in_sections":true}', m.OpenBackup(4, 1, in_sections=True)),
+    ("backup open", '{"group":4,"allows_follower":true}', m.OpenBackup(4, allows_follower=True)),
+    ("backup scheduled", '{"revision":7,"began_ms":9}', m.RunSchedule(7, 9)),
     ("backup section", '{"copy":2,"index":1}', m.SectionRequest(2, 1)),
     ("backup without overwrites", '{"copy":2,"indexes":[1,3]}', m.SectionsRequest(2, [1, 3])),
     (
@@ -443,6 +445,12 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         "backup open",
         '{"copy":2,"files":[],"index":65,"term":7,"sections":[[3,-1,"YWJj"]]}',
         m.BackedUpGroup(copy=2, files=[], index=65, term=7, sections=[m.ListedSection(3, -1, b"abc")]),
+    ),
+    ("backup scheduled", '{"outcome":null,"found_repository":true}', m.RunProgress()),
+    (
+        "backup scheduled",
+        '{"outcome":{"node":2,"began_ms":9,"snapshot":"s","error":"e","prune_error":"p"},"found_repository":false}',
+        m.RunProgress(m.ScheduledRun(2, 9, "s", "e", "p"), found_repository=False),
     ),
     ("backup section", b"shards", b"shards"),
     ("backup without overwrites", "[[3,9]]", (ShardId(3, 9),)),

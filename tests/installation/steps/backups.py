@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from contextlib import AbstractContextManager, nullcontext
 from copy import deepcopy
 from random import Random
+from typing import Any
 
 from iotdb_cluster.backup.restore.reasons import InsertReason
 from tests.installation.cluster import Cluster
 from tests.installation.installation import Installation
 from tests.installation.model import Violation
 from tests.installation.refusals import LOST_CLUSTER
-from tests.installation.sessions import Sessions, password_of
+from tests.installation.sessions import JOB_BUGS, Sessions, password_of
 from tests.installation.state import Backup
 from tests.installation.steps.registry import step
 from tests.installation.subjects import Subject
+from tests.installation.times import HOUR
 
 DEFINITIONS = (
     Subject.TABLE
@@ -31,9 +33,12 @@ INSERTED_SHARE = 0.3  # of the restores; the others install files
 NEW_PARTITIONS_SHARE_MAX = 0.5  # of a backup's points, on real processes, whose partitions are not known
 
 
+def _backing_up(cluster: Cluster) -> AbstractContextManager[None]:
+    return cluster.machines.backing_up(cluster.members) if cluster.machines else nullcontext()
+
+
 async def run_backup(sessions: Sessions) -> None:
-    cluster = sessions.cluster
-    with cluster.machines.backing_up(cluster.members) if cluster.machines else nullcontext():
+    with _backing_up(sessions.cluster):
         await sessions.job("backup")
 
 
@@ -100,6 +105,56 @@ async def back_up(installation: Installation, rng: Random) -> None:
     await installation.edge.job("verify")
 
 
+async def _follow_schedule(edge: Sessions, interval_ms: int, keep_last: int, snapshot_count: int) -> dict[str, Any]:
+    """Set a schedule. Return its status once it has taken some snapshots, and is waiting for its interval."""
+    node = edge.cluster.members[0]
+    options = {"repository": edge.cluster.repository, "interval_ms": interval_ms, "keep_last": keep_last}
+    earlier = (await edge.nodetool("set-schedule", node, **options))["schedule"]["snapshot"]
+    taken: set[str] = set()
+
+    def is_done(response: dict[str, Any]) -> bool:
+        if (status := response["schedule"]) is None or status["interval_ms"] != interval_ms:
+            return False  # the node has restarted, and is applying its log
+        if JOB_BUGS.search(status["error"] + status["prune_error"]):
+            raise Violation("the backup schedule fails", status)
+        taken.add(status["snapshot"])
+        is_resting = not status["failures"] and (interval_ms < HOUR or status["due_in_ms"] > interval_ms / 2)
+        return len(taken - {earlier, ""}) >= snapshot_count and is_resting
+
+    return dict((await edge.nodetool("schedule", node, is_done))["schedule"])
+
+
+@step(changes=Subject.BACKUP, needs=DEFINITIONS | Subject.CLOCKS, needs_upgrade=True)
+async def schedule_backups(installation: Installation, rng: Random) -> None:
+    """Let the cluster back itself up. A long interval comes last, so that the model knows the newest snapshot."""
+    edge, keep_last = installation.edge, rng.choice((1, 3))
+    with installation.table.watch() as states, _backing_up(edge.cluster):
+        await _follow_schedule(edge, 1_000, keep_last, snapshot_count=2)
+        status = await _follow_schedule(edge, HOUR, keep_last, snapshot_count=0)
+        await edge.nodetool("end-schedule")
+    installation.backup = installation.snapshot(states)
+    installation.backup.is_scheduled = True
+
+    listing = await edge.nodetool("backups", edge.cluster.members[0], repository=edge.cluster.repository)
+    newest = listing["snapshots"][-1]
+    own = [snapshot["id"] for snapshot in listing["snapshots"] if snapshot["cluster_id"] == newest["cluster_id"]]
+    if newest["id"] != status["snapshot"] or (len(own) != keep_last and not status["prune_error"]):
+        raise Violation("the repository does not have the snapshots of the schedule", f"{own}: {status}")
+    await edge.job("verify")
+
+
+async def _end_restored_schedule(edge: Sessions, backup: Backup) -> None:
+    """Check that a restored cluster has a paused schedule if its backup had one, and otherwise none."""
+
+    def is_expected(response: dict[str, Any]) -> bool:
+        status = response["schedule"]
+        return bool(status and status["paused"]) if backup.is_scheduled else status is None
+
+    await edge.nodetool("schedule", until=is_expected)
+    if backup.is_scheduled:
+        await edge.nodetool("end-schedule")
+
+
 @step(1.5, changes=Subject.BACKUP | Subject.TABLE | Subject.CLUSTER, needs=DEFINITIONS)
 async def restore_cluster(installation: Installation, rng: Random) -> None:
     """Lose all nodes, and restore the last backup into new ones, to which the devices connect by themselves."""
@@ -113,6 +168,7 @@ async def restore_cluster(installation: Installation, rng: Random) -> None:
     with edge.refusals.predicting(*LOST_CLUSTER):
         await edge.until_serving()
         await restore_latest(installation.edge, rng, "has databases")
+    await _end_restored_schedule(edge, backup)
     await edge.until_reported("paused")
     await edge.execute(f"ALTER LINK up PASSWORD '{password_of('gateway')}'")
     await edge.execute("ALTER LINK up RESUME")
