@@ -942,11 +942,9 @@ class SetSchedule(Request[ScheduleReport], tag="set-schedule", omit_defaults=Tru
 
 
 def requested_retention(request: Prune | SetSchedule) -> Retention:
-    """Return the rules of a request, with the default for recent snapshots unless it has its own."""
+    """Return the rules that a request gives."""
     counts = request.keep_last, request.keep_daily, request.keep_weekly, request.keep_monthly, request.keep_yearly
-    if request.keep_within_ms is UNSET:
-        return Retention(*counts).with_default_window()
-    return Retention(*counts, request.keep_within_ms)
+    return Retention(*counts, request.keep_within_ms or 0)
 
 
 class GetSchedule(Request[ScheduleReport], tag="schedule"):

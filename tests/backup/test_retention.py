@@ -15,6 +15,7 @@ from tests.backup.scenario import REPOSITORY, Plant
 from tests.support.simulated_backups import wait_for_job
 
 YEAR_H = 8_760
+TWO_DAYS = {"keep_within_ms": 48 * HOUR_MS}
 
 
 @pytest.mark.parametrize(
@@ -22,16 +23,17 @@ YEAR_H = 8_760
     [
         (range(100), {}, range(100)),
         (range(100), {"keep_within_ms": 0}, range(100)),
-        (range(100), {"keep_daily": 1}, range(52, 100)),
-        (range(100), {"keep_daily": 4}, [47, *range(52, 100)]),
+        (range(100), {"keep_daily": 2}, [95, 99]),
+        (range(100), {"keep_daily": 1, **TWO_DAYS}, range(52, 100)),
+        (range(100), {"keep_daily": 4, **TWO_DAYS}, [47, *range(52, 100)]),
         (range(100), {"keep_daily": 2, "keep_within_ms": 0}, [95, 99]),
         (range(100), {"keep_last": 2}, [98, 99]),
-        (range(100), {"keep_last": 2, "keep_yearly": 1}, range(52, 100)),
+        (range(100), {"keep_last": 2, **TWO_DAYS}, range(52, 100)),
         (range(100), {"keep_within_ms": 3 * HOUR_MS}, [97, 98, 99]),
         ([0, 200, 400], {"keep_within_ms": HOUR_MS}, [200, 400]),
         # A clock that is a year ahead, and then correct again, costs only half of the window.
-        ([*range(100), YEAR_H], {"keep_yearly": 1}, [*range(76, 100), YEAR_H]),
-        ([*range(100), YEAR_H, 101], {"keep_yearly": 1}, [*range(76, 100), YEAR_H, 101]),
+        ([*range(100), YEAR_H], TWO_DAYS, [*range(76, 100), YEAR_H]),
+        ([*range(100), YEAR_H, 101], TWO_DAYS, [*range(76, 100), YEAR_H, 101]),
     ],
 )
 def test_snapshots_that_stay(hours: list[int], options: dict[str, int], kept: list[int]) -> None:
@@ -50,7 +52,7 @@ def test_a_mistake_is_repaired_from_the_last_snapshot_before_it_after_a_backup_a
             mistake_ms = plant.world.clock.wall_ms()
             plant.sql("DELETE FROM m WHERE site = 's1'")
         assert not wait_for_job(plant)["failure"]
-        assert plant.job("prune", keep_daily=7, keep_weekly=4, keep_monthly=12)["removed"] == []
+        assert plant.job("prune", keep_daily=7, keep_weekly=4, keep_monthly=12, **TWO_DAYS)["removed"] == []
 
         result = plant.job("restore", before_ms=mistake_ms, database="plant", new_database="copy")
         assert plant.rows("copy.m") == plant.model != plant.rows()

@@ -118,6 +118,8 @@ def test_a_bad_schedule_is_refused_and_changes_nothing() -> None:
 
         defaults = {"keep_daily": 7, "keep_weekly": 4, "keep_monthly": 12, "keep_within_ms": 48 * HOUR_MS}
         assert site.set_schedule()["schedule"]["retention"] == {"keep_last": 0, "keep_yearly": 0, **defaults}
+        for options, hours in (({"keep_yearly": 1}, 48), ({"keep_last": 3}, 0), ({"keep_within_ms": 0}, 0)):
+            assert site.set_schedule(**options)["schedule"]["retention"]["keep_within_ms"] == hours * HOUR_MS
 
 
 @pytest.mark.slow

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec import UNSET
+
 from iotdb_cluster.backup.capture import BARRIER_MS
 from iotdb_cluster.backup.job_steps import BRIEF_RETRIES, open_repository, reporting_faults
 from iotdb_cluster.backup.repository.layout import Repository
@@ -10,14 +12,15 @@ from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.retention import KEEP_WITHIN_MS, Retention
-from iotdb_cluster.common.time_units import DAY_MS
+from iotdb_cluster.common.retention import Retention
+from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.backup_schedule import BackupSchedule
 
 INTERVAL_MS_MIN, INTERVAL_MS_MAX = 1_000, 366 * DAY_MS
 RECENT_SNAPSHOTS_MAX = 3_000  # each backup and each prune reads all snapshots
-DEFAULT_RETENTION = Retention(keep_daily=7, keep_weekly=4, keep_monthly=12, keep_within_ms=KEEP_WITHIN_MS)
+DEFAULT_PERIODS = Retention(keep_daily=7, keep_weekly=4, keep_monthly=12)
+KEEP_WITHIN_MS = 48 * HOUR_MS  # long enough to notice a mistake, and to find the last snapshot before it
 
 
 class ScheduleCommands:
@@ -102,8 +105,9 @@ def _checked_retention(request: nodetool.SetSchedule) -> Retention:
         raise CallerError(Status.ILLEGAL_PARAMETER, "--every must be between a second and a year, such as 15m or 1d")
     retention = nodetool.requested_retention(request)
     if not any(retention):
-        is_given = request.keep_within_ms == 0
-        retention = DEFAULT_RETENTION._replace(keep_within_ms=0) if is_given else DEFAULT_RETENTION
+        retention = DEFAULT_PERIODS
+    if request.keep_within_ms is UNSET and any(retention.counts[1:]):  # a number of snapshots alone is exact
+        retention = retention._replace(keep_within_ms=KEEP_WITHIN_MS)
     if (count := retention.keep_within_ms // request.interval_ms) > RECENT_SNAPSHOTS_MAX:
         raise CallerError(
             Status.ILLEGAL_PARAMETER,

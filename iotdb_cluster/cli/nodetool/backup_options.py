@@ -69,7 +69,7 @@ _RETENTION_OPTIONS = (
     duration_option(
         "--keep-within",
         "keep_within_ms",
-        help="Keep all snapshots of this time before the newest (default: 48h, but 0 with --keep-last alone).",
+        help="Keep all snapshots of this time before the newest. A schedule with daily or longer rules has 48h.",
     ),
     _count_option("--keep-last", help="Keep the N newest snapshots."),
     _count_option("--keep-daily", help="Keep the newest snapshot of each of the last N days that have one."),
