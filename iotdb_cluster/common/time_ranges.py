@@ -40,9 +40,9 @@ def intersect(parts: Sequence[Intervals]) -> Intervals:
     return complement(unite([complement(part) for part in parts]))
 
 
-def bounded(ranges: Intervals) -> Intervals:
-    """Return the ranges that have both a lower and an upper bound."""
-    return tuple((low, high) for low, high in ranges if low > INT64_MIN and high < INT64_MAX)
+def bounded(ranges: Intervals, limits: tuple[int, int] = (INT64_MIN, INT64_MAX)) -> Intervals:
+    """Return the ranges that reach neither of the limits."""
+    return tuple((low, high) for low, high in ranges if low > limits[0] and high < limits[1])
 
 
 def subtract(intervals: Intervals, removed: Intervals) -> Intervals:

@@ -108,7 +108,9 @@ class MissedWindows:
             lost.append(intersect([changed, _between(*map(self._windows.first_start_from, starts))]))
         inserts = unite([tracker.insert_times() for tracker in trackers])
         if pending and (interruption.was_stopped or is_stuck(node, view, self._windows)):
-            lost.append(await self._new_windows(unite([inserts, bounded(pending)]), frozen_before(node, view)))
+            # A release cuts "all times" down to the domain, and a slot move makes the rest of that claim pending again.
+            dated = bounded(pending, self._windows.domain)
+            lost.append(await self._new_windows(unite([inserts, dated]), frozen_before(node, view)))
         elif interruption.is_new_leader:
             # Elections are routine, so a delete that reaches into frozen times must not pass for new rows there.
             lost.append(await self._new_windows(inserts, self._hidden(now_ms).earliest))

@@ -9,7 +9,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
 from iotdb_cluster.coordinator.views import health
 from iotdb_cluster.coordinator.views.gaps import Interruption, MissedWindows
-from iotdb_cluster.data.change_tracking import ChangeTracker
+from iotdb_cluster.data.change_tracking import ChangeTracker, TrackerDetail
 from iotdb_cluster.tables.changes import RecordMissed
 from tests.coordinator.views.lone_node import START, analyzed, hours
 from tests.coordinator.views.support import HOUR
@@ -71,6 +71,20 @@ def test_frozen_changes_are_missed_only_after_an_interruption(node, name, reason
         node.run(missed.record_frozen_changes([tracker], ROUTINE._replace(**reasons)))
     assert node.table(name).rollup.missed == hours(*expected, origin=START)
     assert node.meta.state.applied == applied + bool(expected)
+
+
+def test_rest_of_a_claim_for_all_times_is_no_gap_of_a_stopped_view(node):
+    async def newest_stored_time(high):
+        return None
+
+    node.set_ttl(4 * HOUR)
+    windows = analyzed("hourly")[1].windows
+    reads = SimpleNamespace(newest_stored_time=newest_stored_time)
+    missed = MissedWindows(node, bind_rollup(node.meta.state, node.table("hourly")), windows, reads)
+    hidden = ((windows.domain[0], START - 4 * HOUR - 1),)
+    tracker = ChangeTracker(None, pending=hidden, detail=TrackerDetail(5000))
+    node.run(missed.record_frozen_changes([tracker], ROUTINE._replace(was_stopped=True)))
+    assert node.table("hourly").rollup.missed == ()
 
 
 def test_reported_times_are_exact_and_few():
