@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from types import SimpleNamespace
 from typing import Any
 
@@ -96,7 +97,7 @@ class Serving:
     def __init__(self, seconds: float, batches: int = 3) -> None:
         world, self.workers = slow_world(seconds)
         self.reader = Reader(self.workers, batches)
-        data = SimpleNamespace(reader=lambda *_: self.reader)
+        data = SimpleNamespace(readers=self._readers)
         self.node = context_of(
             world,
             driver=SimpleNamespace(groups={7: SimpleNamespace(id=7)}),
@@ -105,6 +106,10 @@ class Serving:
             query_budget=NodeBudget(),
         )
         self.points = PointServing(self.node)
+
+    def _readers(self, _database: int, _shards: object, _epoch: int, pins: ExitStack) -> dict[int, Reader]:
+        pins.callback(self.reader.close)
+        return {0: self.reader}
 
     async def send(self, method: PeerMethod[RequestT, ResponseT], request: RequestT) -> ResponseT:
         return await self.node.send(self.node.id, method, request, LIMIT_MS)
