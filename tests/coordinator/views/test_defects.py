@@ -74,7 +74,7 @@ def test_frozen_changes_are_missed_only_after_an_interruption(node, name, reason
 
 
 def test_rest_of_a_claim_for_all_times_is_no_gap_of_a_stopped_view(node):
-    async def newest_stored_time(high):
+    async def newest_stored_time(_high):
         return None
 
     node.set_ttl(4 * HOUR)
