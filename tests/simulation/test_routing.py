@@ -29,14 +29,20 @@ def cluster() -> Iterator[Cluster]:
 @pytest.fixture(params=[True, False], ids=["fast path", "distributed"])
 def opened(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> set[int]:
     """Collect the partitions of the shards that are opened for reading."""
-    partitions, reader = set[int](), DataGroup.reader
+    partitions, reader, readers = set[int](), DataGroup.reader, DataGroup.readers
 
     def recording(self: DataGroup, database: int, key: int, *rest: Any) -> Any:
         partitions.add(key_partition(key))
         return reader(self, database, key, *rest)
 
+    def recording_all(self: DataGroup, *arguments: Any) -> Any:
+        by_key = readers(self, *arguments)
+        partitions.update(map(key_partition, by_key))
+        return by_key
+
     set_fast_path(monkeypatch, works=request.param)
     monkeypatch.setattr("iotdb_cluster.coordinator.read.local_queries.ResultCache.get", lambda *_: None)
+    monkeypatch.setattr(DataGroup, "readers", recording_all)
     monkeypatch.setattr(DataGroup, "reader", recording)
     return partitions
 
