@@ -9,6 +9,8 @@ from itertools import chain
 from operator import attrgetter, itemgetter
 from typing import Any
 
+import msgspec
+
 from iotdb_cluster.auth.grouped_privileges import (
     EVERYWHERE,
     GROUP_MEMBERS,
@@ -236,6 +238,9 @@ class AuthState:
         if role not in account.roles:
             raise _auth_error(f"User {user} does not have role {role}")
         account.roles.remove(role)
+
+    def set_roles(self, user: str, roles: Iterable[str]) -> None:
+        self._user(user).roles = set(roles)
 
     # --- privileges ---------------------------------------------------------------------------------------------------
 
@@ -590,6 +595,33 @@ class AuthState:
     def keep_users_of(self, earlier: AuthState) -> None:
         """Take over the users that only an earlier state has. That state must no longer be changed."""
         self._users = earlier._users | self._users
+
+    def extract(self, name: str, is_role: bool) -> dict[str, Any]:
+        """Return the `dump` of a state that has only one user or role of this one, if that exists."""
+        single = AuthState(self.administrator)
+        single._copy_account(self, name, is_role)
+        dumped: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(single.dump()))
+        return dumped
+
+    def adopt(self, other: AuthState, name: str, is_role: bool) -> None:
+        """Add a user or role of another state, which must no longer be used. A user loses unknown roles."""
+        self._copy_account(other, name, is_role)
+        if not is_role:
+            self._users[name].roles &= self._roles.keys()
+            self._changed_users[name] = None
+
+    def _copy_account(self, other: AuthState, name: str, is_role: bool) -> None:
+        pairs: list[tuple[dict[Any, Any], dict[Any, Any], object]] = [
+            (self._table_grants, other._table_grants, (is_role, name)),
+            (self._tag_grants, other._tag_grants, (is_role, name)),
+        ]
+        if is_role:
+            pairs += [(self._roles, other._roles, name), (self._role_patterns, other._role_patterns, name)]
+        else:
+            pairs.append((self._users, other._users, name))
+        for target, source, key in pairs:
+            if key in source:
+                target[key] = source[key]
 
     def dump(self) -> dict[str, Any]:
         """Return the state as a JSON value. Equal states give equal values."""

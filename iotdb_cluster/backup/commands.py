@@ -36,6 +36,7 @@ from iotdb_cluster.backup.restore.data import DataRestore, RestoreOptions
 from iotdb_cluster.backup.restore.delivery import ShardDelivery
 from iotdb_cluster.backup.restore.full import restore_cluster
 from iotdb_cluster.backup.restore.installation import RestoreServices
+from iotdb_cluster.backup.restore.merging import MergingRestore
 from iotdb_cluster.backup.restore.metadata import INCOMPLETE
 from iotdb_cluster.backup.restore.scratch import remove_scratch, scratch_directory
 from iotdb_cluster.backup.restore.selective import RestoreSelection, SelectiveRestore, abort_restores
@@ -52,6 +53,7 @@ from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.wording import format_utc
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
+from iotdb_cluster.coordinator.undo.progress import UndoServices
 from iotdb_cluster.meta import MetaState
 
 logger = logging.getLogger(__name__)
@@ -71,7 +73,9 @@ class BackupCommands:
         slot_moves: SlotMoveServices,
         audit: AuditLog,
         scheduler: JobScheduler,
+        undo_services: UndoServices,
     ) -> None:
+        self._undo_services = undo_services
         self._node = node
         self._world = node.world
         self._audit = audit
@@ -162,6 +166,10 @@ class BackupCommands:
 
     async def _restore(self, request: nodetool.Restore, job: Job) -> nodetool.RestoreResult:
         node, world, selection = self._node, self._world, _selection(request)
+        if request.merge and (not selection.database or request.salvage or request.without_ttl):
+            raise CallerError(
+                Status.ILLEGAL_PARAMETER, "--merge needs --database, and excludes --salvage and --without-ttl"
+            )
         await node.meta.barrier(node.deadline(BARRIER_MS))
         options = RestoreOptions(request.salvage, request.without_ttl, request.insert_rows)
         archive: Archive
@@ -175,7 +183,9 @@ class BackupCommands:
             else:
                 archive = await blocking(world, FullCopy, world, request.directory, options.is_salvage)
             data = DataRestore(node, self._restore_services, archive, options, job)
-            if selection.database:
+            if request.merge:
+                result = await MergingRestore(self._undo_services, data, selection).run()
+            elif selection.database:
                 result = await SelectiveRestore(node, data, selection).run()
             else:
                 result = await restore_cluster(node, data)

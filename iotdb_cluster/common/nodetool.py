@@ -815,6 +815,7 @@ class RestoreResult(Struct, kw_only=True):
     continuous_queries: int | UnsetType = UNSET
     databases: int | UnsetType = UNSET
     restored: list[str] | UnsetType = UNSET
+    merged: list[str] | UnsetType = UNSET  # the tables or the database that now have the backup's `points`
     stopped_views: Sequence[str] = ()
     broken_views: list[str] | UnsetType = UNSET  # saved queries that lack a source or their owner
     snapshot: str | UnsetType = UNSET
@@ -907,6 +908,7 @@ class Restore(JobRequest, tag="restore"):
     salvage: bool = False
     insert_rows: bool = False
     before_ms: _Count = 0
+    merge: bool = False
 
 
 class Verify(JobRequest, tag="verify"):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from iotdb_cluster.cluster.config import LoadedSettings
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.login_history import LoginHistory
@@ -56,6 +57,10 @@ from iotdb_cluster.coordinator.tables.statement_guard import StatementGuard
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.tree_statements import TreeStatements
+from iotdb_cluster.coordinator.undo.progress import UndoServices
+from iotdb_cluster.coordinator.undo.purging import UndoPurger
+from iotdb_cluster.coordinator.undo.runner import UndoRunner
+from iotdb_cluster.coordinator.undo.statements import UndoStatements
 from iotdb_cluster.coordinator.views.creation import RollupStatements
 from iotdb_cluster.coordinator.views.history import HistoryStatements
 from iotdb_cluster.coordinator.views.jobs import RollupJobs
@@ -127,7 +132,16 @@ class Coordinator:
         rollup_guard = SourceChangeGuard(node, queries, self._next_query_id)
         delete_warning = partial(tree_delete_warning, node)
         statements = TreeStatements(
-            node, writes, changes, queries, *executors, continuous, rollup_guard.before_tree_ttl, delete_warning, audit
+            node,
+            writes,
+            changes,
+            queries,
+            *executors,
+            continuous,
+            rollup_guard.before_tree_ttl,
+            delete_warning,
+            self._end_undo,
+            audit,
         )
         tables = self._table_executors(services, writes, statements, scheduler, rollup_guard)
         self.backends = PostgresBackends(node)
@@ -196,6 +210,9 @@ class Coordinator:
         self.link_jobs = LinkJobs(linking)
         self.sites = SiteReceiver(linking)
         devices = DeviceStatements(services, self.changes, queries, self.privileges)
+        self.undo_services = UndoServices(node, services.catalog, self.changes, self.writer, attributes, devices.queue)
+        UndoRunner(self.undo_services, scheduler)
+        self._undo_purger = UndoPurger(node, dropped_columns)
         self._lines = LineWriter(node, self.privileges, writer, writes)
         self.mqtt = MqttComponents(
             refreshing, self.privileges, writer, self._lines, devices, lambda: self.port.service.published
@@ -212,6 +229,7 @@ class Coordinator:
                 self.mqtt.kept_statements,
                 LinkStatements(node, self.queries),
                 self._secrets,
+                UndoStatements(node, self.queries, self._undo_purger, saved_queries.review_readers),
             ]
         )
         return TableExecutors(
@@ -235,6 +253,9 @@ class Coordinator:
 
     async def _kept_warning(self, user: str, account: str) -> str:
         return await self.mqtt.keeper.dropped_account_warning(user, account)
+
+    async def _end_undo(self, deadline: Deadline) -> list[str]:
+        return await self._undo_purger.purge_all(deadline)
 
     def _next_query_id(self) -> int:
         return self.port.service.next_query_id()

@@ -132,11 +132,13 @@ class TableStatements:
 
     async def _execute_without_counts(self, call: StatementCall, statement: st.TableStatement) -> Completion | None:
         """Execute a statement whose result set has only counts, for a call that expects none."""
-        if (counts := await self.execute(call, "any")) is not None and not isinstance(counts, Completion):
-            await counts.close()
+        if (counts := await self.execute(call, "any")) is None or isinstance(counts, Completion):
+            return None
+        await counts.close()
+        warning = None
         if isinstance(statement, st.DeleteDevices) and (table := self._node.meta.state.tables.get(*statement.table)):
-            return table_delete_warning(self._node, call.session, table)
-        return None
+            warning = table_delete_warning(self._node, call.session, table)
+        return replace(warning or Completion(EXECUTED), undo=counts.header.undo) if counts.header.undo else warning
 
     async def _parse(self, call: StatementCall) -> tuple[st.TableStatement, ParseContext]:
         node = self._node

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import tzinfo
 from functools import partial
-from typing import Any
+from typing import Any, TypeAlias
 
 from msgspec import structs
 
@@ -19,6 +19,7 @@ from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.list_statements import list_result
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.access.statement_clock import confirm_clock_for
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.admin.administration import Administration
 from iotdb_cluster.coordinator.admin.cluster_wide import ClusterMaintenance
 from iotdb_cluster.coordinator.jobs.continuous import ContinuousQueryRunner
@@ -33,6 +34,7 @@ from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.query import is_planned
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
@@ -42,9 +44,12 @@ from iotdb_cluster.sql import ParseContext, is_warm, parse, warm_up
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.show import ShowSystem
+from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.errors import with_collisions
 
 BATCH_ROWS_MAX = 1_000  # INSERTs of a batch that are written in one call
+
+_UndoableHandler: TypeAlias = Callable[[Any, UndoableStatement, Deadline], Awaitable[Completion | None]]
 
 
 class TreeStatements:
@@ -63,6 +68,7 @@ class TreeStatements:
         continuous: ContinuousQueryRunner,
         before_ttl_change: Callable[[Session, st.SetTtl | st.UnsetTtl], Awaitable[str]],
         delete_warning: Callable[[Session, st.Statement], Completion | None],
+        end_undo: Callable[[Deadline], Awaitable[list[str]]],
         audit: AuditLog,
     ) -> None:
         self._node = node
@@ -76,15 +82,12 @@ class TreeStatements:
         self._continuous = continuous
         self._before_ttl_change = before_ttl_change  # returns a warning, or an empty string
         self._delete_warning = delete_warning
+        self._end_undo = end_undo  # returns warnings
         self._audit = audit
         self._handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
-            st.Delete: self._delete,
-            st.DeletePartition: self._delete_partitions,
             st.SetStorageGroup: self._create_database,
-            st.DeleteStorageGroups: self._delete_databases,
             st.CreateTimeseries: self._create_timeseries,
             st.AlterDatabase: self._alter_database,
-            st.DeleteTimeseries: self._delete_timeseries,
             st.AlterTimeseries: self._alter_timeseries,
             st.Flush: self._flush_statement,
             st.Merge: self._merge,
@@ -93,6 +96,15 @@ class TreeStatements:
             **accounts.handlers,
             **administration.handlers,
             st.DropContinuousQuery: continuous.drop,
+        }
+        self._undoable_handlers: dict[type[st.Statement], _UndoableHandler] = {
+            st.Delete: self._delete,
+            st.DeletePartition: self._delete_partitions,
+            st.DeleteTimeseries: self._delete_timeseries,
+            st.DeleteStorageGroups: self._delete_databases,
+            st.DeactivateTemplate: self._templates.deactivate,
+            st.DropUser: accounts.drop_user,
+            st.DropRole: accounts.drop_role,
         }
 
     # --- entry points -------------------------------------------------------------------------------------------------
@@ -108,7 +120,7 @@ class TreeStatements:
         if kind == "update" and statement.is_query:
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is a query statement.")
         if not statement.is_query:
-            return await self.update(call.session, statement)
+            return await self.update(call.session, statement, call.text)
         if isinstance(statement, st.Unsupported):
             raise CallerError(statement.code, statement.message)
         if isinstance(statement, st.ShowContinuousQueries | st.ShowTemplates):
@@ -158,7 +170,7 @@ class TreeStatements:
                     inserts[index] = statement
                     continue
                 await self._write_together(session, inserts, outcomes)
-                await self.update(session, statement)
+                await self.update(session, statement, text)
             except CallerError as error:
                 outcomes[index] = most_severe(error.parts) or error
         await self._write_together(session, inserts, outcomes)
@@ -192,8 +204,11 @@ class TreeStatements:
 
     # --- updates ------------------------------------------------------------------------------------------------------
 
-    async def update(self, session: Session, statement: st.Statement) -> Completion | None:
-        """Authorize and execute a statement without a result set. All such statements pass through here."""
+    async def update(self, session: Session, statement: st.Statement, text: str = "") -> Completion | None:
+        """Authorize and execute a statement without a result set. All such statements pass through here.
+
+        `text` is empty if the client has called a method instead of sending SQL.
+        """
         if isinstance(statement, st.Insert):
             outcomes: list[CallerError | None] = [None]
             await self._write_together(session, {0: statement}, outcomes)
@@ -219,9 +234,17 @@ class TreeStatements:
         if isinstance(statement, st.CreateSeries):
             creation = self._create_together(statement, session.dialect, deadline)
             return await self._audit.run_statement(session, statement, creation)
+        if type(statement) in self._undoable_handlers:
+            undo = UndoableStatement(self._node, session, text or _describe_call(statement))
+            return await undo.complete(self._destroy(session, statement, undo, deadline))
         if (handler := self._handlers.get(type(statement))) is None:
             raise UnhandledStatement(type(statement).__name__)
-        running = handler(statement, deadline)
+        return await self._audit.run_statement(session, statement, handler(statement, deadline))
+
+    async def _destroy(
+        self, session: Session, statement: st.Statement, undo: UndoableStatement, deadline: Deadline
+    ) -> Completion | None:
+        running = self._undoable_handlers[type(statement)](statement, undo, deadline)
         return await self._audit.run_statement(session, statement, running) or self._delete_warning(session, statement)
 
     async def _narrow_to_grants(
@@ -249,16 +272,20 @@ class TreeStatements:
         ]
         return structs.replace(statement, paths=tuple(patterns), exact=True)
 
-    async def _delete(self, statement: st.Delete, deadline: Deadline) -> None:
-        await self._changes.delete_points(statement.paths, statement.exact, statement.start, statement.end, deadline)
+    async def _delete(self, statement: st.Delete, undo: UndoableStatement, deadline: Deadline) -> None:
+        await self._changes.recording(undo).delete_points(
+            statement.paths, statement.exact, statement.start, statement.end, deadline
+        )
 
-    async def _delete_partitions(self, statement: st.DeletePartition, deadline: Deadline) -> None:
+    async def _delete_partitions(
+        self, statement: st.DeletePartition, undo: UndoableStatement, deadline: Deadline
+    ) -> None:
         """Delete all points of some time partitions."""
         interval = self._node.partition_interval
         for partition in statement.partitions:
             low, high = partition_bounds(partition, interval)
             low, high = max(low, INT64_MIN), min(high, INT64_MAX)
-            await self._changes.delete_points((statement.path,), statement.exact, low, high, deadline)
+            await self._changes.recording(undo).delete_points((statement.path,), statement.exact, low, high, deadline)
 
     async def _create_database(self, statement: st.SetStorageGroup, deadline: Deadline) -> None:
         interval = self._node.partition_interval
@@ -271,8 +298,10 @@ class TreeStatements:
         if statement.ttl is not None:
             await self._changes.set_first_ttl(statement.path, statement.ttl, deadline)
 
-    async def _delete_databases(self, statement: st.DeleteStorageGroups, deadline: Deadline) -> None:
-        await self._changes.delete_databases(statement.paths, statement.exact, deadline)
+    async def _delete_databases(
+        self, statement: st.DeleteStorageGroups, undo: UndoableStatement, deadline: Deadline
+    ) -> None:
+        await self._changes.recording(undo).delete_databases(statement.paths, statement.exact, deadline)
 
     async def _create_timeseries(self, statement: st.CreateTimeseries, deadline: Deadline) -> Completion | None:
         (error,) = await self._changes.create_series([statement_spec(statement)], deadline)
@@ -291,11 +320,13 @@ class TreeStatements:
     async def _alter_database(self, statement: st.AlterDatabase, deadline: Deadline) -> None:
         await self._changes.alter_database(statement.path, statement.options, deadline)
 
-    async def _delete_timeseries(self, statement: st.DeleteTimeseries, deadline: Deadline) -> None:
+    async def _delete_timeseries(
+        self, statement: st.DeleteTimeseries, undo: UndoableStatement, deadline: Deadline
+    ) -> None:
         if statement.exact:
-            await self._changes.delete_selected_series(statement.paths, deadline)
+            await self._changes.recording(undo).delete_selected_series(statement.paths, deadline)
             return
-        outcomes = await self._changes.delete_series(statement.paths, deadline)
+        outcomes = await self._changes.recording(undo).delete_series(statement.paths, deadline)
         if any(outcomes):
             raise CallerError(Status.MULTIPLE_ERROR, "some paths were not deleted", outcomes)
 
@@ -319,11 +350,22 @@ class TreeStatements:
     async def _flush_statement(self, statement: st.Flush, deadline: Deadline) -> None:
         await self._maintenance.flush(statement.paths, deadline)
 
-    async def _merge(self, statement: st.Merge, deadline: Deadline) -> None:
+    async def _merge(self, statement: st.Merge, deadline: Deadline) -> Completion | None:
+        # FULL MERGE is how deleted values are erased, so it must not leave them in copies.
+        warnings = await self._end_undo(deadline) if statement.full else []
         await self._maintenance.merge(statement.full, deadline)
+        return Completion(EXECUTED, warnings=tuple(warnings)) if warnings else None
 
     async def _clear_cache(self, _: st.ClearCache, deadline: Deadline) -> None:
         await self._maintenance.clear_caches(deadline)
+
+
+def _describe_call(statement: st.Statement) -> str:
+    """Return SQL for a delete that a client has sent as a call."""
+    paths = ", ".join(map(display_path, getattr(statement, "paths", ())))
+    if isinstance(statement, st.Delete):
+        return f"DELETE FROM {paths} WHERE time >= {statement.start} AND time <= {statement.end}"
+    return f"DELETE {'DATABASE' if isinstance(statement, st.DeleteStorageGroups) else 'TIMESERIES'} {paths}"
 
 
 def _spec(series: st.CreateTimeseries) -> SeriesSpec:

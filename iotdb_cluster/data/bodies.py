@@ -66,6 +66,9 @@ class EntryKind(IntEnum):
     FORGET_LINK_TRACKERS = 52
     FIND_RECEIPTS = 53
     INSTALL_SHARD = 54
+    LIST_UNDO_STEPS = 55
+    FORGET_UNDO_STEPS = 56
+    SEAL_DATABASE = 57
 
 
 class EntryScope(IntEnum):

@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 import zstandard
+from msgspec import UNSET, UnsetType
 
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CorruptData
@@ -18,7 +19,10 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope, Time
 
-_CHANGE = struct.Struct(">IQQ?")
+_CHANGE = struct.Struct(">IQQB")  # the last field has the following flags
+_DELETES = 1
+_HAS_UNDO = 2  # since level 11; the id of the statement's record follows
+_UNDO = struct.Struct(">Q")
 _ZSTD_LEVEL: Final = 1
 
 
@@ -52,13 +56,14 @@ class Correction(msgspec.Struct):
     steps: list[str] = []
     written: int = 0
     is_restored: bool = False
+    undo: int | UnsetType = UNSET  # since level 11
 
     @property
     def is_partial(self) -> bool:
         return self.remaining_from not in (None, INT64_MIN)
 
     def next_change(self) -> RowChange:
-        return RowChange(self.slot_epoch, self.number, self.written, self.source.deletes)
+        return RowChange(self.slot_epoch, self.number, self.written, self.source.deletes, self.undo or 0)
 
 
 class PartialCorrection(msgspec.Struct, frozen=True):
@@ -78,11 +83,16 @@ class RowChange(NamedTuple):
     number: int
     step: int
     deletes: bool
+    undo: int = 0
 
     @property
     def position(self) -> tuple[int, int, int]:
         """The step's place among all steps of its table. The epoch increases if a loss of data resets the numbers."""
         return self.slot_epoch, self.number, self.step
+
+
+# Since level 11: a change that belongs to no correction. Only its request id keeps it from being applied twice.
+REVERSION: Final = RowChange(0, 0, 0, False)
 
 
 class CorrectionStart(msgspec.Struct, frozen=True):
@@ -113,6 +123,7 @@ class StageRows(EntryBody[None], frozen=True):
     steps: tuple[str, ...] = ()
     commit: bool = False
     remaining_from: Time | None = None
+    undo: Count | UnsetType = UNSET  # since level 11
 
 
 class StepWritten(EntryBody[None], frozen=True):
@@ -123,6 +134,7 @@ class StepWritten(EntryBody[None], frozen=True):
     needs_request: ClassVar = False
     number: Count
     step: Count
+    shard_keys: tuple[int, ...] | UnsetType = UNSET  # if the step can be undone; since level 11
 
 
 class ForgetCorrections(EntryBody[None], frozen=True):
@@ -159,12 +171,18 @@ def decode_row_step(encoded: str) -> list[Block]:
 
 def encode_change(change: RowChange, blocks: list[Block], parts: list[Any]) -> None:
     """Append the body of a CHANGE_ROWS entry to `parts`: the fields of `change`, and the body of an INSERT."""
-    parts.append(_CHANGE.pack(*change))
+    parts.append(_CHANGE.pack(*change.position, _DELETES * change.deletes | _HAS_UNDO * bool(change.undo)))
+    if change.undo:
+        parts.append(_UNDO.pack(change.undo))
     encode_blocks(blocks, parts)
 
 
 def decode_change(payload: bytes, offset: int, *, strict: bool) -> tuple[RowChange, list[Block]]:
     """Decode the body of a CHANGE_ROWS entry, which starts at `offset`. Raises CorruptData."""
-    if len(payload) < offset + _CHANGE.size:
-        raise CorruptData(f"a change of rows has only {len(payload)} bytes")
-    return RowChange(*_CHANGE.unpack_from(payload, offset)), decode_blocks(payload, offset + _CHANGE.size, strict)
+    try:
+        slot_epoch, number, step, flags = _CHANGE.unpack_from(payload, offset)
+        undo = _UNDO.unpack_from(payload, offset + _CHANGE.size)[0] if flags & _HAS_UNDO else 0
+    except struct.error:
+        raise CorruptData(f"a change of rows has only {len(payload)} bytes") from None
+    blocks = decode_blocks(payload, offset + _CHANGE.size + _UNDO.size * bool(flags & _HAS_UNDO), strict)
+    return RowChange(slot_epoch, number, step, bool(flags & _DELETES), undo), blocks

@@ -27,6 +27,7 @@ from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.splitting import as_tablet
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.data.statements import own_statement, rollback_error
+from iotdb_cluster.data.undo_entries import StepKind, UndoableStep
 from iotdb_cluster.storage import RowKeys, ShardId, Store
 
 _RESTORED = (
@@ -72,6 +73,7 @@ def stage_rows(state: DatabaseState, header: EntryHeader, body: StageRows) -> No
     if body.commit:
         correction.steps, correction.staged = correction.staged, []
         correction.remaining_from = body.remaining_from
+        correction.undo = body.undo
         if body.remaining_from is None:
             state.commit_receipt(body.number)
             state.end_statement(body.number)
@@ -80,6 +82,9 @@ def stage_rows(state: DatabaseState, header: EntryHeader, body: StageRows) -> No
 def finish_step(state: DatabaseState, body: StepWritten) -> None:
     correction = state.corrections.get(body.number)
     if correction is not None and correction.steps and correction.written == body.step:
+        if correction.undo:
+            kind = StepKind.DELETE_ROWS if correction.source.deletes else StepKind.CHANGE_CELLS
+            state.ledger.add(correction.undo, UndoableStep(kind, body.number, body.step, body.shard_keys or ()))
         del correction.steps[0]
         correction.written += 1
         if state.statements[body.number].is_committed:

@@ -41,7 +41,7 @@ from iotdb_cluster.common.packing import convert_json, pack, unpack
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX, FIRST_DEVICES_MAX
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
-from iotdb_cluster.data import change_tracking, cleanup_entries, receipt_entries  # noqa: F401 - they declare entries
+from iotdb_cluster.data import change_tracking, cleanup_entries, receipt_entries, undo_entries  # noqa: F401 - entries
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
 from iotdb_cluster.data.bodies import BODY_TYPES, Count, EntryBody, EntryKind, EntryScope, ListBody, Outcome_co, Time
 from iotdb_cluster.data.correction_entries import (
@@ -76,6 +76,7 @@ VERSION = 1
 DECODED_SETS_MAX = 8  # cached bodies of ENSURE_SETS: a leader checks all their paths to validate and again to apply
 _HEADER = struct.Struct(">BBHIIQQQIIIq")
 HEADER_BYTES = _HEADER.size
+ANY_EPOCH: Final = (1 << 32) - 1  # the schema epoch of a request that does not rely on the schema
 _SHARD_COUNT = struct.Struct(">H")
 _SHARD_HEADER = struct.Struct(">QHIIIqI")
 SHARD_HEADER_BYTES = _SHARD_HEADER.size
@@ -303,6 +304,9 @@ class DeleteIntent(ListBody[StartedDelete], frozen=True):
     last two as 0 or 1.
 
     `template`, since level 5: refuse the delete if a matching series does not meet this `Choice.template`.
+
+    Since level 11, a final object may follow. With `undo`, the replicas keep what the delete removes. The
+    `replacements` are created by the entry that removes the deleted series, so that no write can create them first.
     """
 
     kind: ClassVar = EntryKind.DELETE_INTENT
@@ -316,14 +320,29 @@ class DeleteIntent(ListBody[StartedDelete], frozen=True):
     first: Time = INT64_MIN
     last: Time = INT64_MAX
     template: str | None = None
+    undo: Count = 0
+    replacements: tuple[SeriesSpec, ...] = ()
+
+    @property
+    def regex(self) -> str:
+        """A regular expression for the whole paths of the series that it deletes."""
+        return "|".join(pattern.regex() for pattern in self.patterns)
 
     def to_json(self) -> Any:
         patterns = [[pattern.nodes, int(pattern.below), int(pattern.prefix_stars)] for pattern in self.patterns]
         condition = [] if self.template is None else [self.template]
-        return [self.intent, patterns, self.low, self.high, self.first, self.last, *condition]
+        named = [{"undo": self.undo, "replacements": [spec.to_json() for spec in self.replacements]}] * bool(self.undo)
+        return [self.intent, patterns, self.low, self.high, self.first, self.last, *condition, *named]
 
     @classmethod
     def from_json(cls, value: Any) -> Self:
+        if isinstance(value, list) and len(value) > _INTENT_FIELDS and isinstance(named := value[-1], dict):
+            try:
+                replacements = tuple(map(SeriesSpec.from_json, named["replacements"]))
+                undo = convert_json(named["undo"], int)
+            except (CallerError, KeyError, TypeError) as error:
+                raise CorruptData(f"a delete cannot be read: {error!r}") from None
+            return msgspec.structs.replace(cls.from_json(value[:-1]), undo=undo, replacements=replacements)
         has_condition = isinstance(value, list) and len(value) > _INTENT_FIELDS
         fields: Any = convert_json(value, _CONDITIONAL_INTENT) if has_condition else convert_json(value, _INTENT)
         intent, patterns, *rest = fields

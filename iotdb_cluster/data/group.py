@@ -16,7 +16,7 @@ import msgspec
 
 from iotdb_cluster.common.blocks import Block, RowBlock
 from iotdb_cluster.common.cache import Cache
-from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, StaleSchema, SystemFault, check
+from iotdb_cluster.common.errors import CallerError, CorruptData, Moved, StaleSchema, Status, SystemFault, check
 from iotdb_cluster.common.limits import DECODED_BYTES_MAX, DECODED_MAX, ENTRY_BYTES_MAX
 from iotdb_cluster.common.packing import SlicedList, pack_sliced
 from iotdb_cluster.common.request_ids import NO_REQUEST, Admission, admission_error
@@ -38,6 +38,7 @@ from iotdb_cluster.data.checkpoints import (
     write_checkpoint,
 )
 from iotdb_cluster.data.correction_entries import (
+    REVERSION,
     Correction,
     RowChange,
     decode_change,
@@ -78,6 +79,8 @@ from iotdb_cluster.data.set_lookups import (
 from iotdb_cluster.data.splitting import points_in
 from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, MoveImport, ShardState, in_key_order
 from iotdb_cluster.data.statement_steps import OpenStatement
+from iotdb_cluster.data.undo_entries import CopyKey
+from iotdb_cluster.data.undo_queue import RowsBefore, UndoQueue
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.storage import MoveStage, PinnedShard, ShardId, ShardReader, Store, StoreOptions
@@ -139,6 +142,9 @@ class DataGroup:
         # A slot's newest epoch in this node's meta state. The group's log may not have that decision yet, or may have
         # lost it in a forced recovery.
         self.meta_epoch_of: Callable[[int], int] = _no_epoch
+        # Whether this node's meta state has a database as dropped, although its data stays for an undo.
+        self.is_set_aside: Callable[[int], bool] = lambda _: False
+        self.undo_queue = UndoQueue()
         self.instance_id = next(_INSTANCE_IDS)  # identifies this object within the process; never reused
         self.applied = index
         self.applied_term = term
@@ -561,10 +567,12 @@ class DataGroup:
             if kind in INSERTS:
                 self._insert(index, kind, header, payload)
             elif kind is EntryKind.CHANGE_ROWS:
-                self._change_rows(index, header, payload)
+                self._change_rows(index, header, payload, is_duplicate)
             else:
                 body = _decode_or_refuse(kind, payload)
                 outcome = HANDLERS[kind].apply(self._context(kind, index, header, is_duplicate), body)
+                if (schema := self._state.databases.get(header.database_id)) is not None:
+                    schema.ledger.queue_copies(header.database_id, self.undo_queue)
         except CallerError as error:
             return EntryResult(error=error)
 
@@ -582,6 +590,9 @@ class DataGroup:
             by_shard = decode_points(kind, payload) if decoded is None else decoded[2]
         except CorruptData as error:
             raise invalid_entry(str(error)) from None
+        for shard_header, blocks in zip(headers, by_shard, strict=True) if self._state.sealed else ():
+            measurements = (name for block in blocks for name in block.shape.measurements)
+            self._state.check_unsealed(shard_header.database_id, measurements)
         inserted, trackers = self.inserted, self._state.trackers
         for shard_header, blocks in zip(headers, by_shard, strict=True):
             shard_id = ShardId(shard_header.database_id, shard_header.shard_key)
@@ -592,13 +603,19 @@ class DataGroup:
             if shard_header.database_id in trackers.watching:
                 trackers.record(shard_header.database_id, RowsWritten(header.request, blocks, index, len(payload)))
 
-    def _change_rows(self, index: int, header: EntryHeader, payload: bytes) -> None:
+    def _change_rows(self, index: int, header: EntryHeader, payload: bytes, is_duplicate: bool) -> None:
         change, blocks = _decode_change_or_refuse(payload, strict=False)
+        shard_id = ShardId(header.database_id, header.shard_key)
         shard = self._state.writable_shard(header)
-        if change.position <= shard.corrected:  # a repeated step would undo the writes since its first attempt
+        is_repeated = is_duplicate if change == REVERSION else change.position <= shard.corrected
+        if is_repeated:  # it would undo the writes since its first attempt
             return
         check_floor(shard, header)
-        self._state.change_shard((header.database_id, header.shard_key), corrected=change.position, marked=False)
+        corrected = shard.corrected if change == REVERSION else change.position
+        self._state.change_shard(shard_id, corrected=corrected, marked=False)
+        if change.undo and (reader := self.store.reader_before(shard_id, (header.slot_epoch, index))) is not None:
+            key = CopyKey(change.undo, header.database_id, change.number, change.step, header.shard_key)
+            self.undo_queue.add(key, RowsBefore(reader, blocks, change.deletes))
         change_rows(self.store, header, index, blocks, deletes=change.deletes)
         if change.deletes:
             self.last_deletions[header.database_id] = index
@@ -610,7 +627,15 @@ class DataGroup:
     def _context(self, kind: EntryKind, index: int, header: EntryHeader, is_duplicate: bool = False) -> EntryContext:
         store = self.store if HANDLERS[kind].erases else None
         return EntryContext(
-            self._state, store, self.handoff, self.restore_stage, self._erasures, header, index, is_duplicate
+            self._state,
+            store,
+            self.handoff,
+            self.restore_stage,
+            self._erasures,
+            self.undo_queue,
+            header,
+            index,
+            is_duplicate,
         )
 
     # --- before a proposal --------------------------------------------------------------------------------------------
@@ -657,6 +682,9 @@ class DataGroup:
                 shard = self._state.writable_shard(shard_header)
                 self.check_synced(shard_header.slot, shard_header.slot_epoch)
                 check_floor(shard, shard_header)
+                if self.is_set_aside(shard_header.database_id):
+                    text = f"storage group {shard_header.database_id} was deleted"
+                    raise CallerError(Status.STORAGE_GROUP_NOT_EXIST, text)
             if built is None:
                 built = decode_points(kind, payload, strict=True)
             elif not all(isinstance(block, RowBlock) for blocks in built for block in blocks):

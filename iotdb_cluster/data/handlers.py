@@ -50,6 +50,8 @@ from iotdb_cluster.data.schema_outcomes import (
     StartedDelete,
 )
 from iotdb_cluster.data.state import DatabaseState, DataGroupState, ShardState
+from iotdb_cluster.data.undo_entries import CopyKey, ForgetUndoSteps, ListUndoSteps, SealDatabase, UndoListing
+from iotdb_cluster.data.undo_queue import RangeBefore, UndoQueue
 from iotdb_cluster.schema import PathPattern, SchemaTree, split_path
 from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.disk.restore_stage import RestoreStage
@@ -76,6 +78,7 @@ class EntryContext:
     handoff: Handoff
     restore_stage: RestoreStage
     erasures: LastErasures
+    undo_queue: UndoQueue
     header: entries.EntryHeader
     index: int
     is_duplicate: bool  # its request was applied before: return an outcome, but do not repeat the change
@@ -217,6 +220,7 @@ def _alter_series(entry: EntryContext, body: entries.AlterSeries) -> None:
 
 @_applies(entries.SetAttributes)
 def _set_attributes(entry: EntryContext, body: entries.SetAttributes) -> list[str]:
+    entry.state.check_unsealed(entry.database_id)
     oversized = schema_slot.set_attributes(entry.schema(), body, entry.index, entry.is_duplicate)
     entry.record(AttributesSet(body.values, body.values))
     return oversized
@@ -274,7 +278,7 @@ def _deleted_range(header: entries.EntryHeader, body: entries.DeleteInShard, sha
     if (header.database_id, header.shard_key) != shard:
         return None
     delete = body.delete
-    return ErasedRange("|".join(pattern.regex() for pattern in delete.patterns), delete.low, delete.high)
+    return ErasedRange(delete.regex, delete.low, delete.high)
 
 
 @_applies(entries.DeleteInShard, lambda entry, body: _check_opening(entry, body.opening), erases=_deleted_range)
@@ -287,8 +291,13 @@ def _delete_in_shard(entry: EntryContext, body: entries.DeleteInShard) -> None:
     if shard.last_intent >= body.number:
         return
     delete = body.delete
-    pattern = "|".join(pattern.regex() for pattern in delete.patterns)
-    entry.store.delete(entry.shard_id, entry.header.slot_epoch, entry.index, pattern, delete.low, delete.high)
+    position = entry.header.slot_epoch, entry.index
+    key = CopyKey(delete.undo, entry.database_id, body.number, 0, entry.header.shard_key)
+    if delete.undo and shard is not existing:  # it was closed, but an undo expects a copy of each listed shard
+        entry.undo_queue.add(key, None)
+    elif delete.undo and (reader := entry.store.reader_before(entry.shard_id, position)) is not None:
+        entry.undo_queue.add(key, RangeBefore(reader, delete))
+    entry.store.delete(entry.shard_id, *position, delete.regex, delete.low, delete.high)
     entry.erasures.deletions[entry.database_id] = entry.index
     if delete.low <= delete.high:
         entry.record(RangeDeleted(delete.patterns, delete.low, delete.high))
@@ -414,6 +423,25 @@ def _find_receipts(entry: EntryContext, body: FindReceipts) -> list[Receipt]:
 @_applies(SettleReceipts)
 def _settle_receipts(entry: EntryContext, body: SettleReceipts) -> None:
     receipts.settle_receipts(entry.schema(), body)
+
+
+# --- undo -------------------------------------------------------------------------------------------------------------
+
+
+@_applies(ListUndoSteps)
+def _list_undo_steps(entry: EntryContext, body: ListUndoSteps) -> UndoListing:
+    return schema_slot.list_undo_steps(entry.schema(), body)
+
+
+@_applies(ForgetUndoSteps)
+def _forget_undo_steps(entry: EntryContext, body: ForgetUndoSteps) -> None:
+    entry.schema().ledger.forget(body.undos)
+
+
+@_applies(SealDatabase)
+def _seal_database(entry: EntryContext, body: SealDatabase) -> None:
+    entry.state.check_exists(entry.database_id)
+    entry.state.seal(entry.database_id, body.measurements)
 
 
 # --- cleanup ----------------------------------------------------------------------------------------------------------

@@ -344,6 +344,7 @@ class Handoff:
         state.dropped[database_id] = meta_index
         state.databases.pop(database_id, None)
         state.cleanups.pop(database_id, None)
+        state.sealed.pop(database_id, None)
         state.trackers.drop(database_id)
         for key in state.shards_of(database_id):
             epoch = state.slots[state.shards.pop(key).slot].epoch

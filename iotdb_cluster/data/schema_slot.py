@@ -35,6 +35,8 @@ from iotdb_cluster.data.schema_outcomes import (
     StartedDelete,
 )
 from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, ListedShard, retired_shard
+from iotdb_cluster.data.undo_entries import ListUndoSteps, StepKind, UndoableStep, UndoListing
+from iotdb_cluster.data.undo_queue import SeriesBefore
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.schema import (
     PathPattern,
@@ -256,7 +258,26 @@ def add_intent(state: DatabaseState, header: EntryHeader, body: DeleteIntent) ->
     if body.intent is IntentKind.TIMESERIES:
         state.epoch = number
     state.add_intent(Intent(number, body, previous_intents, header.request[:3]))
+    if body.undo:
+        _record_for_undo(state, body, number, tuple(shard_keys))
     return StartedDelete(number)
+
+
+def _record_for_undo(state: DatabaseState, body: DeleteIntent, number: int, shard_keys: tuple[int, ...]) -> None:
+    if body.intent is IntentKind.TIMESERIES and not body.replacements:
+        old = SeriesBefore(state.tree.snapshot(), body.patterns)
+        state.ledger.add(body.undo, UndoableStep(StepKind.DELETE_SERIES, number, 0, shard_keys), old)
+    else:
+        kind = StepKind.REPLACE_SERIES if body.replacements else StepKind.DELETE_RANGE
+        state.ledger.add(body.undo, UndoableStep(kind, number, 0, shard_keys))
+
+
+def list_undo_steps(state: DatabaseState, body: ListUndoSteps) -> UndoListing:
+    steps = state.ledger.steps.get(body.undo, [])
+    keys = {key for step in steps for key in step.shard_keys} if body.undo else state.directory
+    shards = {key: state.directory[key] for key in sorted(keys) if key in state.directory}
+    generations = {key: shard.generation for key, shard in shards.items() if shard.generation}
+    return UndoListing(steps, {key: shard.slot for key, shard in shards.items()}, generations)
 
 
 def _resolve_aliases(state: DatabaseState, patterns: Sequence[PathPattern]) -> tuple[PathPattern, ...]:
@@ -285,6 +306,8 @@ def retire(state: DatabaseState, body: DeleteRetire, index: int) -> RemovedSerie
     if intent is None or intent.delete.intent is not IntentKind.TIMESERIES:
         return RemovedSeries(0)
     removed = sum(state.tree.delete(pattern, (body.low, body.high)) for pattern in intent.delete.patterns)
-    if removed:
+    if body.high is None:
+        state.tree.ensure_series(intent.delete.replacements)  # the undo checks which of them exist
+    if removed or intent.delete.replacements:
         state.changed = index
     return RemovedSeries(removed)

@@ -27,6 +27,7 @@ from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.receipt_entries import Receipt
 from iotdb_cluster.data.shards import Sharding
 from iotdb_cluster.data.statement_steps import OpenStatement
+from iotdb_cluster.data.undo_ledger import UndoLedger
 from iotdb_cluster.schema import PathPattern, SchemaTree
 
 STATE_VERSION = 3
@@ -195,6 +196,7 @@ class DatabaseState:
     statements: dict[int, OpenStatement] = field(default_factory=dict)  # oldest first; numbered like the intents
     corrections: dict[int, Correction] = field(default_factory=dict)  # by statement; unfinished if that has ended
     receipts: dict[int, Receipt] = field(default_factory=dict)  # by token
+    ledger: UndoLedger = field(default_factory=UndoLedger)
     last_cleanup: int = 0
     cleanup: BeginCleanup | None = None  # the open cleanup, if any
     directory_changes: int = 0  # since this object was created; not stored
@@ -313,6 +315,7 @@ class DatabaseState:
         named = {"statements": msgspec.to_builtins(list(self.statements.values()))}
         named |= {"corrections": msgspec.to_builtins(list(self.corrections.values()))}
         named |= {"receipts": msgspec.to_builtins(list(self.receipts.values()))}
+        named |= {"undo": self.ledger.to_json()}
         named |= {"last_cleanup": self.last_cleanup, "cleanup": self.cleanup and self.cleanup.to_json()}
         named = {name: value for name, value in named.items() if value}
         leading = [database_id, self.slot, self.epoch, self.last_intent, self.changed, intents]
@@ -337,6 +340,7 @@ class DatabaseState:
         }
         state.corrections = {item.number: item for item in convert_json(named.get("corrections", []), list[Correction])}
         state.receipts = {item.token: item for item in convert_json(named.get("receipts", []), list[Receipt])}
+        state.ledger = UndoLedger.from_json(named.get("undo", []))
         state.last_cleanup = named.get("last_cleanup", 0)
         state.cleanup = BeginCleanup.from_json(named["cleanup"]) if "cleanup" in named else None
         for number, delete, partitions, (node, start, sequence) in intents:
@@ -365,6 +369,7 @@ class DataGroupState:
     dissolved: int = 0
     cleanups: dict[int, int] = field(default_factory=dict)  # by database: the last cleanup seen by this group
     trackers: ChangeTrackers = field(default_factory=ChangeTrackers, compare=False)
+    sealed: dict[int, tuple[str, ...]] = field(default_factory=dict)  # by database; see `SealDatabase`
 
     @property
     def is_receiving(self) -> bool:
@@ -411,6 +416,17 @@ class DataGroupState:
         """Raise CallerError 322 if the database was dropped."""
         if database_id in self.dropped:
             raise CallerError(Status.STORAGE_GROUP_NOT_EXIST, f"storage group {database_id} was deleted")
+
+    def seal(self, database_id: int, measurements: Sequence[str]) -> None:
+        earlier = self.sealed.get(database_id)
+        is_whole = earlier == () or not measurements
+        self.sealed[database_id] = () if is_whole else tuple(sorted({*(earlier or ()), *measurements}))
+
+    def check_unsealed(self, database_id: int, measurements: Iterable[str] = ()) -> None:
+        """Raise CallerError for a write to a table or column whose rows an UNDO moves elsewhere."""
+        sealed = self.sealed.get(database_id)
+        if sealed is not None and not (sealed and set(sealed).isdisjoint(measurements)):
+            raise CallerError(Status.STORAGE_GROUP_NOT_READY, "an UNDO has replaced the table or a column: try again")
 
     def check_not_dissolved(self) -> None:
         """Raise CallerError if the group has ended."""
@@ -518,6 +534,7 @@ class DataGroupState:
             "dissolved": self.dissolved,
             **self.cleanups_json(),
             **self.trackers.to_json(),
+            **({"sealed": sorted(self.sealed.items())} if self.sealed else {}),
         }
 
     @classmethod
@@ -547,6 +564,7 @@ class DataGroupState:
             state.dissolved = value.get("dissolved", 0)
             state.cleanups = dict(map(tuple, value.get("cleanups", ())))
             state.trackers = ChangeTrackers.from_json(value)
+            state.sealed = {database_id: tuple(names) for database_id, names in value.get("sealed", ())}
         except (KeyError, TypeError, ValueError) as error:
             raise CorruptData(f"a group's state cannot be read: {error!r}") from None
         return state

@@ -13,11 +13,12 @@ from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.data.entries import DeleteIntent
 
 
-class AttributeChanges(msgspec.Struct, frozen=True):
+class AttributeChanges(msgspec.Struct, frozen=True, omit_defaults=True):
     """The (old, new) values of attributes, by device and key. None means that the attribute is not set."""
 
     measurement: str
     devices: dict[str, dict[str, tuple[str | None, str | None]]]
+    undo: int = 0  # since level 11
 
 
 StatementStep: TypeAlias = AttributeChanges | DeleteIntent

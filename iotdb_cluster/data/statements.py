@@ -15,6 +15,7 @@ from iotdb_cluster.data.entries import AbortStatement, EntryHeader, RunStep, Sta
 from iotdb_cluster.data.schema_slot import add_intent
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.data.statement_steps import AttributeChanges, OpenStatement, StatementStep, decode_step
+from iotdb_cluster.data.undo_entries import StepKind, UndoableStep
 
 
 def rollback_error() -> CallerError:
@@ -75,7 +76,10 @@ def run_step(state: DatabaseState, header: EntryHeader, body: RunStep, index: in
     if statement is None or not statement.is_committed or len(statement.steps) != body.remaining:
         return
     if statement.steps:
-        statement.intent = _execute_step(state, header, decode_step(statement.steps[0]), index, trackers)
+        step = decode_step(statement.steps[0])
+        statement.intent = _execute_step(state, header, step, index, trackers)
+        if isinstance(step, AttributeChanges) and step.undo:
+            state.ledger.add(step.undo, UndoableStep(StepKind.CHANGE_ATTRIBUTES, body.number, body.remaining), step)
         del statement.steps[0]
     if not statement.steps and statement.intent not in state.intents:
         state.end_statement(body.number)

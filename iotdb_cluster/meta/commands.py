@@ -7,6 +7,7 @@ including what a default value means for a field that is absent.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from enum import StrEnum
 from typing import Any, TypeAlias
 
 import msgspec
@@ -32,6 +33,7 @@ from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.meta.mqtt_records import RecordChange
 from iotdb_cluster.meta.partial_restores import RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NodeAddress
+from iotdb_cluster.meta.undo_records import UndoOrigin
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.tables.catalog import Database, Table
 from iotdb_cluster.tables.changes import CatalogChange, GrantedTags
@@ -865,6 +867,62 @@ class ChangeTagGrants(_Command, tag="change_tag_grants"):
     condition: TagCondition
 
 
+# --- undo, since level 11 ---------------------------------------------------------------------------------------------
+
+UndoableDrop: TypeAlias = ChangeTables | DropDatabases | DropUser | DropRole
+
+
+class DropUndoably(_Command, tag="drop_undoably"):
+    """Apply a drop, and keep what it removes. Result: that of the drop, and the "undo" and "number" of any record."""
+
+    origin: UndoOrigin
+    drop: UndoableDrop
+
+
+class RecordChangedRows(_Command, tag="record_changed_rows"):
+    """Record a statement that is about to change these databases. Result: the "undo" and "number" of the record.
+
+    With `undo`, add the databases to that record instead.
+    """
+
+    origin: UndoOrigin
+    database_ids: Sequence[int]
+    undo: int = 0
+
+
+class BeginUndo(_Command, tag="begin_undo"):
+    """Start or repeat the undo of a statement. Result: {"undo": the id of its record}."""
+
+    number: int
+
+
+class UndoEvent(StrEnum):
+    """A step in the progress of an undo."""
+
+    WRITERS_RELEASED = "writers_released"
+    REPLACING_SERIES = "replacing_series"
+    SERIES_REPLACED = "series_replaced"
+    FAILED = "failed"
+    COMPLETED = "completed"
+
+
+class AdvanceUndo(_Command, tag="advance_undo"):
+    """Record the progress of a running undo. It fails unless this is its latest attempt."""
+
+    undo: int
+    attempt: int
+    event: UndoEvent
+    detail: str = ""
+
+
+class EndUndo(_Command, tag="end_undo"):
+    """Make statements final. Unless it `is_forced`, this spares those whose undo must be completed."""
+
+    undos: Sequence[int]
+    is_forced: bool = False
+
+
+UndoCommand: TypeAlias = DropUndoably | RecordChangedRows | BeginUndo | AdvanceUndo | EndUndo
 NodeCommand: TypeAlias = (
     IdentifyCluster | RegisterNode | JoinNode | LeaveNode | LeaveNodes | RemoveNode | FinishRollback
 )
@@ -919,7 +977,8 @@ SenderCommand: TypeAlias = (
 ReceiverCommand: TypeAlias = (
     AcceptConnection | RecordSiteSource | BindSiteColumns | ChargeDeletes | RecordSiteContact | RecordTableVersions
 )
-ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand  # frequent, and in no cache
+# These are frequent, and in no cache.
+ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand | RecordChangedRows
 BackupCommand: TypeAlias = RecordBackup | SetBackupSchedule | EndBackupSchedule | RecordScheduledRun
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
@@ -947,4 +1006,5 @@ Command: TypeAlias = (
     | PartialRestoreCommand
     | AccountCommand
     | CredentialCommand
+    | UndoCommand
 )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import astuple, dataclass, replace
 from typing import Any
 
@@ -79,6 +79,12 @@ class ContinuousQueries:
         for query in self.all():
             if query.user == user:
                 self._by_name[query.name] = replace(query, user=NO_OWNER)
+
+    def adopt(self, query_ids: Collection[int], user: str) -> None:
+        """Reverse `disown`."""
+        for query in self.all():
+            if query.id in query_ids and query.user == NO_OWNER:
+                self._by_name[query.name] = replace(query, user=user)
 
     def end_window(self, command: commands.EndWindow) -> None:
         """Record a finished window, unless a later one is recorded or the query has been dropped or recreated."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import replace
+from dataclasses import astuple, replace
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
@@ -17,11 +17,13 @@ class DatabaseRegistry:
     """The registry of databases. They are never nested, even while being dropped. A failed operation changes nothing.
 
     Staged databases and those that store tables are hidden: no path or pattern finds them unless `hidden` is passed.
+    Those that are set aside are found only by id.
     """
 
     def __init__(self) -> None:
         self._by_path: dict[str, DatabaseRecord] = {}
         self._by_id: dict[int, DatabaseRecord] = {}
+        self._set_aside: dict[int, DatabaseRecord] = {}
         self._nodes: dict[str, tuple[str, ...]] = {}
         self._sorted: tuple[list[DatabaseRecord], ...] | None = None  # by path, without and with the hidden ones
 
@@ -44,7 +46,11 @@ class DatabaseRegistry:
         return None
 
     def by_id(self, database_id: int) -> DatabaseRecord | None:
-        return self._by_id.get(database_id)
+        return self._by_id.get(database_id) or self._set_aside.get(database_id)
+
+    def all_set_aside(self) -> list[DatabaseRecord]:
+        """Return the databases that are set aside, by id, including those that are being dropped for good."""
+        return [database for _, database in sorted(self._set_aside.items())]
 
     def by_path(self, path: str) -> DatabaseRecord | None:
         return self._by_path.get(path)
@@ -132,16 +138,47 @@ class DatabaseRegistry:
 
     def finish_drop(self, database_id: int) -> None:
         """Remove a database that is being dropped; does nothing if it is gone already."""
-        database = self._by_id.get(database_id)
+        database = self.by_id(database_id)
         if database is None:
             return
         if not database.dropping:
             text = f"the deletion of storage group {database.path} has not begun"
             raise CallerError(Status.METADATA_ERROR, text)
+        if self._set_aside.pop(database_id, None) is None:
+            self._remove(database)
+
+    def _remove(self, database: DatabaseRecord) -> None:
         self._sorted = None
-        del self._by_id[database_id]
+        del self._by_id[database.id]
         del self._by_path[database.path]
         del self._nodes[database.path]
+
+    def set_aside(self, path: str, index: int) -> int:
+        """Free the path of a database whose drop has not reached any data group, and return its id."""
+        database = self._by_path[path]
+        self._remove(database)
+        self._put(replace(database, dropping=False, changed=index, is_set_aside=True))
+        return database.id
+
+    def successor_of(self, path: str) -> DatabaseRecord | None:
+        """Return the database at or above a path. Raises CallerError if it is busy, or if others are below the path."""
+        for database in self._ordered(True):
+            if f"{path}.".startswith(f"{database.path}."):
+                self._refuse_while_busy(database)
+                return database
+            if database.path.startswith(f"{path}."):
+                text = f"the database {database.path} has been created within {path}: delete it, and undo both deletes"
+                raise CallerError(Status.PATH_ALREADY_EXIST, f"{text}, the older one first")
+        return None
+
+    def revive(self, database_id: int, index: int) -> None:
+        """Reverse `set_aside`. The path must be free."""
+        self._put(replace(self._set_aside.pop(database_id), changed=index, is_set_aside=False))
+
+    def drop_set_aside(self, database_ids: Iterable[int], index: int) -> None:
+        """Begin to drop the data of databases that are set aside."""
+        for database in filter(None, map(self._set_aside.get, database_ids)):
+            self._put(replace(database, dropping=True, changed=index))
 
     def set_ttl(self, path: str, ttl_ms: int | None, index: int, *, hidden: bool = False) -> list[DatabaseRecord]:
         """Set the TTL of the databases at or below a path, if any, and return them."""
@@ -158,6 +195,9 @@ class DatabaseRegistry:
         return self.select(PathPattern.parse(path), dropping=dropping, hidden=hidden)
 
     def _put(self, database: DatabaseRecord) -> None:
+        if database.is_set_aside:
+            self._set_aside[database.id] = database
+            return
         self._sorted = None
         self._by_path[database.path] = database
         self._by_id[database.id] = database
@@ -170,7 +210,7 @@ class DatabaseRegistry:
             [database.id, database.path, database.ttl_ms, database.dropping, database.changed]
             + ([database.staged, database.hashed_path] if database.hashed_path else [True] * database.staged)
             for database in self._ordered(True)
-        ]
+        ] + [list(astuple(database)) for database in self.all_set_aside()]
 
     @classmethod
     def load(cls, dumped: Iterable[Any]) -> DatabaseRegistry:

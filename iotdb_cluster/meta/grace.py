@@ -14,6 +14,7 @@ from iotdb_cluster.meta.records import DatabaseRecord
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX, TtlRules
+from iotdb_cluster.meta.undo_log import UndoLog
 
 STEP_MS_MIN = 60_000  # a smaller difference between the clock and the trusted time is ordinary
 HOLDS_MAX = 8  # per database, and for the clock; further changes extend the newest hold
@@ -232,6 +233,7 @@ class GraceState(Protocol):
     tables: TableCatalog
     continuous: ContinuousQueries
     ttl_rules: TtlRules
+    undo: UndoLog
 
     def database(self, identifier: int) -> DatabaseRecord | None: ...
     def databases(self, *, hidden: bool = False) -> list[DatabaseRecord]: ...
@@ -240,9 +242,10 @@ class GraceState(Protocol):
 
 
 def depends_on_time(state: GraceState) -> bool:
-    """Return whether the cluster has a TTL or a continuous query."""
-    databases = state.databases(hidden=True)
-    return bool(state.ttl_rules or len(state.continuous)) or any(item.ttl_ms is not None for item in databases)
+    """Return whether the cluster has a TTL, a continuous query, or a statement that can be undone."""
+    if state.ttl_rules or len(state.continuous) or len(state.undo):
+        return True
+    return any(item.ttl_ms is not None for item in state.databases(hidden=True))
 
 
 def _changed_databases(state: GraceState, command: commands.Command) -> list[DatabaseRecord]:

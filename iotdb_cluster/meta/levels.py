@@ -57,6 +57,7 @@ class Features(NamedTuple):
     link_site_tags: bool  # a link records the column in which its center stores the site's name
     backup_sections: bool  # a backup reads pinned groups section by section, and divides their indexes likewise
     backup_schedule: bool  # the meta state has a backup schedule, and knows whether a backup is on the data's disk
+    undo: bool  # drops, deletes and corrections keep what they remove
 
 
 FEATURE_LEVELS: Final = {
@@ -83,6 +84,7 @@ FEATURE_LEVELS: Final = {
     "link_site_tags": 11,
     "backup_sections": 11,
     "backup_schedule": 11,
+    "undo": 11,
 }
 
 

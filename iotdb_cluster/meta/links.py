@@ -230,13 +230,14 @@ def _with_progress(
             gaps[table_id] = coarsen(unite([gaps.get(table_id, ()), ranges]), GAPS_MAX)
             return replace(link, gaps=tuple(sorted(gaps.items())))
         case _:
-            return with_copy(link, command, {item.id for item in linked_tables(catalog, link)})
+            return with_copy(link, command, {item.id for item in linked_tables(catalog, link)} | catalog.revivable_ids)
 
 
 def _with_table(link: Link, table: LinkedTable, catalog: TableCatalog) -> Link:
     """Record a table. It replaces a dropped one of the same name, and the oldest of too many dropped ones."""
     others = [other for other in link.tables if other.id != table.id]
     present = {item.id for item in catalog.tables(link.database)} if catalog.database(link.database) else set()
+    present |= catalog.revivable_ids  # after an undo, these continue under the names that they have sent
     existing = [other for other in others if other.id in present]
     dropped = [other for other in others if other.id not in present and other.name != table.name]
     tables = sorted([*existing, *dropped[-DROPPED_TABLES_MAX:], table], key=lambda item: item.id)

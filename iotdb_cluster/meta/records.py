@@ -226,6 +226,7 @@ class DatabaseRecord:
     While it is `dropping`, it accepts no writes, and no database can be created at, above or below its path.
     While it is `staged`, only the restore that fills it can reach it; see `partial_restores`.
     If it was restored under another path, `hashed_path` may be its original one, so that devices keep their buckets.
+    While it `is_set_aside`, it counts as dropped and its path is free, but its data stays for an undo.
     """
 
     id: int
@@ -235,6 +236,7 @@ class DatabaseRecord:
     changed: int = 0
     staged: bool = False
     hashed_path: str = ""
+    is_set_aside: bool = False
 
 
 class RestoreAttempt(NamedTuple):

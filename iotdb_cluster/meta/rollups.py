@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec import UNSET, structs
 
@@ -114,12 +114,3 @@ def with_reading_columns(table: Table, columns: Sequence[TableColumn]) -> Table 
         else:
             return None
     return structs.replace(table, columns=tuple(defined), next_column_id=next_id)
-
-
-def with_owner_replaced(tables: Iterable[Table], old: str, new: str) -> list[Table]:
-    """Return the materialized views that belong to the user `old`, with the owner `new`."""
-    return [
-        structs.replace(table, rollup=structs.replace(table.rollup, owner=new))
-        for table in tables
-        if table.rollup is not None and table.rollup.owner == old
-    ]

@@ -56,10 +56,6 @@ def with_result_types(view: Table, change: changes.SetViewTypes) -> Table:
     return structs.replace(view, columns=tuple(columns))
 
 
-def with_owner(view: Table, owner: str) -> Table:
-    return view if view.query is None else structs.replace(view, query=structs.replace(view.query, owner=owner))
-
-
 def with_sources_moved(view: Table, database: str, new_ids: Mapping[int, int], missing_id: int) -> Table:
     """Return a restored view whose sources have their new database and ids, or `missing_id` if they have none."""
     if view.query is None:

@@ -44,6 +44,11 @@ class Sites(NamedRecords[Site]):
         if (site := self.of_user(user)) is not None:
             self._store(replace(site, user=None))
 
+    def adopt(self, name: str, user: str) -> None:
+        """Reverse `disown` for the site of this name, if it still exists."""
+        if (site := self.get(name)) is not None and site.user is None:
+            self._store(replace(site, user=user))
+
     def break_histories(self) -> None:
         """Make every site compare all of its rows, because this cluster may have lost some."""
         for site in self.all():

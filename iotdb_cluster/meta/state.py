@@ -24,6 +24,9 @@ from iotdb_cluster.meta import (
     portable,
     table_storage,
     tag_grants,
+    undo_accounts,
+    undo_commands,
+    undo_tables,
 )
 from iotdb_cluster.meta.backup_schedule import BackupSchedule
 from iotdb_cluster.meta.backups import BackupHistory
@@ -54,6 +57,7 @@ from iotdb_cluster.meta.templates import TemplateRegistry
 from iotdb_cluster.meta.time_units import ACTIVE_TTL_BIT, has_legacy_time_units, mark_ttl_active
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX, TtlRules
+from iotdb_cluster.meta.undo_log import UndoLog
 from iotdb_cluster.partition.slots import SlotMap
 from iotdb_cluster.partition.table import PartitionTable
 from iotdb_cluster.schema.globs import Glob
@@ -100,6 +104,7 @@ class MetaState:
         self.backups = BackupHistory()
         self.backup_schedule: BackupSchedule | None = None
         self.partial_restores = PartialRestores()
+        self.undo = UndoLog()
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -261,6 +266,16 @@ class MetaState:
         """
         return self._databases.select(pattern, dropping=dropping, hidden=hidden)
 
+    @property
+    def registry(self) -> DatabaseRegistry:
+        """All databases. Only commands may change them."""
+        return self._databases
+
+    def stored_databases(self) -> list[DatabaseRecord]:
+        """Return all databases whose data must stay intact, including the hidden ones and those that are set aside."""
+        set_aside = [database for database in self._databases.all_set_aside() if not database.dropping]
+        return [*self.databases(hidden=True), *set_aside]
+
     def table_storage(self, path: str) -> DatabaseRecord | None:
         """Return the hidden database of a path within a table (it may be `dropping`)."""
         return self._databases.by_path(".".join(path.split(".", 2)[:2])) if is_table_path(path) else None
@@ -309,6 +324,8 @@ class MetaState:
         Staged databases and those dropped meanwhile are incomplete, so they are left out. Columns added meanwhile are
         included, because a restored table would otherwise reuse their ids. Links lose their passwords.
         """
+        undo_commands.end_records(self, self._applied, self.undo.all())
+        self.undo = UndoLog()
         intact = {database.id for database in newer.databases(hidden=True)}
         paths = [old.path for old in self.databases(hidden=True) if old.staged or old.id not in intact]
         self._databases.begin_drop(paths, self._applied, hidden=True)
@@ -426,12 +443,20 @@ class MetaState:
         if isinstance(command, commands.MembershipCommand):
             losses_before = self.losses
             loses_entries = losses.may_lose_meta_entries(self.cluster, command)
+            owners = {
+                database.id: self.table.owner(self.slot_map.schema_slot_of(database.path))[0]
+                for database in self._databases.all_set_aside()
+            }
             value = self._change_membership(index, command)
+            if self.losses != losses_before:
+                self._end_undo_of_lost_schemas(index, owners)
             if loses_entries or self.losses != losses_before:
                 self.links.break_histories()
                 self.sites.break_histories()
                 self.sites.forget_dropped_tables(self.tables)
             return value
+        if isinstance(command, commands.UndoCommand):
+            return undo_commands.apply(self, index, command, self._dispatch)
         if isinstance(command, commands.DatabaseCommand):
             return self._change_databases(index, command)
         if isinstance(command, commands.DefinitionCommand):
@@ -489,6 +514,12 @@ class MetaState:
     def _schemas_in(self, slots: set[int]) -> list[str]:
         databases = self._databases.select(None, dropping=False, hidden=True)
         return [database.path for database in databases if self.slot_map.schema_slot_of(database.path) in slots]
+
+    def _end_undo_of_lost_schemas(self, index: int, owners: Mapping[int, int]) -> None:
+        """End the records whose databases have lost their schema. `owners` has the groups that had those before."""
+        lost_groups = self.losses[-1].groups if self.losses[-1].node else ()
+        lost = {database_id for database_id, group in owners.items() if group in lost_groups}
+        undo_commands.end_records(self, index, [item for item in self.undo.all() if lost & set(item.set_aside_ids)])
 
     def _drop_lost_databases(self, index: int, result: dict[str, Any]) -> dict[str, Any]:
         """Drop the databases whose schema is lost according to the result of a join or leave, and return the result."""
@@ -576,6 +607,8 @@ class MetaState:
                 if command.change.get("type") in _CHANGES_THAT_FREE_NAMES:
                     self.sites.forget_dropped_tables(self.tables)
                 is_rename = command.change.get("type") == "RenameColumn" and "refused" not in value
+                if is_rename and before is not None:
+                    undo_accounts.follow_renamed_tags(self, [before])
                 if is_rename and before is not None and self.features.earlier_labels:
                     self.tables.record_earlier_label(before, command.change["column"])
                 if is_rename and self.features.column_bindings:
@@ -612,6 +645,8 @@ class MetaState:
 
     def _change_accounts(self, command: commands.AccountCommand) -> None:
         auth = self.auth
+        if isinstance(command, commands.ChangeTablePrivileges | commands.ChangeTagGrants):
+            undo_tables.note_later_reader(self, command)
         match command:
             case commands.CreateUser(user, password_hash):
                 auth.create_user(user, password_hash)
@@ -655,8 +690,7 @@ class MetaState:
 
     def _owners(self) -> set[str]:
         """Return the names of the users who own a continuous query or a view."""
-        definitions = (table.rollup or table.query for table in self.tables.all_tables())
-        of_views = {definition.owner for definition in definitions if definition and definition.owner}
+        of_views = {owner for table in self.tables.all_tables() if (owner := table.owner)}
         return of_views | {query.user for query in self.continuous.all()}
 
     def _disown(self, user: str) -> None:
@@ -682,6 +716,7 @@ class MetaState:
     def _restore_fully(self, index: int, command: commands.FullRestoreCommand) -> Any:
         if isinstance(command, commands.BeginRestore):
             self.check_restorable(command.backup)
+            undo_commands.end_records(self, index, self.undo.all())  # the backup's tables may have the same ids
             # A restore that has let clients write may never pass its verification, and must not lock them out.
             is_exclusive = self.features.exclusive_restores if self._restore is None else self._restore.is_exclusive
             self._restore = RestoreAttempt(command.backup, index, is_exclusive)
@@ -775,6 +810,7 @@ class MetaState:
                 **({"backups": self.backups.dump()} if self.backups.last else {}),
                 **({"backup_schedule": msgspec.to_builtins(self.backup_schedule)} if self.backup_schedule else {}),
                 **({"partial_restores": self.partial_restores.dump()} if self.partial_restores.pending else {}),
+                **({"undo": self.undo.dump()} if self.undo.last_number else {}),
             },
             record_buffers,
         )
@@ -810,4 +846,6 @@ class MetaState:
         state.backups = BackupHistory(*dumped.get("backups", ()))
         state.backup_schedule = msgspec.convert(dumped.get("backup_schedule"), BackupSchedule | None)
         state.partial_restores = PartialRestores(dumped.get("partial_restores", ()))
+        state.undo = UndoLog(dumped.get("undo"))
+        state.tables.revivable_ids = state.undo.dropped_table_ids()
         return state

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -64,6 +64,7 @@ class TableCatalog:
         # By database and spelling; see `_store` and `_remove`. The values are immutable, as query threads read them.
         self._by_spelling: dict[tuple[str, str], tuple[Table, ...]] = {}
         self._last_id = 0
+        self.revivable_ids: set[int] = set()  # of the dropped tables that an undo may bring back; not in `dump`
 
     def __bool__(self) -> bool:
         return bool(self._databases or self._last_id or self._tables[KEPT_DATABASE])
@@ -279,7 +280,7 @@ class TableCatalog:
         ttl_ms = self._ttl(change.database, change.ttl_ms, change.view is not None)
         empty = Table(change.database, change.table, (), self._last_id + 1, ttl_ms, change.comment, change.view)
         empty = structs.replace(empty, keeps_backslashes=keeps_backslashes)
-        table = self._store(_with_columns(empty, columns))
+        table = self._store(with_columns(empty, columns))
         self._last_id = table.id
         return [] if old is None else [old], table
 
@@ -368,11 +369,26 @@ class TableCatalog:
 
     def disown(self, user: str) -> None:
         """Detach a dropped user's views from that name, so that a new account cannot inherit them."""
-        for view in rollups.with_owner_replaced(self.materialized_views(), user, NO_OWNER):
-            self._store(view)
-        for view in self.saved_queries():
-            if view.query is not None and view.query.owner == user:
-                self._store(saved_queries.with_owner(view, NO_OWNER))
+        for view in self.all_tables():
+            if view.owner == user:
+                self._store(with_owner(view, NO_OWNER))
+
+    def adopt_views(self, view_ids: Collection[int], user: str) -> None:
+        """Reverse `disown`, except for views that have had another owner since."""
+        for view in self.all_tables():
+            if view.id in view_ids and view.owner == NO_OWNER:
+                self._store(with_owner(view, user))
+
+    def replace_columns(self, table: Table, columns: Sequence[TableColumn]) -> None:
+        """Give a table columns that already have their ids. Raises CallerError if there are too many."""
+        self._store(with_columns(structs.replace(table, columns=tuple(columns)), ()))
+
+    def restore_defaults(self, dropped: Database) -> None:
+        """Give a database that was created again the TTL and policies of the dropped one, unless it has any."""
+        current = self._databases[dropped.name]
+        if current.ttl_ms is None:
+            policies = {policy.database: policy for policy in (*current.policies, *dropped.policies)}
+            self._databases[dropped.name] = structs.replace(dropped, policies=tuple(policies.values()))
 
     def _ttl(self, database: str, ttl_ms: int | None, is_view: bool) -> int | None:
         if ttl_ms != changes.DEFAULT_TTL:
@@ -428,7 +444,7 @@ class TableCatalog:
                 return structs.replace(table, ttl_ms=self.ttl_for(table, ttl_ms))
             case changes.AddColumns(columns=columns, if_column_not_exists=skips):
                 added = [new for new in columns if not (skips and new.name in table.by_name)]
-                return table if _exceeds_quota(table, change, added) else _with_columns(table, added)
+                return table if _exceeds_quota(table, change, added) else with_columns(table, added)
             case changes.SetComment(column=None, comment=comment):
                 _check_comment(comment)
                 return structs.replace(table, comment=comment)
@@ -589,7 +605,14 @@ def _check_column(table: Table, column: TableColumn) -> None:
         raise semantic_error(f"'{table.full_name}' is a view: add its fields with ALTER VIEW")
 
 
-def _with_columns(table: Table, added: Sequence[TableColumn]) -> Table:
+def with_owner(view: Table, owner: str) -> Table:
+    if view.rollup is not None:
+        return structs.replace(view, rollup=structs.replace(view.rollup, owner=owner))
+    return view if view.query is None else structs.replace(view, query=structs.replace(view.query, owner=owner))
+
+
+def with_columns(table: Table, added: Sequence[TableColumn]) -> Table:
+    """Return a table with further columns, which get new ids. Raises CallerError."""
     names = set(table.by_name)
     for column in added:
         if column.name in names:
@@ -612,7 +635,7 @@ def _with_query_fields(view: Table, results: Sequence[TableColumn]) -> Table:
     """
     added = [column for column in results if column.category is Category.FIELD and column.name not in view.by_name]
     types = {old.id: new.type for new in results if (old := view.by_name.get(new.name)) is not None}
-    extended = _with_columns(with_wider_fields(view, types), added)
+    extended = with_columns(with_wider_fields(view, types), added)
     positions = {column.name: position for position, column in enumerate(results)}
     columns = sorted(extended.columns, key=lambda column: positions.get(column.name, len(results)))
     reordered = structs.replace(extended, columns=tuple(columns))
@@ -639,7 +662,7 @@ def _with_line_columns(table: Table, change: changes.DeclareLines) -> Table | No
             return None
     if _exceeds_quota(table, change, added):
         return None
-    return _with_columns(structs.replace(table, columns=tuple(columns.values())), added)
+    return with_columns(structs.replace(table, columns=tuple(columns.values())), added)
 
 
 def _exceeds_quota(table: Table, change: changes.AddColumns | changes.DeclareLines, added: list[TableColumn]) -> bool:

@@ -30,4 +30,4 @@ def bind_granted_tags(auth: AuthState, catalog: TableCatalog, database: str, bin
 def forget_dropped_tables(auth: AuthState, catalog: TableCatalog) -> None:
     """Remove what grants have recorded about dropped tables. A restored cluster could reuse their ids."""
     if auth.has_tag_grants:
-        auth.keep_renamed_tags_of({table.id for table in catalog.all_tables()})
+        auth.keep_renamed_tags_of({table.id for table in catalog.all_tables()} | catalog.revivable_ids)

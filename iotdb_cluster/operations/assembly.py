@@ -44,7 +44,9 @@ class Operations:
         usage: Callable[[], Mapping[str, float]],
         machine: Callable[[], Mapping[str, float]],
     ) -> None:
-        backup_commands = BackupCommands(node, maintenance, slot_moves, coordinator.audit, coordinator.scheduler)
+        backup_commands = BackupCommands(
+            node, maintenance, slot_moves, coordinator.audit, coordinator.scheduler, coordinator.undo_services
+        )
         self.exposure = SecurityWarnings(node)
         pending_expiry = PendingExpiry(node)
 

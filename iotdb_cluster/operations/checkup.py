@@ -23,6 +23,7 @@ from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, 
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.common.zone_rules import load_all_rules, local_region_name
 from iotdb_cluster.coordinator.corrections.findings import correction_findings
+from iotdb_cluster.coordinator.undo.findings import undo_findings
 from iotdb_cluster.meta import MetaState, NodeRecord
 from iotdb_cluster.operations.client_listing import ClientListing
 from iotdb_cluster.operations.future_devices import FutureDevices
@@ -135,6 +136,7 @@ class Checkup:
                 *_rule_findings(node, self._published),
                 *_new_device_findings(node),
                 *correction_findings(node),
+                *undo_findings(node),
                 *self._maintenance.comparison.findings(),
                 *(finding for machine in node.machines.values() for finding in machine.damage.findings()),
                 *node.copy_failures.findings(),

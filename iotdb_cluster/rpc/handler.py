@@ -199,6 +199,7 @@ class ResultHeader:
     * `type_names`: the type names for 1.0+ clients, if some differ from the stored types (see `ClientType`).
     * `physical`: each column's position in a row, if different columns share a name.
     * `warnings`: why the query probably means something else.
+    * `undo`: as in `Completion`, for a destructive statement with a result set.
     """
 
     columns: Sequence[str]
@@ -210,6 +211,7 @@ class ResultHeader:
     type_names: Sequence[str] | None = None
     physical: Sequence[int] | None = None
     warnings: tuple[str, ...] = ()
+    undo: str = ""
 
     def column_positions(self) -> list[int]:
         """Return the position of each selected column within a row."""
@@ -250,7 +252,7 @@ class Completion:
 
     `database` and `tables` are the session's new settings, which clients repeat when they reconnect. `counts` has the
     numbers of rows that were "written", "merged", "updated" or "deleted", or of "devices" that were updated.
-    `warnings` are those about the query in the statement.
+    `warnings` are those about the query in the statement. `undo` says how it can be undone, or why not.
     """
 
     message: str
@@ -258,6 +260,7 @@ class Completion:
     tables: bool | None = None
     counts: Mapping[str, int] | None = None
     warnings: tuple[str, ...] = ()
+    undo: str = ""
 
     @property
     def summary(self) -> str:

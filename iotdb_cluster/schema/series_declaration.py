@@ -60,6 +60,14 @@ class SeriesDeclaration(NamedTuple):
         return Series(path, kind, encoding, compressor, alias, dict(tags), dict(attributes), dict(properties), by_alias)
 
 
+class DeclaredSeries(NamedTuple):
+    """Some devices with the same measurements. `labels` has the tags and attributes, by device and measurement."""
+
+    measurements: dict[str, SeriesDeclaration]
+    devices: list[str]
+    labels: dict[str, dict[str, Labels]]
+
+
 def pairs_of(items: Mapping[str, str]) -> Pairs:
     return tuple(sorted(items.items())) if items else ()
 

@@ -23,9 +23,9 @@ from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 from iotdb_cluster.schema.paths import PathPattern, join_path, split_path
 from iotdb_cluster.schema.selection import SchemaSelection
 from iotdb_cluster.schema.series import Series
-from iotdb_cluster.schema.series_declaration import Pairs
+from iotdb_cluster.schema.series_declaration import DeclaredSeries, Pairs
 from iotdb_cluster.schema.series_filter import NO_FILTER, SeriesFilter
-from iotdb_cluster.schema.series_scan import SchemaSeriesScan, SelectedSet
+from iotdb_cluster.schema.series_scan import MatchedMeasurements, SchemaSeriesScan, SelectedSet
 
 CACHED_SELECTIONS_MAX = 16  # results of `select_sets` per version; each takes 8 bytes per device
 CACHED_DEVICES_MIN = 32  # smaller results are not worth caching
@@ -212,6 +212,19 @@ class SchemaView:
         """Yield the series that match a 0.12 pattern. The schema must not change during the iteration."""
         for path, declaration, by_alias in heapq.merge(*(scan.series() for scan in self._scans(pattern))):
             yield declaration.to_series(path, by_alias)
+
+    def declared_series(self, pattern: PathPattern) -> Iterator[list[DeclaredSeries]]:
+        """Yield all that is needed to create the matching series again, for a page of devices at a time."""
+        for scan in self._scans(pattern):
+            for page, matched in scan.pages():
+                by_set: dict[MatchedMeasurements, DeclaredSeries] = {}
+                for device, measurements, labels in zip(page.paths, matched, page.labels, strict=True):
+                    if (series := by_set.get(measurements)) is None:
+                        series = by_set[measurements] = DeclaredSeries(dict(measurements.items), [], {})
+                    series.devices.append(device)
+                    if own := {name: item for name, item in labels.items.items() if name in series.measurements}:
+                        series.labels[device] = own
+                yield [series for series in by_set.values() if series.measurements]
 
     def paths_matched_by_alias(self, pattern: PathPattern) -> list[str]:
         """Return the real paths of the series that match by their alias. The last node must not be a wildcard."""

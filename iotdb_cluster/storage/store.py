@@ -835,6 +835,14 @@ class Store:
         files = PackedFiles(self, self._garbage.pin({section_of(shard_id): (shard,)}))
         return PackedShardReader(files, *shard_id, shard)
 
+    def reader_before(self, shard_id: ShardId, position: Position) -> ShardReader | None:
+        """Pin a shard before an entry is applied. Return None if it is corrupt, or its files reflect that entry."""
+        shard = self._shard(shard_id)
+        applied = max([shard.flushed, *(file.info.folded for file in shard.files)])
+        if shard_id in self.corrupt or position <= applied or shard.log_generation < shard.generation:
+            return None
+        return self.reader(shard_id)
+
     def readers(self, database_id: int, keys: Sequence[int], pins: ExitStack) -> list[ShardReader]:
         """Return readers of a database's shards, which are valid until `pins` is closed. Raises CorruptData.
 

@@ -239,6 +239,12 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return set() if self.rollup is None else {self.rollup.source_id}
 
     @property
+    def owner(self) -> str | None:
+        """The user with whose privileges a view's query runs. It is None for the administrator, and without a query."""
+        definition = self.rollup or self.query
+        return None if definition is None else definition.owner
+
+    @property
     def shares_claim(self) -> bool:
         """Whether a limited sender has claimed it, so that it also takes other cases and the default policy."""
         return self.line_source is not None and self.spelling is None

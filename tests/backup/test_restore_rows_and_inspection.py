@@ -21,6 +21,7 @@ from iotdb_cluster.meta import DatabaseRecord
 from iotdb_cluster.schema import SchemaTree, SeriesSpec
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store
+from iotdb_cluster.storage.read import piece_tablets
 from iotdb_cluster.storage.read.checksum import shard_checksum
 from iotdb_cluster.tables.layout import ROW_MARKER
 from tests.storage.store_model import flush
@@ -123,7 +124,9 @@ def test_rows_and_files_have_the_declared_points_and_count_the_expired_ones() ->
     for rng in map(Random, range(50)):
         shard = RandomShard(rng)
         check_inspection(shard)
-        with patch.multiple(
-            rows, INSERT_BYTES=rng.choice([1, 60, 300, 9_999]), SMALL_PIECE_BYTES=rng.choice([1, 9_999])
+        limit = rng.choice([1, 60, 300, 9_999])
+        with (
+            patch.object(rows, "INSERT_BYTES", limit),
+            patch.multiple(piece_tablets, INSERT_BYTES=limit, SMALL_PIECE_BYTES=rng.choice([1, 9_999])),
         ):
             check_inserts(shard, [(low, low + rng.randrange(3)) for low in rng.sample(range(6), rng.randrange(3))])

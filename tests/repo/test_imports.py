@@ -112,7 +112,7 @@ SUBPACKAGES = {
     "storage": "codecs disk rows statistics chunk memory shared shards read latest maintenance",
     "rpc": "codec ingest peers clients",
     "query": "aggregation devices expressions functions operators metadata planner shard_reads",
-    "coordinator": "access schema read write jobs admin tables table_queries views corrections lines mqtt links",
+    "coordinator": "access schema read write jobs admin tables table_queries views corrections undo lines mqtt links",
     "tables": "scans line_protocol mqtt parsing writes pg_catalog",
 }
 # The parts of `table_sql`, with those that each may import besides `errors` and `expressions`.

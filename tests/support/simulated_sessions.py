@@ -58,7 +58,7 @@ class SqlSession:
     def message(self, text: str) -> str:
         """Execute a statement without a result set, and return its message for the user, which is usually empty."""
         done = self._complete(text)
-        return "" if done is None or (done.counts and done.message == EXECUTED) else str(done.message)
+        return "" if done is None or ((done.counts or done.undo) and done.message == EXECUTED) else str(done.message)
 
     def counts(self, text: str) -> dict[str, int] | None:
         """Execute a statement that changes rows, and return its row counts."""
@@ -69,6 +69,11 @@ class SqlSession:
         """Execute a statement without a result set, and return the warnings about its query."""
         done = self._complete(text)
         return () if done is None else done.warnings
+
+    def undo_note(self, text: str) -> str:
+        """Execute a destructive statement, and return what its response says about undoing it."""
+        done = self._complete(text)
+        return "" if done is None else done.undo
 
     def _complete(self, text: str) -> Completion | None:
         options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": self.service.next_query_id()}

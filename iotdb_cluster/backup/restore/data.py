@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import chain
@@ -35,7 +35,9 @@ from iotdb_cluster.backup.restore.steps import InsertStep, plan_steps
 from iotdb_cluster.backup.retries import retry_copy
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.nodetool import ExpiredData, InsertedPoints, RestoreResult
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.shard_keys import key_partition
@@ -48,6 +50,9 @@ from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.storage import ShardId, ShardReader
+from iotdb_cluster.storage.read.selected_points import selected_tablets
+from iotdb_cluster.storage.tombstones import Tombstone
+from iotdb_cluster.storage.types import NO_POSITION
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.display import DisplayNames
 from iotdb_cluster.tables.layout import REMAINDER, ROW_MARKER, field_series
@@ -309,6 +314,19 @@ class DataRestore:
             if step.reason:
                 self._summary.inserted_points[step.reason] += rows.counts.points
         self._job.note = ""
+
+    async def read_points(self, source: DatabaseRecord, consume: Callable[[Tablet], Awaitable[None]]) -> None:
+        """Pass on all points of a prepared database, as it stores them."""
+        world, partitions = self._node.world, self._partitions[source.id]
+        everything = Tombstone(NO_POSITION, None, INT64_MIN, INT64_MAX)
+        for step in await blocking(world, plan_steps, partitions, dict.fromkeys(partitions, InsertReason.REQUESTED)):
+            for shards in readable_together(step.shards):
+                async with self._open(shards) as readers:
+                    tablets = chain.from_iterable(selected_tablets(reader, everything) for reader in readers)
+                    while (tablet := await blocking(world, next, tablets, None)) is not None:
+                        await consume(tablet)
+                self._job.done += sum(shard.size() for shard in shards)
+            await self._scratch[source.id].finish(step.shards)
 
     async def schema_of(self, source: DatabaseRecord) -> SchemaTree:
         """Read the schema of a backup's database. If it is lost, rebuild it from the shards."""

@@ -8,23 +8,26 @@ from typing import TypeAlias
 
 import numpy as np
 
-from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, factorize, offsets_of, pick
-from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.blocks import Tablet
+from iotdb_cluster.common.columns import Int64Array, factorize, pick
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.storage import ShardReader
 from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS, piece_checksum
-from iotdb_cluster.storage.read.device_scan import merge_pieces
 from iotdb_cluster.storage.read.inventory import Inventory
+from iotdb_cluster.storage.read.piece_tablets import (
+    INSERT_BYTES,
+    as_tablets,
+    combine_small,
+    keep_rows,
+    select_cells,
+    written_together,
+)
 from iotdb_cluster.storage.read.sources import ScanPiece
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.tables.layout import ROW_MARKER
 
-INSERT_BYTES = 3 * MIB  # below the size of a log entry, so that the writer need not sort and split an insert
-INSERT_DEVICES_MAX = 10_000  # the writer resolves the devices of a tablet without yielding the event loop
-SMALL_PIECE_BYTES = MIB // 8
 TypedSeries: TypeAlias = tuple[str, str, DataType]  # device, measurement, type
 
 
@@ -82,11 +85,11 @@ class RowReader:
         devices = [self._path + name[prefix:] for name in inventory.names]
         cutoffs = None if self._valid_from is None else np.fromiter(map(self._valid_from, inventory.names), np.int64)
         for group in inventory.groups():
-            for piece in _combine(_outside(inventory.scan(group), gaps)):
+            for piece in combine_small(_outside(inventory.scan(group), gaps)):
                 for keys, part in self._declared_parts(inventory.names, group.keys, piece):
                     self.checksum = (self.checksum + piece_checksum(devices, keys, part)) % CHECKSUM_MODULUS
                     self._count(keys, part, cutoffs)
-                    yield from _split(devices, keys, part)
+                    yield from as_tablets(devices, keys, part)
 
     def _count(self, keys: Sequence[SeriesKey], piece: ScanPiece, cutoffs: Int64Array | None) -> None:
         is_expired = None if cutoffs is None else piece.times < cutoffs[piece.positions].repeat(piece.counts)
@@ -119,12 +122,10 @@ class RowReader:
         for number, declared in enumerate(variants):
             members = numbers == number
             for index in set(filled).difference(declared):
-                undeclared = _select(piece, members, [index]).positions.tolist()
+                undeclared = select_cells(piece, members, [index]).positions.tolist()
                 self._left_out.update((devices[position], *keys[index]) for position in undeclared)
-            # Each string column is written separately: a row with several strings may exceed the size of an entry.
-            strings = [[index] for index in declared if keys[index][1] is DataType.TEXT]
-            for indexes in ([index for index in declared if keys[index][1] is not DataType.TEXT], *strings):
-                if indexes and len((part := _select(piece, members, indexes)).times):
+            for indexes in written_together(keys, declared):
+                if len((part := select_cells(piece, members, indexes)).times):
                     yield [keys[index] for index in indexes], part
 
 
@@ -134,51 +135,4 @@ def _outside(pieces: Iterator[ScanPiece], gaps: Sequence[tuple[int, int]]) -> It
         if not gaps:
             yield piece
         elif (kept := np.logical_and.reduce([(piece.times < low) | (piece.times > high) for low, high in gaps])).any():
-            yield _keep_rows(piece, piece.columns, kept)
-
-
-def _combine(pieces: Iterator[ScanPiece]) -> Iterator[ScanPiece]:
-    """Concatenate the small pieces of a scan."""
-    small, size = list[ScanPiece](), 0
-    for piece in pieces:
-        if piece.rows.nbytes >= SMALL_PIECE_BYTES:
-            yield piece
-            continue
-        small.append(piece)
-        if (size := size + piece.rows.nbytes) >= INSERT_BYTES // 2:
-            yield merge_pieces(small)
-            small, size = [], 0
-    if small:
-        yield merge_pieces(small)
-
-
-def _select(piece: ScanPiece, devices: BoolArray, indexes: Sequence[int]) -> ScanPiece:
-    """Return some devices and columns of a piece, without the rows that have no value in these columns."""
-    columns = [column for index in indexes if (column := piece.columns[index]) is not None]
-    kept = devices.repeat(piece.counts)
-    if all(column.valid is not None for column in columns):
-        kept &= np.logical_or.reduce([column.mask() for column in columns])
-    return _keep_rows(piece, columns, kept)
-
-
-def _keep_rows(piece: ScanPiece, columns: Sequence[Column | None], kept: BoolArray) -> ScanPiece:
-    if kept.all():
-        return ScanPiece(piece.positions, piece.counts, piece.times, [*columns], 0)
-    rows = np.flatnonzero(kept)
-    counts = np.diff(rows.searchsorted(offsets_of(piece.counts)))
-    columns = [None if column is None else column[rows] for column in columns]
-    return ScanPiece(piece.positions[counts > 0], counts[counts > 0], piece.times[rows], columns, 0)
-
-
-def _split(devices: Sequence[str], keys: Sequence[SeriesKey], piece: ScanPiece) -> Iterator[Tablet]:
-    """Yield a piece as tablets of about `INSERT_BYTES` at most."""
-    shape = shape_of(tuple(name for name, _ in keys), tuple(kind for _, kind in keys))
-    names = pick(devices, piece.positions)
-    index = np.arange(len(names), dtype=np.int32).repeat(piece.counts)
-    size = piece.rows.nbytes + index.nbytes + sum(map(len, names))
-    step = len(index) // (1 + max(size // INSERT_BYTES, len(names) // INSERT_DEVICES_MAX)) + 1
-    for begin in range(0, len(index), step):
-        rows = slice(begin, begin + step)
-        first, last = index[rows][[0, -1]].tolist()
-        owners = Devices(names[first : last + 1], index[rows] - first if last > first else None)
-        yield Tablet(owners, shape, piece.times[rows], [column[rows] for column in piece.columns if column is not None])
+            yield keep_rows(piece, piece.columns, kept)

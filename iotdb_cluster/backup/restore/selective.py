@@ -17,7 +17,7 @@ from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_restored
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
 from iotdb_cluster.meta.partial_restores import PartialRestore, RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NO_OWNER
-from iotdb_cluster.meta.saved_queries import with_owner
+from iotdb_cluster.meta.table_catalog import with_owner
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.tables.catalog import Database, Table
 
@@ -188,9 +188,7 @@ class SelectiveRestore:
         old, new = (state.auth.password_of(definition.owner) for state in (self._backup, self._node.meta.state))
         if old and new and account_id(old) == account_id(new):
             return table
-        if table.rollup is None:
-            return with_owner(table, NO_OWNER)
-        return structs.replace(table, rollup=structs.replace(table.rollup, owner=NO_OWNER))
+        return with_owner(table, NO_OWNER)
 
     async def _restore_tree(self, source: DatabaseRecord) -> list[str]:
         state, path = self._node.meta.state, self._selection.new_database or source.path

@@ -371,7 +371,7 @@ class RemoteResultSet:
         self._response = response
         self.dialect = connection.dialect
         self.query_id: int | None = response.queryId
-        _, self.warnings = split_warnings(response.status.message or "")
+        self.message, self.warnings = split_warnings(response.status.message or "")
         self.names: list[str] = list(response.columns)
         self.client_types = [ClientType[name] for name in response.dataTypeList]
         self.types = [data_type.stored_type for data_type in self.client_types]

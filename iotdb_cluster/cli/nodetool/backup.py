@@ -132,12 +132,15 @@ def _prune_report(result: nodetool.PruneResult, request: nodetool.Prune) -> list
 @click.option("--without-ttl", is_flag=True, help="Leave out the TTLs, so that no restored row expires.")
 @click.option("--salvage", is_flag=True, help="Restore the intact data of a damaged backup, and list what is missing.")
 @click.option("--insert-rows", is_flag=True, help="Insert all rows, which is slow but divides them for this cluster.")
+@click.option("--merge", is_flag=True, help="Add the values that an existing table or database lacks.")
 @click.option("--abort", is_flag=True, help="Discard an incomplete restore of the database or table.")
 @click.pass_obj
 def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
     """Restore a backup into this new cluster, or one database or table into any cluster"""
     if not options["database"] and (abort or options["table"] or options["new_database"]):
         raise click.UsageError("--table, --as and --abort need --database")
+    if options["merge"] and (not options["database"] or abort or options["salvage"] or options["without_ttl"]):
+        raise click.UsageError("--merge needs --database, and excludes --abort, --salvage and --without-ttl")
     if abort:
         response = client(nodetool.AbortRestore(options["database"], options["table"] or ""))
         client.show([f"aborted the restore of {name}" for name in response.aborted])
@@ -149,6 +152,8 @@ def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
         if options["snapshot"] or not options["repository"]:
             raise click.UsageError("--before needs --repository, and excludes --snapshot")
         _require_support(client, "--before")
+    if options["merge"]:
+        _require_support(client, "--merge")
     _run_job(client, nodetool.Restore, options)
 
 
@@ -160,6 +165,9 @@ def restore_report(result: nodetool.RestoreResult, request: nodetool.Restore) ->
     lines = [f"snapshot {result.snapshot}"] if result.snapshot else []
     if request.before_ms:
         lines.append(f"it was chosen as the last one before {format_utc(request.before_ms)}")
+    if result.merged:
+        lines.append(f"merged {result.points} points into {', '.join(result.merged)}, except where it had a value")
+        return lines + _warning_lines(result.warnings or ())
     if result.installed_points:
         lines.append(f"installed {result.installed_points} points as files, verified by checksum")
     lines += [f"inserted {item.points} points as rows, because {item.reason}" for item in result.inserted]

@@ -17,7 +17,7 @@ _AFTER_BEGIN = (
     "block with COMMIT or ROLLBACK"
 )
 _AFTER_USE = "USE failed, so this statement could change the wrong database. Run a USE that succeeds first"
-_DROPS = re.compile(r"(?:DEBUG )?(?:DROP|DISCARD|DEACTIVATE|ALTER\b.*(?<![\w.])DROP)\b")
+_DROPS = re.compile(r"(?:DEBUG )?(?:DROP|DISCARD|DEACTIVATE|PURGE|ALTER\b.*(?<![\w.])DROP)\b")
 _ENDS_TRANSACTION = re.compile(r"(?:COMMIT|ROLLBACK|END|ABORT)(?: WORK| TRANSACTION| TRAN)?(?: AND NO CHAIN)?")
 _PREPARE = re.compile(r"PREPARE (\S+) (?:AS|FROM)\b ?(.*)")
 _EXECUTE = re.compile(r"EXECUTE (\S+)")

@@ -229,18 +229,19 @@ class Shell:
         )
         if isinstance(result, RemoteResultSet):
             has_succeeded = self._print(result, started_at)
-            self._warn(result.warnings)  # after the rows, which would scroll them out of sight
+            self._tell(result.message, result.warnings)  # after the rows, which would scroll them out of sight
             return has_succeeded
         self._tables, self._database = connection.tables, connection.database  # for a new connection
-        message, warnings = split_warnings(result)
         if self._style == "table":
-            self.print_lines(SUCCESS_MESSAGE, *([message] if message and message != PLAIN_SUCCESS else []))
-        elif "Warning: " in message:  # other formats omit the message, but a GRANT or a rename has its warning there
-            print(message, file=sys.stderr, flush=True)
-        self._warn(warnings)
+            self.print_lines(SUCCESS_MESSAGE)
+        self._tell(*split_warnings(result))
         return True
 
-    def _warn(self, warnings: list[str]) -> None:
+    def _tell(self, message: str, warnings: list[str]) -> None:
+        if self._style == "table" and message not in ("", PLAIN_SUCCESS):
+            self.print_lines(message)
+        elif "Warning: " in message:  # other formats omit the message, but a GRANT or a rename has its warning there
+            print(message, file=sys.stderr, flush=True)
         for warning in warnings:
             print(f"Warning: {warning}", file=sys.stderr, flush=True)
 

@@ -30,6 +30,7 @@ RELOADABLE_SETTINGS = frozenset(
         "exact_infer_types",
         "expired_device_removal",
         "ttl_grace_ms",
+        "undo_retention_ms",
         "mqtt_kept_account_bytes_max",
         "mqtt_kept_bytes_max",
         "frame_bytes_max",
@@ -441,6 +442,8 @@ _ENGINE: list[ConfigKey] = [
        "time partitions and expired devices"),
     _e("ttl_grace_ms", "86400000", "ttl_grace_ms", "count", "running time for which rows that a shorter TTL or a step "
        "of the clock has hidden are kept, so that a mistake can be corrected; 0 erases them at once"),
+    _e("undo_retention_ms", "86400000", "undo_retention_ms", "count", "time for which UNDO can revert a later DROP, "
+       "DELETE or UPDATE; with 0, these statements are final"),
     _e("expired_device_removal", "tags_only", "expired_device_removal", "device_removal", "which devices with a TTL "
        "are removed once they have no rows: none; tags_only, the devices of tables that have no attribute values; or "
        "all, which also discards attributes, and the series of the tree model"),

@@ -98,6 +98,7 @@ class Settings:
     shard_min_devices: int = 64
     cleanup_interval_ms: int = 10_000
     ttl_grace_ms: int = DAY_MS
+    undo_retention_ms: int = DAY_MS
     expired_device_removal: str = "tags_only"
     auto_create_schema: bool = True
     storage_group_level: int = 1

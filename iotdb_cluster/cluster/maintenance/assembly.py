@@ -15,6 +15,9 @@ from iotdb_cluster.cluster.maintenance.grace_timer import GraceTimer
 from iotdb_cluster.cluster.maintenance.memory_pressure import FreedMemory, MemoryPressure
 from iotdb_cluster.cluster.maintenance.memtable_sorting import sorting_job
 from iotdb_cluster.cluster.maintenance.scrubber import Scrubber
+from iotdb_cluster.cluster.maintenance.undo_adoption import UndoAdoption
+from iotdb_cluster.cluster.maintenance.undo_copies import UndoCopies
+from iotdb_cluster.cluster.maintenance.undo_expiry import UndoExpiry
 from iotdb_cluster.cluster.replicas import (
     AdmissionControl,
     Bandwidth,
@@ -39,6 +42,7 @@ from iotdb_cluster.cluster.serving import (
     LinkChangeServing,
     PointServing,
     SchemaServing,
+    UndoSources,
     WriteServing,
 )
 
@@ -61,11 +65,13 @@ class Maintenance:
         comparison = self.comparison = ReplicaComparison(node, links)
         CensusServing(node, comparison)
         self.cleanup = MetadataCleanup(node)
-        checkpointer = self.checkpointer = Checkpointer(node, machine, self.points)
+        disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
+        undo_copies = UndoCopies(node, replicas.undo_queue, lambda: disk.free_bytes)
+        undo_sources = UndoSources(node, undo_copies.path)
+        checkpointer = self.checkpointer = Checkpointer(node, machine, self.points, undo_copies)
         self.scrubber = Scrubber(node, machine, checkpointer, comparison)
         self.freed_memory = FreedMemory(node)
         self.memory_pressure = MemoryPressure(node, checkpointer.memory_bytes)
-        disk = DiskSpace(node.world, node.settings, lambda: node.log.lacks_spares)
         vitals = Vitals(node, links, checkpointer.disk_work.stalled_ms)
         bandwidth = self.bandwidth = Bandwidth(node)
         gossip = self.gossip = Gossip(
@@ -77,6 +83,7 @@ class Maintenance:
             checkpointer.apply_low_water,
             vitals.current,
         )
+        node.undo_space.free_bytes = gossip.recent_free_bytes
         health = self.health = Health(node, links, gossip)
         self.sender = SnapshotSender(node, bandwidth, checkpointer.pin_checkpoint, comparison)
         receiver = SnapshotReceiver(node, bandwidth, checkpointer.flush_matching)
@@ -89,6 +96,7 @@ class Maintenance:
         replicas.connect(self.sender, receiver, admission, ForcedRecovery(node, checkpointer.checkpoint))
         replicas.on_close(
             lambda group_id: self.points.end_group(group_id, "its data moved to other nodes"),
+            undo_sources.end_group,
             self.sender.forget,
             receiver.forget,
             checkpointer.forget,
@@ -102,6 +110,8 @@ class Maintenance:
         )
         self.expiry = Expiry(node, gossip, health, checkpointer)
         GraceTimer(node)
+        UndoExpiry(node)
+        UndoAdoption(node, undo_copies)
         node.runner.add(sorting_job(node))
         services = (gossip, leadership, links, StepDown(node, links), vitals, health, ClockKeeper(node, gossip))
         self.loops = [service.run for service in services]

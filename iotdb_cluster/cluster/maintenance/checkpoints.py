@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.log import CompactRecord, submit_and_wait
+from iotdb_cluster.cluster.maintenance.undo_copies import UndoCopies
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import (
     DataMachine,
@@ -128,10 +129,11 @@ class _GroupStatus:
 class Checkpointer:
     """Writes a node's checkpoints, and limits the size of its log and memtables."""
 
-    def __init__(self, node: NodeContext, meta: MetaMachine, cursors: PointServing) -> None:
+    def __init__(self, node: NodeContext, meta: MetaMachine, cursors: PointServing, undo_copies: UndoCopies) -> None:
         self._node = node
         self._meta = meta
         self._cursors = cursors
+        self.undo_copies = undo_copies
         self._statuses: dict[int, _GroupStatus] = {}
         self._log_usage: dict[int, float] = {}  # by replica: retained log as a multiple of the limit
         self._log_bytes_written = 0  # the log's counter at `_log_grew_ms`
@@ -516,6 +518,7 @@ class Checkpointer:
         waiting = deque[AnyFlushJob | SpillJob](jobs)
         jobs.clear()
         try:
+            await self.undo_copies.save()
             while waiting:
                 batch = [waiting.popleft()]
                 while waiting and len(batch) < SMALL_FLUSHES and _is_small(batch[-1]) and _is_small(waiting[0]):
@@ -585,6 +588,7 @@ class Checkpointer:
         for shard in shards:
             while store.is_readable(shard) and (job := store.separate(shard)) is not None:
                 try:
+                    await self.undo_copies.save()
                     await self._node.world.workers.run(job.run)
                 except SystemFault as error:
                     if not await is_damaged_input(self._node, store, shard, error):

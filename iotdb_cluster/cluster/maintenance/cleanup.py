@@ -123,7 +123,7 @@ class MetadataCleanup:
     async def _search_if_due(self, key: _Database, progress: _SearchState, deletions: list[LastDeletions]) -> None:
         node, meta = self._node, self._node.meta.state
         database, now_ms = meta.database(key[1]), node.world.clock.monotonic_ms()
-        if key in self._searches or database is None or database.dropping or database.staged:
+        if key in self._searches or database is None or database.dropping or database.staged or database.is_set_aside:
             return
         if meta.restoring or meta.moves or self._is_recovering:
             return

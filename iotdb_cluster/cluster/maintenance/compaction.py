@@ -216,6 +216,7 @@ class Compaction:
         begun_ms = self._node.world.clock.monotonic_ms()
         self._running = _RunningJob(job, self._node.world.clock.wall_ms())
         try:
+            await self._checkpoints.undo_copies.save()
             await self._run_steps(job)
         except CorruptData as error:
             note_failure(str(error))

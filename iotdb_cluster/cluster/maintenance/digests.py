@@ -43,7 +43,7 @@ class ContentDigests:
         await self._node.meta.barrier(deadline)
         state = self._node.meta.state
         groups = [group.id for group in state.groups]
-        paths = {database.id: database.path for database in state.databases(hidden=True)}
+        paths = {database.id: database.path for database in state.stored_databases()}
         contents = await asyncio.gather(*(self._fetch_content(group, deadline) for group in groups))
         shards_by_partition: dict[tuple[int, int], list[ReadDigestPage]] = {}
         for group, content in zip(groups, contents, strict=True):

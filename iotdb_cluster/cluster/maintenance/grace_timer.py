@@ -21,7 +21,7 @@ PROPOSAL_MS = 5_000
 
 
 class GraceTimer:
-    """Proposes `advance_grace` on the leader of the meta group, while the cluster has a TTL or a continuous query."""
+    """Proposes `advance_grace` on the leader of the meta group, while anything depends on the time."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node

@@ -17,6 +17,7 @@ from typing import Any
 from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
 from iotdb_cluster.cluster.transport import Deadline, NodePeers
 from iotdb_cluster.cluster.transport.messages import DECOMMISSION, MOVE_LOADS, SLOTS_HELD, GroupRequest, RemovalNotice
+from iotdb_cluster.cluster.transport.undo_messages import ADOPT_COPIES
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MOVE_BYTES_MAX, MOVE_EMPTY_SLOTS_MAX, MOVE_SHARDS_MAX, MOVE_UNFLUSHED_SHARDS_MAX
 from iotdb_cluster.common.request_ids import NO_REQUEST
@@ -24,6 +25,7 @@ from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.group import DataGroup, SlotUsage
 from iotdb_cluster.data.moves import Dissolve
 from iotdb_cluster.meta import cluster_view, commands
+from iotdb_cluster.meta.records import NodeState
 from iotdb_cluster.partition.plan import (
     AddMetaMember,
     CreateGroup,
@@ -182,6 +184,8 @@ class MembershipController:
             case DissolveGroup(group, is_available):
                 await self._dissolve(group, is_available)
             case RemoveNode(node):
+                if not await self._adopt_undo_copies(node):
+                    return "waiting for another node to take over its copies for UNDO"
                 await self._remove(node)
             case Finish(change):
                 await self._propose(commands.FinishChange(change))
@@ -241,6 +245,14 @@ class MembershipController:
             entry = encode(EntryHeader(NO_REQUEST), Dissolve(self._node.meta.state.members_changed))
             await self._node.proposals.propose_when_ready(lambda: group, entry, self._deadline())
         await self._propose(commands.RemoveGroup(group))
+
+    async def _adopt_undo_copies(self, leaver: int) -> bool:
+        """Return whether a node that stays has fetched what only the leaving one has kept."""
+        node, state = self._node, self._node.meta.state
+        staying = [member.id for member in state.nodes if member.state is NodeState.NORMAL]
+        if not len(state.undo) or not staying or (record := state.node(leaver)) is None or record.dead:
+            return True
+        return await node.send(node.id if node.id in staying else staying[0], ADOPT_COPIES, leaver, STEP_TIMEOUT_MS)
 
     async def _remove(self, node: int) -> None:
         record = self._node.meta.state.node(node)

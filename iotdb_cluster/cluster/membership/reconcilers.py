@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
+from itertools import filterfalse
 from typing import Any, Protocol, TypeAlias
 
 from iotdb_cluster.cluster.membership.registration import Registration
@@ -188,7 +189,8 @@ class Reconcilers:
         ]
         if self._node.meta.state.bootstrapped:
             if self._node.meta.leads:
-                databases = self._node.meta.state.databases(dropping=True, hidden=True)
+                state = self._node.meta.state
+                databases = [*state.databases(dropping=True, hidden=True), *state.registry.all_set_aside()]
                 dropping = [database for database in databases if database.dropping]
                 steps += [(("drop", database.id), partial(self._drop, database)) for database in dropping]
             earlier = self._statements
@@ -199,7 +201,8 @@ class Reconcilers:
                 steps.append((("deletes", group.id), partial(self._drive_deletes, group)))
                 if unlinked := self._unlinked_trackers(group):
                     steps.append((("links", group.id), partial(self._forget_trackers, group, unlinked)))
-                for table in self._node.machines[group.id].data.tables_with_statements():
+                data = self._node.machines[group.id].data
+                for table in filterfalse(data.is_set_aside, data.tables_with_statements()):
                     self._statements[table] = earlier.get(table) or self._create_driver(table)
                     steps.append((("statements", table), partial(self._statements[table].advance, group)))
         return steps

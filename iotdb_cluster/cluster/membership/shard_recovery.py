@@ -69,7 +69,7 @@ class ShardRecovery:
     async def _recover_all(self) -> None:
         state = self._node.meta.state
         loss, slots = state.losses[-1].meta_index, state.cluster.rolled_back
-        for database in state.databases(hidden=True):
+        for database in state.stored_databases():
             if state.slot_map.schema_slot_of(database.path) in slots:
                 await self._recover(database)
         await self._node.meta.propose(commands.FinishRollback(loss), self._deadline())

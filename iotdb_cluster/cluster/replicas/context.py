@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.replicas.copy_failures import CopyFailures
 from iotdb_cluster.cluster.replicas.copy_space import CopySpace
 from iotdb_cluster.cluster.replicas.data_replica import Machines
 from iotdb_cluster.cluster.replicas.meta_access import MetaAccess
+from iotdb_cluster.cluster.replicas.undo_space import UndoSpace
 from iotdb_cluster.cluster.transport import (
     Calls,
     Deadline,
@@ -76,6 +77,7 @@ class NodeContext:
     copy_failures: CopyFailures
     query_budget: NodeBudget = field(default_factory=NodeBudget)  # memory that queries and scans share
     link_buffers: RowBufferPool = field(default_factory=RowBufferPool)
+    undo_space: UndoSpace = field(default_factory=UndoSpace)
     line_counters: LineCounters = field(default_factory=LineCounters)
     new_devices: NewDevices = field(default_factory=NewDevices)
     write_latencies: ClientLatencies = field(default_factory=ClientLatencies)  # one sample per insert call

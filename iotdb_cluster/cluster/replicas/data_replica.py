@@ -98,6 +98,8 @@ class DataMachine:
         if candidate is not None:
             self.replaced.append(self.data)
             candidate.meta_epoch_of = self.data.meta_epoch_of
+            candidate.is_set_aside = self.data.is_set_aside
+            candidate.undo_queue = self.data.undo_queue
             self.data = candidate
             self.configured(snapshot.conf_state, snapshot.index)
             self.checkpointed = (snapshot.index, snapshot.conf_state)

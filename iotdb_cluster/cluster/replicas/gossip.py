@@ -132,6 +132,12 @@ class Gossip:
         report = self._reports.get(node)
         return None if report is None else report.free_bytes
 
+    def recent_free_bytes(self) -> dict[int, int]:
+        """Return the free disk space of this node, and of the others that have reported within `STALE_MS`."""
+        oldest_ms = self._node.world.clock.monotonic_ms() - STALE_MS
+        others = {node: report.free_bytes for node, report in self._reports.items() if report.received_ms >= oldest_ms}
+        return {self._node.id: self._free_bytes()} | others
+
     def has_applied(self, node: int, group: int) -> bool:
         """Return whether a node recently reported at most `APPLY_LAG_MAX` unapplied entries of a group."""
         report = self.latest_report(node)

@@ -50,6 +50,7 @@ from iotdb_cluster.common.limits import (
     UNCOMMITTED_BYTES_MAX,
 )
 from iotdb_cluster.data.group import DataGroup
+from iotdb_cluster.data.undo_queue import UndoQueue
 from iotdb_cluster.meta import META_GROUP, GroupRecord, MetaState
 from iotdb_cluster.raft import Config, ConfState, HardState, Message, RaftSnapshot, RawNode
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
@@ -102,6 +103,7 @@ class Replicas:
         self._recovery: ForcedRecovery | None = None
         self._close_callbacks: list[Callable[[int], Coroutine[Any, Any, None] | None]] = []
         self._meta: MetaMachine | None = None
+        self.undo_queue = UndoQueue()
         self._node = 0
         self._meta_log_end = 0  # the last index of the meta group's log at startup
         self._staging = False  # a snapshot of the meta group is being staged
@@ -327,6 +329,8 @@ class Replicas:
         set_file_format(data.store, None if self._meta is None else self._meta.state, self._settings, self._world)
         data.replay_end = view.last_index()
         data.meta_epoch_of = self._slot_epoch
+        data.is_set_aside = self._is_set_aside
+        data.undo_queue = self.undo_queue
         machine = DataMachine(data, self._changed)
         if self._settings.accepts_log_loss:
             machine.damage.accepted.update(data.store.corrupt)
@@ -372,6 +376,10 @@ class Replicas:
     def _slot_epoch(self, slot: int) -> int:
         """Return a slot's epoch according to the local meta state, or 0 if unknown."""
         return self._meta.state.table.owner(slot)[1] if self._meta is not None and 0 <= slot < SLOTS else 0
+
+    def _is_set_aside(self, database_id: int) -> bool:
+        database = None if self._meta is None else self._meta.state.database(database_id)
+        return database is not None and database.is_set_aside
 
     def _directory_prefix(self, record: GroupRecord, replica: int) -> str:
         """Return the path prefix of a replica's directories, which includes the generation that created it."""

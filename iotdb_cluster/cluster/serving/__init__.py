@@ -7,6 +7,7 @@ from iotdb_cluster.cluster.serving.compared_inserts import ComparedInserts
 from iotdb_cluster.cluster.serving.link_changes import LinkChangeServing
 from iotdb_cluster.cluster.serving.points import PointServing
 from iotdb_cluster.cluster.serving.schema import SchemaServing
+from iotdb_cluster.cluster.serving.undo_sources import UndoSources
 from iotdb_cluster.cluster.serving.writes import WriteServing
 
 __all__ = [
@@ -15,5 +16,6 @@ __all__ = [
     "LinkChangeServing",
     "PointServing",
     "SchemaServing",
+    "UndoSources",
     "WriteServing",
 ]

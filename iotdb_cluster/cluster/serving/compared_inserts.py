@@ -3,7 +3,8 @@
 The comparison and the insert are atomic. The leader locks the rows' devices, applies its whole log, compares, and
 appends an ordinary insert in the same term before it unlocks. See docs/design/tables.md.
 
-A fill stores values only in empty cells. Any write can occupy those, so it also holds back the group's other proposals.
+A fill stores values only in empty cells, and a reversion only in cells that still have the result of an UPDATE. Any
+write can change those, so these calls also hold back the group's other proposals.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial
+from typing import TypeAlias
 
 import numpy as np
 
@@ -19,13 +21,22 @@ from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica, wait_until_applied
 from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
-from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline
+from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline, PeerMethod
 from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED
+from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS, REVERT_CELLS
 from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status, SystemFault
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.bodies import EntryKind
-from iotdb_cluster.data.entries import EntryHeader, decode_header, decode_insert, encode_insert
+from iotdb_cluster.data.correction_entries import REVERSION, decode_change
+from iotdb_cluster.data.entries import (
+    HEADER_BYTES,
+    EntryHeader,
+    decode_header,
+    decode_insert,
+    encode_insert,
+    encode_row_change,
+)
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.splitting import as_tablet, take_rows
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, fits_inline, run_by_cost
@@ -33,6 +44,9 @@ from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import REMAINDER
 from iotdb_cluster.tables.line_protocol.stored_rows import compare, is_new, only_empty_cells
+from iotdb_cluster.tables.writes.reversions import reverted_cells, without_occupied_cells
+
+_Method: TypeAlias = PeerMethod[memoryview, list[int]]
 
 GAP_MS = 600_000  # a longer period without rows is worth a separate read
 INLINE_ROWS_MAX = 5_000  # more are checked on a worker thread even if all of them are new
@@ -68,28 +82,28 @@ class _DeviceLocks:
 
 
 class ComparedInserts:
-    """Serves `INSERT_COMPARED` and `FILL_CELLS`, whose effect depends on the stored rows."""
+    """Serves the writes whose effect depends on the stored rows."""
 
     def __init__(self, node: NodeContext, writes: WriteServing) -> None:
         self._node = node
         self._writes = writes
         self._locks = _DeviceLocks()
-        node.calls.serve(INSERT_COMPARED, self._insert)
-        node.calls.serve(FILL_CELLS, partial(self._insert, fills=True))
+        for method in (INSERT_COMPARED, FILL_CELLS, RESTORE_CELLS, REVERT_CELLS):
+            node.calls.serve(method, partial(self._insert, method))
 
-    async def _insert(self, body: memoryview, deadline: Deadline, *, fills: bool = False) -> list[int]:
+    async def _insert(self, method: _Method, body: memoryview, deadline: Deadline) -> list[int]:
         driver, payload = self._node.driver, bytes(body[GROUP_PREFIX.size :])
         cost = len(payload) / INLINE_MESSAGE_BYTES_MAX
-        header, block, devices = await run_by_cost(self._node.world.workers, cost, _decode, payload, fills)
+        header, blocks, devices = await run_by_cost(self._node.world.workers, cost, _decode, payload, method)
         group = leader_replica(driver, GROUP_PREFIX.unpack_from(body)[0])
         await self._writes.slow_down(group, [payload], deadline)
-        others = self._writes.hold_proposals(group) if fills else nullcontext()
+        others = nullcontext() if method is INSERT_COMPARED else self._writes.hold_proposals(group)
         async with self._locks.hold((header.database_id, header.shard_key), devices), others:
             term = group.raw.term
             await self._catch_up(group, deadline)
             if (refusal := await self._writes.check_entry(group, payload, deadline)) is not None:
                 raise refusal
-            collisions, accepted = await self._compare(group, header, block, payload, fills)
+            collisions, accepted = await self._compare(group, header, blocks, payload, method)
             if not group.leads or group.raw.term != term:
                 raise group.not_leader()
             futures = driver.propose(group, [accepted]) if accepted else []
@@ -108,10 +122,11 @@ class ComparedInserts:
             raise NotReady(error.message) if group.leads else group.not_leader() from None
 
     async def _compare(
-        self, group: RaftGroup, header: EntryHeader, block: Block, payload: bytes, fills: bool
+        self, group: RaftGroup, header: EntryHeader, blocks: list[Block], payload: bytes, method: _Method
     ) -> tuple[list[int], bytes]:
-        """Return the indexes of the colliding rows, and an entry that inserts the others, or b"" if there are none."""
+        """Return the indexes of the colliding rows, and an entry that writes the others, or b"" if there are none."""
         node, gap = self._node, from_ms(GAP_MS, self._node.settings.timestamp_precision)
+        block = blocks[0]
 
         def run() -> tuple[list[int], bytes]:
             collisions, marked = compare(reader, tablet := as_tablet(block), gap)
@@ -125,23 +140,40 @@ class ComparedInserts:
             kept = take_rows(rest, np.flatnonzero(is_needed))
             return superseded.tolist(), encode_insert(header, [kept]) if len(kept) else b""
 
+        def restore() -> tuple[list[int], bytes]:
+            if (rest := without_occupied_cells(reader, tablet := as_tablet(block))) is tablet:
+                return [], payload
+            return [], encode_insert(header, [rest]) if len(rest) else b""
+
+        def revert() -> tuple[list[int], bytes]:
+            changes = reverted_cells(reader, as_tablet(block), as_tablet(blocks[1]))
+            return [], encode_row_change(header, REVERSION, changes) if changes else b""
+
+        comparisons = {INSERT_COMPARED: run, FILL_CELLS: fill, RESTORE_CELLS: restore, REVERT_CELLS: revert}
         low, high = span_of(block)
-        pool = Pool.SHORT if fills or high - low <= gap else Pool.LONG  # writers must not wait behind long queries
+        # Writers must not wait behind long queries.
+        pool = Pool.LONG if method is INSERT_COMPARED and high - low > gap else Pool.SHORT
         shard = header.database_id, header.shard_key, header.slot, header.slot_epoch, header.schema_epoch
         try:
             with node.machines[group.id].data.reader(*shard) as reader:
-                if fits_inline(len(block) / INLINE_ROWS_MAX) and is_new(reader, block.devices, times_of(block)):
+                is_small_insert = method is not REVERT_CELLS and fits_inline(len(block) / INLINE_ROWS_MAX)
+                if is_small_insert and is_new(reader, block.devices, times_of(block)):
                     return [], payload
-                return await node.world.workers.run(fill if fills else run, pool=pool)
+                return await node.world.workers.run(comparisons[method], pool=pool)
         except SystemFault as error:
             raise read_error(node, group.id, error) from None
         except (Moved, StaleSchema) as error:  # validation skips these checks for a request that was applied before
             raise OutcomeUnknown(f"the rows were written, but their shard has changed since: {error.message}") from None
 
 
-def _decode(payload: bytes, fills: bool) -> tuple[EntryHeader, Block, frozenset[str]]:
+def _decode(payload: bytes, method: _Method) -> tuple[EntryHeader, list[Block], frozenset[str]]:
     kind, header = decode_header(payload)
-    match decode_insert(payload) if kind is EntryKind.INSERT else None:
-        case [block] if len(block) and (fills or REMAINDER in block.shape.measurements):
-            return header, block, frozenset(block.devices.names)
-    raise CallerError(Status.INTERNAL_SERVER_ERROR, "a compared insert must be one block with remainders")
+    if method is REVERT_CELLS:
+        blocks = decode_change(payload, HEADER_BYTES, strict=False)[1] if kind is EntryKind.CHANGE_ROWS else []
+        is_valid = len(blocks) == 2 and blocks[0].shape == blocks[1].shape and len(blocks[0]) == len(blocks[1])
+    else:
+        blocks = decode_insert(payload) if kind is EntryKind.INSERT else []
+        is_valid = len(blocks) == 1 and (method is not INSERT_COMPARED or REMAINDER in blocks[0].shape.measurements)
+    if not is_valid or not len(blocks[0]):
+        raise CallerError(Status.INTERNAL_SERVER_ERROR, f"the blocks of a call to {method} are invalid")
+    return header, blocks, frozenset(blocks[0].devices.names)

@@ -22,6 +22,7 @@ from iotdb_cluster.coordinator.access.grant_warnings import (
     role_warning,
 )
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.rpc.handler import Completion, Session
@@ -41,9 +42,7 @@ class AccountStatements:
         self._kept_warning = kept_warning  # about the MQTT messages of a dropped user and account
         self.handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             st.CreateUser: self._create_user,
-            st.DropUser: self._drop_user,
             st.CreateRole: self._create_role,
-            st.DropRole: self._drop_role,
             st.PrivilegeChange: self._change_privileges,
             st.ChangePrivileges: self._change_grouped_privileges,
             st.GrantRoleToUser: self._grant_role,
@@ -54,8 +53,11 @@ class AccountStatements:
 
     async def propose(self, command: commands.Command, deadline: Deadline) -> None:
         """Propose a meta command, and wait until all reachable nodes have applied it."""
+        await self._settle(self._node.meta.propose(command, deadline), deadline)
+
+    async def _settle(self, proposal: Awaitable[object], deadline: Deadline) -> None:
         try:
-            await self._node.meta.propose(command, deadline)
+            await proposal
         except CallerError as error:
             if type(error) is CallerError and error.code == Status.QUERY_PROCESS_ERROR:
                 raise CallerError(error.code, error.message, detailed_code=detailed_code(error.message)) from None
@@ -73,10 +75,10 @@ class AccountStatements:
         hashed = await self._hash_password(statement.password)
         await self.propose(commands.CreateUser(statement.user, hashed), deadline)
 
-    async def _drop_user(self, statement: st.DropUser, deadline: Deadline) -> Completion | None:
+    async def drop_user(self, statement: st.DropUser, undo: UndoableStatement, deadline: Deadline) -> Completion | None:
         options = GrantOptions(self._node.meta.state, statement.user, is_role=False)
         account = account_of(self._node.meta.state.auth, statement.user) or ""
-        await self.propose(commands.DropUser(statement.user), deadline)
+        await self._settle(undo.drop(commands.DropUser(statement.user), deadline), deadline)
         grants_warning = await options.warning(self._node.meta.state)
         return completion_with(grants_warning, await self._kept_warning(statement.user, account))
 
@@ -98,9 +100,9 @@ class AccountStatements:
     async def _create_role(self, statement: st.CreateRole, deadline: Deadline) -> None:
         await self.propose(commands.CreateRole(statement.role), deadline)
 
-    async def _drop_role(self, statement: st.DropRole, deadline: Deadline) -> Completion | None:
+    async def drop_role(self, statement: st.DropRole, undo: UndoableStatement, deadline: Deadline) -> Completion | None:
         options = GrantOptions(self._node.meta.state, statement.role, is_role=True)
-        await self.propose(commands.DropRole(statement.role), deadline)
+        await self._settle(undo.drop(commands.DropRole(statement.role), deadline), deadline)
         return completion_with(await options.warning(self._node.meta.state))
 
     async def _change_privileges(self, statement: st.PrivilegeChange, deadline: Deadline) -> None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.access.account_limits import query_ms_max, query_time_error
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, PagedResult
 from iotdb_cluster.coordinator.corrections.batches import BatchGuard
 from iotdb_cluster.coordinator.corrections.execution import CorrectionStatements
@@ -88,21 +90,35 @@ class DeviceStatements:
         self._services = services
         self._node = services.node
         self._changes = changes
-        self._queue = StatementQueue(services.node, services.catalog, changes)
+        self.queue = StatementQueue(services.node, services.catalog, changes)
         self._resends = ResendGuard(services.node, services.catalog)
         self.batches = BatchGuard(services.node, services.catalog, changes, self._resends)
         self._queries = queries
         self._corrections = CorrectionStatements(
-            services.node, services.catalog, changes, self._queue, queries, privileges
+            services.node, services.catalog, changes, self.queue, queries, privileges
         )
 
     def add_handlers(self, handlers: StatementHandlers) -> None:
         handlers.add(st.ShowTableDevices, self.show)
         handlers.add(st.CountTableDevices, self.show)
-        handlers.add_with_context(st.Update, self._update)
+        handlers.add_with_context(st.Update, partial(self._run_undoably, self._update))
         handlers.add(st.ForgetCorrections, self._forget_corrections)
-        handlers.add_with_context(st.Delete, self.delete)
-        handlers.add_with_context(st.DeleteDevices, self.delete_devices)
+        handlers.add_with_context(st.Delete, partial(self._run_undoably, self.delete))
+        handlers.add_with_context(st.DeleteDevices, self._delete_devices_undoably)
+
+    async def _run_undoably(
+        self, run: Callable[..., Awaitable[Completion | None]], call: StatementCall, *arguments: object
+    ) -> Completion | None:
+        undo = UndoableStatement(self._node, call.session, call.text)
+        return await undo.complete(run(call, *arguments, undo))
+
+    async def _delete_devices_undoably(
+        self, call: StatementCall, statement: st.DeleteDevices, context: ParseContext
+    ) -> BufferedResult:
+        undo = UndoableStatement(self._node, call.session, call.text)
+        result = await self.delete_devices(call, statement, context, undo)
+        result.header = replace(result.header, undo=undo.note)
+        return result
 
     async def _load_listing_module(self, table: Table) -> Any:
         if table.is_system or table.query is not None:
@@ -189,13 +205,15 @@ class DeviceStatements:
             current_definition(self._node, table)
             raise
 
-    async def _update(self, call: StatementCall, statement: st.Update, context: ParseContext) -> Completion:
+    async def _update(
+        self, call: StatementCall, statement: st.Update, context: ParseContext, undo: UndoableStatement
+    ) -> Completion:
         table = TableAccess(self._node, call.session).stored_table(statement.table, statement.privilege, by_tag=True)
         category = _assigned_category(table, statement)
         assignments = tuple((table.by_name[name], text) for name, text in statement.assignments)
         change = RowCorrection(table, assignments, statement.where)
         if category is Category.FIELD:
-            return await self._correct(call, change, context)
+            return await self._correct(call, change, context, undo)
         table = await self._corrections.restrict(call, change, context)
         count = 0
 
@@ -208,13 +226,15 @@ class DeviceStatements:
 
         async with self._storage(table) as storage:
             with self._resends.protect(call.session, change, storage) as check:
-                await self._queue.execute(storage, plan, check)
+                await self.queue.execute(storage, plan, check, undo)
         return Completion(EXECUTED, counts={"devices": count})
 
-    async def _correct(self, call: StatementCall, correction: RowCorrection, context: ParseContext) -> Completion:
+    async def _correct(
+        self, call: StatementCall, correction: RowCorrection, context: ParseContext, undo: UndoableStatement | None
+    ) -> Completion:
         async with self._storage(correction.table) as storage:
             with self._resends.protect(call.session, correction, storage) as check:
-                count, notice = await self._corrections.execute(call, correction, storage, context, check)
+                count, notice = await self._corrections.execute(call, correction, storage, context, check, undo)
         return Completion(notice or EXECUTED, counts={"deleted" if correction.deletes else "updated": count})
 
     async def _forget_corrections(self, call: StatementCall, statement: st.ForgetCorrections) -> None:
@@ -238,7 +258,9 @@ class DeviceStatements:
         new = {attribute_key(table.by_name[name]): array for name, (_, array) in zip(names, results, strict=True)}
         return len(selected), update_steps(selected.selection.devices, old, new)
 
-    async def delete(self, call: StatementCall, statement: st.Delete, context: ParseContext) -> Completion | None:
+    async def delete(
+        self, call: StatementCall, statement: st.Delete, context: ParseContext, undo: UndoableStatement | None = None
+    ) -> Completion | None:
         access = TableAccess(self._node, call.session)
         if (table := access.table(statement.table, statement.privilege, by_tag=True)).rollup is None:
             table = access.stored_table(statement.table, statement.privilege, by_tag=True)
@@ -250,8 +272,8 @@ class DeviceStatements:
                 text = f"{error.message} ('{table.full_name}' is a materialized view; its source accepts any condition)"
                 raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
         else:
-            return await self._delete_ranges(call, deletable, statement.where, ranges, context)
-        return await self._correct(call, RowCorrection(table, (), statement.where), context)
+            return await self._delete_ranges(call, deletable, statement.where, ranges, context, undo)
+        return await self._correct(call, RowCorrection(table, (), statement.where), context, undo)
 
     async def _delete_ranges(
         self,
@@ -260,6 +282,7 @@ class DeviceStatements:
         where: str | None,
         ranges: dict[tuple[int, int], list[PathPattern]],
         context: ParseContext,
+        undo: UndoableStatement | None,
     ) -> Completion | None:
         if table.rollup and ranges and max(high for _, high in ranges) >= frozen_before(self._node, table):
             raise semantic_error(
@@ -274,9 +297,9 @@ class DeviceStatements:
 
         async with self._storage(table) as storage:
             if len(steps) == 1:  # the schema slot completes a single intent by itself
-                await self._changes.delete_in(storage, steps[0], self._node.write_deadline())
+                await self._changes.recording(undo).delete_in(storage, steps[0], self._node.write_deadline())
             elif steps:
-                await self._queue.execute(storage, plan)
+                await self.queue.execute(storage, plan, undo=undo)
         last = max((high for _, high in ranges), default=None)
         warning = None if last is None else table_delete_warning(self._node, call.session, table, last)
         return warning if count is None else replace(warning or Completion(EXECUTED), counts={"deleted": count})
@@ -290,7 +313,11 @@ class DeviceStatements:
         return await self._node.world.workers.run(translate, pool=Pool.SHORT)
 
     async def delete_devices(
-        self, call: StatementCall, statement: st.DeleteDevices, context: ParseContext
+        self,
+        call: StatementCall,
+        statement: st.DeleteDevices,
+        context: ParseContext,
+        undo: UndoableStatement | None = None,
     ) -> BufferedResult:
         table = TableAccess(self._node, call.session).stored_table(statement.table, statement.privilege, by_tag=True)
         table = await self._corrections.restrict(call, RowCorrection(table, (), statement.where), context)
@@ -313,6 +340,6 @@ class DeviceStatements:
                 yield delete_steps(IntentKind.TIMESERIES, selected if count else [])
 
         async with self._storage(table) as storage:
-            await self._queue.execute(storage, plan)
-        await deleted.forget_readings(self._services.catalog, self._queue)
+            await self.queue.execute(storage, plan, undo=undo)
+        await deleted.forget_readings(self._services.catalog, self.queue, undo)
         return rows_result("num_of_deleted_devices", [(str(count),)])

@@ -9,12 +9,15 @@ from functools import partial
 from hashlib import sha256
 from typing import TYPE_CHECKING
 
+from msgspec import UNSET
+
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext, ReplicasDiffer
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB, STATEMENT_SHOWN_CHARS_MAX
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.corrections.statement_queue import (
     STAGED_BYTES_MAX,
     StatementQueue,
@@ -116,6 +119,7 @@ class CorrectionStatements:
         storage: DatabaseRef,
         context: ParseContext,
         check: TurnCheck,
+        undo: UndoableStatement | None,
     ) -> tuple[int, str]:
         """Apply a correction. Return the number of its rows, and a notice if it has finished an interrupted one."""
         node = self._node
@@ -134,7 +138,7 @@ class CorrectionStatements:
             if number is None:  # the table has never had a row, but an invalid statement must still fail
                 await reads.compute(correction, INT64_MIN, INT64_MAX, 0)
                 return 0, ""
-            parts = CorrectionParts(node, self._catalog, storage, number, correction.table, authorize)
+            parts = CorrectionParts(node, self._catalog, storage, number, correction.table, authorize, undo)
             try:
                 start = await parts.begin(source, self._changes)
                 call = replace(call, zone=zone_info(start.source.zone))
@@ -209,6 +213,7 @@ class CorrectionParts:
         number: int,
         table: Table,
         authorize: Callable[[], None],
+        undo: UndoableStatement | None,
     ) -> None:
         self._node = node
         self._catalog = catalog
@@ -216,6 +221,7 @@ class CorrectionParts:
         self._number = number
         self._table = table
         self._authorize = authorize
+        self._undo = undo
         self._open_steps = 0  # of the latest committed part
         self._may_be_partial = False
         self._may_be_complete = False
@@ -242,11 +248,12 @@ class CorrectionParts:
         *leading, last = _batches(part.steps)
         for steps in leading:
             await self._propose(StageRows(self._number, steps), self.deadline())
+        undo = await self._undo.before_change(self._storage.id, self.deadline()) if self._undo and part.steps else 0
         await self._confirm()
         self._may_be_complete = remaining_from is None
         self._may_be_partial |= remaining_from is not None
         try:
-            await self._propose(StageRows(self._number, last, True, remaining_from), self.deadline())
+            await self._propose(StageRows(self._number, last, True, remaining_from, undo or UNSET), self.deadline())
         except CallerError as error:
             self._may_be_complete &= outcome_of(error) is WriteOutcome.UNKNOWN
             raise

@@ -8,6 +8,7 @@ from functools import partial
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.tables.steps import delete_steps
@@ -32,14 +33,18 @@ class DeletedDevices:
             self._patterns.append(pattern)
             yield pattern
 
-    async def forget_readings(self, catalog: SchemaCatalog, queue: StatementQueue) -> None:
+    async def forget_readings(
+        self, catalog: SchemaCatalog, queue: StatementQueue, undo: UndoableStatement | None
+    ) -> None:
         """Delete their kept readings in all views of the table, so that a new device with their tags starts afresh."""
         tables = self._node.meta.state.tables
         for view in tables.materialized_views() if self._patterns else ():
             if self._table.id not in view.source_ids or (readings := tables.readings_of(view)) is None:
                 continue
             try:
-                await queue.execute(catalog.table_storage(readings.storage_path), partial(self._plan, readings))
+                await queue.execute(
+                    catalog.table_storage(readings.storage_path), partial(self._plan, readings), undo=undo
+                )
             except CallerError as error:
                 if self._node.meta.state.tables.by_id(readings.database, readings.id) is not None:
                     text = "the devices were deleted, but a materialized view may still have their last readings"

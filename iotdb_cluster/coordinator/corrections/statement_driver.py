@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
+from msgspec import UNSET
+
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -21,7 +23,7 @@ logger = logging.getLogger("iotdb_cluster.cluster.membership.statement_driver")
 
 PROPOSAL_TIMEOUT_MS = 5_000
 
-RowChanger: TypeAlias = Callable[[RowChange, Sequence[Block], Deadline], Awaitable[None]]
+RowChanger: TypeAlias = Callable[[RowChange, Sequence[Block], Deadline], Awaitable[set[int]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,13 +61,13 @@ class StatementDriver:
         node, change = self._node, correction.next_change()
         blocks = await node.world.workers.run(decode_row_step, correction.steps[0], pool=Pool.SHORT)
         try:
-            await self._change_rows(change, blocks, node.deadline(PROPOSAL_TIMEOUT_MS))
+            shard_keys = await self._change_rows(change, blocks, node.deadline(PROPOSAL_TIMEOUT_MS))
         except CallerError as error:
             if self._last_failure != error.code.name:
                 logger.warning("a correction of database %d will be retried: %s", self._database_id, error.message)
             self._last_failure = error.code.name
             raise
-        return StepWritten(change.number, change.step)
+        return StepWritten(change.number, change.step, tuple(sorted(shard_keys)) if change.undo else UNSET)
 
     def _next_entry(self, group: RaftGroup) -> AbortStatement | RunStep | Correction | None:
         """Return the entry to propose next, or the correction whose next step is to be written."""

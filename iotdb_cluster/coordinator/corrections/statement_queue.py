@@ -6,13 +6,18 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
+from functools import partial
+from itertools import chain
 from typing import TypeAlias
 from weakref import WeakValueDictionary
+
+from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, KIB, MIB, STATEMENT_LEASE_MS
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
@@ -33,10 +38,10 @@ StepPlanner: TypeAlias = Callable[[], AsyncIterator[Iterable[StatementStep]]]
 TurnCheck: TypeAlias = Callable[[int], Awaitable[None]]  # takes a statement's number, and may refuse the statement
 
 
-def _encode_steps(steps: Iterable[StatementStep], size: int) -> list[str]:
+def _encode_steps(steps: Iterable[StatementStep], size: int, undo: int) -> list[str]:
     """Encode more steps of a statement whose earlier steps take `size` bytes. Raises if it becomes too large."""
     encoded = []
-    for step in map(encode_step, steps):
+    for step in (encode_step(structs.replace(step, undo=undo)) for step in steps):
         encoded.append(step)
         size += len(step)
         if size > STAGED_BYTES_MAX or len(step) > STEP_BYTES_MAX:
@@ -64,13 +69,20 @@ class StatementQueue:
     def _deadline(self, steps: int = 0) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms + steps * STEP_WAIT_MS)
 
-    async def execute(self, storage: DatabaseRef, plan: StepPlanner, check: TurnCheck | None = None) -> None:
+    async def execute(
+        self,
+        storage: DatabaseRef,
+        plan: StepPlanner,
+        check: TurnCheck | None = None,
+        undo: UndoableStatement | None = None,
+    ) -> None:
         """Call `plan` when all earlier statements have ended, and run all or none of the steps that it yields.
 
         The steps are iterated on a worker thread. After any CallerError but OutcomeUnknown, nothing has changed.
         """
         async with self.turn(storage, check) as statement_id:
-            steps = await self._plan_steps(plan)  # even without rows, an invalid statement must fail
+            # Even without rows, an invalid statement must fail.
+            steps = await self._plan_steps(storage, plan, None if statement_id is None else undo)
             if statement_id is None:
                 return
             if not steps:
@@ -125,10 +137,14 @@ class StatementQueue:
                 raise not_executed(error.message) from None
             return []
 
-    async def _plan_steps(self, plan: StepPlanner) -> list[str]:
+    async def _plan_steps(self, storage: DatabaseRef, plan: StepPlanner, undo: UndoableStatement | None) -> list[str]:
+        run = partial(self._node.world.workers.run, pool=Pool.SHORT)
         encoded: list[str] = []
         async for steps in plan():
-            encoded += await self._node.world.workers.run(_encode_steps, steps, sum(map(len, encoded)), pool=Pool.SHORT)
+            remaining = iter(steps)
+            if (first := await run(next, remaining, None)) is not None:
+                undo_id = 0 if undo is None else await undo.before_change(storage.id, self._deadline())
+                encoded += await run(_encode_steps, chain([first], remaining), sum(map(len, encoded)), undo_id)
         return encoded
 
     async def _wait_for_turn(self, storage: DatabaseRef, earlier: list[int], deadline: Deadline) -> None:

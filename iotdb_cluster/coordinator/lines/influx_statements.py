@@ -13,6 +13,7 @@ from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.lines.catalog import LineCatalog, check_lengths
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
@@ -109,12 +110,19 @@ class InfluxStatements:
             raise semantic_error(
                 f"'{spelling}' shares a database with '{min(others)}': drop its tables, or the whole database, with SQL"
             )
-        await self._change(session, TablePrivilege.DROP, changes.DropDatabase(name, if_exists=True))
+        undo = UndoableStatement(self._node, session, f"DROP DATABASE {quote_name(name)}")
+        await self._change(session, TablePrivilege.DROP, changes.DropDatabase(name, if_exists=True), undo)
 
-    async def _change(self, session: Session, privilege: TablePrivilege, change: changes.AnyChange) -> None:
+    async def _change(
+        self,
+        session: Session,
+        privilege: TablePrivilege,
+        change: changes.AnyChange,
+        undo: UndoableStatement | None = None,
+    ) -> None:
         async def apply() -> None:
             TableAccess(self._node, session).require(privilege, ObjectName(change.database))
-            await change_catalog(self._node, change, self._node.write_deadline())
+            await change_catalog(self._node, change, self._node.write_deadline(), undo=undo)
             await self._node.meta.settle(self._node.write_deadline())
 
         self._privileges.require_writable(allowed_during_restore=True)

@@ -18,6 +18,12 @@ def source_tables(state: MetaState, table: Table) -> Iterator[Table]:
         table = source
 
 
+def may_regain_source(state: MetaState, view: Table) -> bool:
+    """Return whether a materialized view has stopped, and keeps its rows, because of a drop that can be undone."""
+    last = [view, *source_tables(state, view)][-1]
+    return last.rollup is not None and last.rollup.source_id in state.tables.revivable_ids
+
+
 def view_sources(state: MetaState, view: Table) -> tuple[str, ...]:
     """Return a name for each thing whose loss can remove rows from a materialized view without a delete."""
     names: list[str] = []

@@ -16,7 +16,7 @@ from iotdb_cluster.common.link_records import Link, LinkedTable, TableCopy
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
 from iotdb_cluster.coordinator.links.connection import CenterConnection, TableRefused
-from iotdb_cluster.coordinator.links.histories import history_of, outdated_before, view_sources
+from iotdb_cluster.coordinator.links.histories import history_of, may_regain_source, outdated_before, view_sources
 from iotdb_cluster.coordinator.links.kept_rows import kept_findings
 from iotdb_cluster.coordinator.links.trackers import LinkTrackers, complete_from
 from iotdb_cluster.data.link_tracking import TrackedTable
@@ -128,7 +128,7 @@ class DeclaredTable:
         declared = tuple(DeclaredColumn(name, column.type, column.category) for name, column in columns.items())
         self.key = TableKey(self.name, node.world.random.getrandbits(KEY_BITS))
         edge_table = f"{cluster_id}/{table.id}" if (cluster_id := node.meta.state.cluster.id) else ""
-        if self._sources != self.copy.sources:
+        if self._sources != self.copy.sources and not may_regain_source(node.meta.state, table):
             await self._change_copy(commands.RecordViewSources(link.id, table.id, self._sources))
         source_breaks = self.copy.source_breaks
         self._origin = f"{link.identity}/{table.id}/{self._record.breaks + source_breaks}"

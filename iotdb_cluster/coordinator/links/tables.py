@@ -191,7 +191,9 @@ class TableRowStore:
             async with self._queue.turn(storage, None) as number:
                 if number is None:  # the table has never had a row
                     return
-                parts = CorrectionParts(node, services.catalog, storage, number, mapping.table, self._require_writable)
+                parts = CorrectionParts(
+                    node, services.catalog, storage, number, mapping.table, self._require_writable, None
+                )
                 await parts.begin(source, services.schema)
                 await parts.commit(part, None)
             await self._queue.wait_until_complete(storage, number, parts.deadline())

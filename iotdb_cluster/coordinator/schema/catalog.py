@@ -59,7 +59,7 @@ class SchemaCatalog:
     def current(self, database: DatabaseRef) -> DatabaseRef | None:
         """Return a reference to the database with its current TTL, or None if it is dropped or being dropped."""
         record = self._node.meta.state.database(database.id)
-        if record is None or record.dropping:
+        if record is None or record.dropping or record.is_set_aside:
             return None
         return database if record.ttl_ms == database.ttl_ms else database_ref(record)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass
 from itertools import compress, count, islice
 from typing import Any, TypeVar
@@ -16,6 +17,7 @@ from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema
 from iotdb_cluster.cluster.transport.messages import AWAIT_DELETE, AwaitDelete
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.schema.series_creation import create_declared
@@ -75,6 +77,13 @@ class SchemaChanges:
     def __init__(self, node: NodeContext, catalog: SchemaCatalog) -> None:
         self._node = node
         self._catalog = catalog
+        self._undo: UndoableStatement | None = None
+
+    def recording(self, undo: UndoableStatement | None) -> SchemaChanges:
+        """Return an executor whose deletes belong to a statement that can be undone. Other deletes are final."""
+        changes = copy(self)
+        changes._undo = undo
+        return changes
 
     # --- databases ----------------------------------------------------------------------------------------------------
 
@@ -98,9 +107,12 @@ class SchemaChanges:
         matches = [self._node.meta.state.databases(PathPattern.parse(path)) for path in paths]
         if all(matches):  # otherwise the command is refused
             await freeze_before_drop(self._node, [database for match in matches for database in match], deadline)
-        result = await self._node.meta.propose(commands.DropDatabases(paths), deadline)
+        propose = self._node.meta.propose if self._undo is None else self._undo.drop
+        result = await propose(commands.DropDatabases(paths), deadline)
+        if "undo" in result:
+            await self._node.meta.settle(deadline)  # the groups learn of this drop only from their nodes' meta state
         pause_ms = 2.0
-        while any(self._node.meta.state.database(database_id) is not None for database_id in result["ids"]):
+        while any(not item.is_set_aside for item in filter(None, map(self._node.meta.state.database, result["ids"]))):
             if deadline.left_ms <= pause_ms:
                 raise CallerError(
                     Status.TIME_OUT,
@@ -457,6 +469,8 @@ class SchemaChanges:
         A failure in one database does not stop the others; the error lists all failures.
         """
         databases = [database_ref(database) for database in self._node.meta.state.databases_touched(pattern)]
+        if self._undo is not None:
+            await self._undo.cover([database.id for database in databases], deadline)
         outcomes = await asyncio.gather(
             *(self._delete_matching(database, pattern, intent, deadline) for database in databases),
             return_exceptions=True,
@@ -489,10 +503,14 @@ class SchemaChanges:
 
     async def delete_in(self, database: DatabaseRef, intent: DeleteIntent, deadline: Deadline) -> bool:
         """Execute a delete in one database; return whether any series matched."""
+        if self._undo is not None:
+            intent = structs.replace(intent, undo=await self._undo.before_change(database.id, deadline))
         try:
             started = await self._catalog.propose_at_schema_slot(database, intent, deadline)
         except CallerError as error:
             if type(error) is CallerError and error.code == Status.TIMESERIES_NOT_EXIST:
+                if self._undo is not None:
+                    self._undo.note_refusal()
                 return False
             raise
         if started.intent:

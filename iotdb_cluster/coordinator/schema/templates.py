@@ -13,6 +13,7 @@ from typing import Any
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.buffered_result import LiteralResult
 from iotdb_cluster.coordinator.schema.changes import TEMPLATE_SET, SchemaChanges
 from iotdb_cluster.dialects import Dialect
@@ -60,7 +61,6 @@ class TemplateStatements:
             st.SetTemplate: self._set,
             st.UnsetTemplate: self._unset,
             st.ActivateTemplate: self._activate,
-            st.DeactivateTemplate: self._deactivate,
         }
 
     @staticmethod
@@ -156,7 +156,7 @@ class TemplateStatements:
             raise CallerError(Status.TEMPLATE_IN_USE, f"Template is in use on {device}")
         await self._create_series(device, deadline)
 
-    async def _deactivate(self, statement: st.DeactivateTemplate, deadline: Deadline) -> None:
+    async def deactivate(self, statement: st.DeactivateTemplate, undo: UndoableStatement, deadline: Deadline) -> None:
         choice = SeriesFilter(template=statement.name or "*")
         await self._node.meta.barrier(deadline)
         assignments = self._node.meta.state.templates.paths.items()
@@ -168,7 +168,7 @@ class TemplateStatements:
             if not await self._devices_using(statement.name, pattern, deadline):
                 text = "Target Device Template is not activated on any path matched by given path pattern"
                 raise CallerError(Status.METADATA_ERROR, text, detailed_code=_NOT_ACTIVE)
-            await self._changes.delete_chosen(f"{pattern}.*", choice, deadline)
+            await self._changes.recording(undo).delete_chosen(f"{pattern}.*", choice, deadline)
 
     # --- SHOW statements ----------------------------------------------------------------------------------------------
 

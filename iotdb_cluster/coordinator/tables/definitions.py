@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.grant_warnings import GrantOptions, completion_with, grant_warning
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_schema
 from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
@@ -69,6 +70,14 @@ class DefinitionStatements:
 
     async def define(self, call: StatementCall, statement: st.Define) -> Completion | None:
         """Check and propose a CREATE, ALTER or DROP, and wait until all nodes have applied it."""
+        if not isinstance(statement.change, changes.DropDatabase | changes.DropTable | changes.DropColumn):
+            return await self._define(call, statement, None)
+        undo = UndoableStatement(self._node, call.session, call.text)
+        return await undo.complete(self._define(call, statement, undo))
+
+    async def _define(
+        self, call: StatementCall, statement: st.Define, undo: UndoableStatement | None
+    ) -> Completion | None:
         node = self._node
         change = statement.change
         access = TableAccess(node, call.session)
@@ -98,9 +107,9 @@ class DefinitionStatements:
         if isinstance(change, changes.SetColumnType) and before is not None:
             starts = await self._widenings.announce(change, deadline)
         notice = PendingTtlNotice(node)
-        await change_catalog(node, change, deadline, starts)
+        await change_catalog(node, change, deadline, starts, undo)
         await node.meta.settle(deadline)  # writes use their node's catalog without a barrier
-        if isinstance(change, changes.DropColumn) and before and not before.view:
+        if isinstance(change, changes.DropColumn) and before and not before.view and not (undo and undo.is_recorded):
             await self._dropped_columns.purge(before, deadline)
         if before is not None and isinstance(change, _AFFECTS_READERS):
             warning = f"{warning} {await self._review_readers(before)}".strip()
@@ -178,17 +187,22 @@ class DefinitionStatements:
 
 
 async def change_catalog(
-    node: NodeContext, change: changes.AnyChange, deadline: Deadline, starts: Sequence[tuple[int, int]] = ()
+    node: NodeContext,
+    change: changes.AnyChange,
+    deadline: Deadline,
+    starts: Sequence[tuple[int, int]] = (),
+    undo: UndoableStatement | None = None,
 ) -> None:
     """Propose a change of the table catalog. The caller checks privileges. Raises CallerError if it is refused.
 
-    For `starts`, see `commands.ChangeTables`.
+    For `starts`, see `commands.ChangeTables`. A drop is final unless it belongs to `undo`.
     """
     await freeze_before_drop(node, _dropped_tables(node, change), deadline)
     binds_source = _binds_source(node, change)
     if binds_source and isinstance(change, changes.DefineRollup):
         change = structs.replace(change, rollup=without_erased_windows(node, change.rollup))
-    value = await node.meta.propose(commands.ChangeTables.of(change, starts), deadline)
+    propose = node.meta.propose if undo is None else undo.drop
+    value = await propose(commands.ChangeTables.of(change, starts), deadline)
     if "refused" in value:
         code, message = value["refused"]
         raise table_error(TableStatus(code), message)

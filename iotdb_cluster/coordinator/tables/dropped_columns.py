@@ -1,7 +1,8 @@
 """Deletes the values of dropped columns, at the leader of each table's schema slot.
 
 Column ids are never reused, so the catalog shows which ones were dropped, and the schema shows which of them still have
-values. No progress is stored, and values that a late write or a restore brings back are deleted too.
+values. No progress is stored, and values that a late write or a restore brings back are deleted too. A column keeps
+its values for as long as its drop can be undone.
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ SWEEP_INTERVAL_S = 30
 DEVICES_PER_BATCH = 2_000  # their attributes are divided into entries in one turn of the event loop
 
 
-def _leftovers(table: Table, schema: SchemaView) -> tuple[list[str], dict[str, list[str]]]:
+def _leftovers(table: Table, hidden_ids: frozenset[int], schema: SchemaView) -> tuple[list[str], dict[str, list[str]]]:
     """Return the measurements of dropped fields, and by key the devices that have a dropped attribute."""
     # Higher ids belong to columns that are newer than this definition.
-    dropped = set(range(table.next_column_id)) - {column.id for column in table.columns}
+    dropped = set(range(table.next_column_id)) - table.column_ids - hidden_ids
     measurements = sorted(name for name in schema.measurement_names() if field_id(name) in dropped)
     return measurements, schema.devices_with_attributes(ROW_MARKER, set(map(str, dropped)))
 
@@ -50,7 +51,7 @@ class DroppedColumnPurger:
         self._catalog = catalog
         self._changes = changes
         self._attributes = attributes
-        self._checked: dict[int, tuple[int, ...]] = {}  # by table id: the version that was purged last
+        self._checked: dict[int, tuple[object, ...]] = {}  # by table id: the version that was purged last
         job = MaintenanceJob("dropped_columns", self._sweep, 1000 * SWEEP_INTERVAL_S, share=0.1)
         self._activity = node.runner.add(job)
         node.calls.serve(PURGE_COLUMNS, self._serve)
@@ -96,13 +97,18 @@ class DroppedColumnPurger:
         data = node.machines[group.id].data
         if (schema := data.schema(storage.id, location.slot, location.epoch)) is None:
             return
-        version = data.instance_id, location.epoch, schema.changed, table.next_column_id, len(table.columns)
+        # Both are of one meta state: an undo moves a column from the hidden ones to the table.
+        table = node.meta.state.tables.current(table)
+        hidden_ids = node.meta.state.undo.hidden_column_ids(table.id)
+        version = data.instance_id, location.epoch, schema.changed, table.next_column_id, table.column_ids, hidden_ids
         if self._checked.get(table.id) == version:
             return
         if schema.retiring:  # an open delete may be an earlier attempt
             note_failure("an earlier delete has not ended")
             return
-        fields, attributes = await node.world.workers.run(_leftovers, table, schema.tree.snapshot(), pool=Pool.LONG)
+        fields, attributes = await node.world.workers.run(
+            _leftovers, table, hidden_ids, schema.tree.snapshot(), pool=Pool.LONG
+        )
         for key, devices in attributes.items():
             for start in range(0, len(devices), DEVICES_PER_BATCH):
                 values: AttributeValues = {key: dict.fromkeys(devices[start : start + DEVICES_PER_BATCH])}

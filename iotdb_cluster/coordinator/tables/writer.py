@@ -321,7 +321,8 @@ def with_recreated_columns(earlier: Table, current: Table, names: Iterable[str])
     remaining, recreated = {column.id for column in current.columns}, {}
     for name in names:
         old, new = earlier.by_name[name], current.by_name.get(name)
-        if new is None or old.id in remaining or new.id < earlier.next_column_id:
+        # Another column that `earlier` has was only renamed. An older one that it lacks was brought back by an undo.
+        if new is None or old.id in remaining or new.id in earlier.column_ids:
             continue
         if (new.category, new.type) == (old.category, old.type):  # otherwise the write counts as before the drop
             recreated[name] = new

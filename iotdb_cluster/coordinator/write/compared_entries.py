@@ -10,11 +10,13 @@ import numpy as np
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED
+from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS
 from iotdb_cluster.common.blocks import Block, device_numbers
 from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.coordinator.schema.catalog import SlotLocation
+from iotdb_cluster.coordinator.schema.resolved_series import WriteOptions
 from iotdb_cluster.coordinator.write.parts import PartOutcomes, WritePart
 from iotdb_cluster.coordinator.write.shared_entries import LocatedParts, OpenShardCallback
 from iotdb_cluster.data.entries import EntryHeader, encode_insert
@@ -37,7 +39,7 @@ class ComparedEntries:
         self._open_shard = open_shard
         self.superseded_rows: list[tuple[str, int]] = []  # devices and times; a replay takes them after each round
 
-    async def write(self, located: LocatedParts, deadline: Deadline, *, fills: bool) -> PartOutcomes:
+    async def write(self, located: LocatedParts, options: WriteOptions, deadline: Deadline) -> PartOutcomes:
         """Write the parts, and return their rows regrouped by outcome. The blocks of a shard are written in order.
 
         If the write `fills`, it leaves out the values whose cells have one, which is no failure.
@@ -52,7 +54,7 @@ class ComparedEntries:
         async def write_pending() -> None:
             for parts in pending:
                 for part, location in parts:
-                    results.extend(await self._write_block(part, location, fills, deadline))
+                    results.extend(await self._write_block(part, location, options, deadline))
 
         if len(by_shard) == 1:
             await write_pending()
@@ -61,9 +63,10 @@ class ComparedEntries:
         return results
 
     async def _write_block(
-        self, part: WritePart, location: SlotLocation, fills: bool, deadline: Deadline
+        self, part: WritePart, location: SlotLocation, options: WriteOptions, deadline: Deadline
     ) -> PartOutcomes:
         block = part.batch[0].block
+        fills = options.fills
 
         def payload(request: RequestId) -> bytes:
             header = EntryHeader(
@@ -72,7 +75,8 @@ class ComparedEntries:
             return encode_insert(header, [block])
 
         open_shard = partial(self._open_shard, part, deadline)
-        entry = ProposedEntry(payload, open_shard, method=FILL_CELLS if fills else INSERT_COMPARED)
+        method = RESTORE_CELLS if options.is_undo else FILL_CELLS if fills else INSERT_COMPARED
+        entry = ProposedEntry(payload, open_shard, method=method)
         try:
             collisions = await self._node.proposals.propose_once(lambda: location.group, entry, deadline)
         except CallerError as error:

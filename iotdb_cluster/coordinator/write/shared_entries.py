@@ -117,9 +117,8 @@ class SharedEntries:
 
 def may_concern_one_part(refusal: CallerError) -> bool:
     """Return whether a single part may have caused an entry's refusal, so that the others must not wait or fail."""
-    return (
-        step_after(refusal) not in (RetryStep.RESEND, RetryStep.FAIL) or refusal.code == Status.EXECUTE_STATEMENT_ERROR
-    )
+    is_of_rows = refusal.code in (Status.EXECUTE_STATEMENT_ERROR, Status.STORAGE_GROUP_NOT_READY)  # the latter: a seal
+    return is_of_rows or step_after(refusal) not in (RetryStep.RESEND, RetryStep.FAIL)
 
 
 def _pack_into_entries(located: LocatedParts) -> list[LocatedParts]:

@@ -15,6 +15,7 @@ from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.request_ids import RequestId
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
 from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
@@ -61,10 +62,10 @@ from iotdb_cluster.coordinator.write.ttl import expired_rows
 from iotdb_cluster.data.correction_entries import RowChange
 from iotdb_cluster.data.entries import EntryHeader, encode_row_change
 from iotdb_cluster.data.splitting import Batch, BlockPiece, batch_of, nulls_in
-from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.dialects.write_outcomes import future_time_error
+from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
+from iotdb_cluster.dialects.write_outcomes import future_time_error, most_severe
 from iotdb_cluster.runtime.offload import run_by_cost
-from iotdb_cluster.runtime.tasks import gather_all
+from iotdb_cluster.runtime.tasks import completes_within, gather_all
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.schema.text_conversion import INLINE_FORMATTED_CELLS_MAX
 
@@ -117,6 +118,10 @@ class TypesNotCached(StaleSchema):
 
 def _unless_expired(failures: Sequence[WriteFailure]) -> list[CallerError]:
     return [failure.error for failure in failures if failure.error.code is not Status.OUT_OF_TTL]
+
+
+def _held_error() -> CallerError:
+    return CallerError(Status.STORAGE_GROUP_NOT_READY, "an UNDO is merging rows into the table: try again")
 
 
 def _sent_by(sender: str | None, options: WriteOptions) -> WriteOptions:
@@ -185,11 +190,26 @@ class BlockWriter:
         finally:
             self.latencies.add(deadline.log_if_slow("an insert"))
 
-    async def change_rows(self, change: RowChange, blocks: Sequence[Block], deadline: Deadline) -> None:
-        """Apply a step of a correction, except to rows that have expired. After a CallerError, repeat the call."""
+    async def change_rows(self, change: RowChange, blocks: Sequence[Block], deadline: Deadline) -> set[int]:
+        """Apply a step of a correction, except to rows that have expired, and return the keys of its shards.
+
+        After a CallerError, repeat the call.
+        """
         options, now_ms = WriteOptions(CURRENT_DIALECT, change=change), self._node.world.clock.wall_ms()
-        if errors := _unless_expired(await self._insert(batch_of(blocks), now_ms, deadline, options, StartPolicy.NOW)):
+        shard_keys: set[int] = set()
+        failures = await self._insert(batch_of(blocks), now_ms, deadline, options, StartPolicy.NOW, shard_keys)
+        if errors := _unless_expired(failures):
             raise errors[0]
+        return shard_keys
+
+    async def restore(self, block: Block, deadline: Deadline, *, overwrites: bool) -> None:
+        """Write old points, whatever their age, by default only into empty cells. After a CallerError, repeat it."""
+        dialect = CURRENT_DIALECT if is_table_path(block.devices.names[0]) else DEFAULT_DIALECT
+        options = WriteOptions(dialect, lenient=True, ignores_ttl=True, fills=not overwrites, is_undo=True)
+        now_ms = self._node.world.clock.wall_ms()
+        failures = await self._insert(batch_of([block]), now_ms, deadline, options, StartPolicy.NOW)
+        if (error := most_severe(failure.error for failure in failures)) is not None:
+            raise error
 
     async def _insert_calls(
         self, destination: WriteDestination, calls: Sequence[JoinableCall], deadline: Deadline
@@ -204,8 +224,15 @@ class BlockWriter:
         return joined.split(await self._insert(joined.batch, calls[0].now_ms, deadline, options, start))
 
     async def _insert(
-        self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions, start: StartPolicy
+        self,
+        batch: Batch,
+        now_ms: int,
+        deadline: Deadline,
+        options: WriteOptions,
+        start: StartPolicy,
+        shard_keys: set[int] | None = None,
     ) -> list[WriteFailure]:
+        """Write a batch, and return its failures. Add the shards that were written to `shard_keys`."""
         failures: list[WriteFailure] = []
         replans = 0
         pause_ms = 0.0
@@ -215,11 +242,15 @@ class BlockWriter:
             failures += refused
             if options.change is not None and _unless_expired(refused):  # a shard accepts only one entry for a step
                 return failures
+            if self._node.meta.state.undo.held_ids and not options.is_undo and not await self._pass(parts, deadline):
+                return failures + [failure for part in parts for failure in failures_of(part.batch, _held_error())]
             batch, moved = [], False
             for wave in split_into_waves(parts):
                 for part, error in await self._write(wave, losses, options, deadline, start):
                     if error is None:
                         self._count(part)
+                        if shard_keys is not None:
+                            shard_keys.add(part.partition)
                     elif (
                         options.shared
                         and may_concern_one_part(error)
@@ -247,6 +278,14 @@ class BlockWriter:
                 except CallerError as error:
                     return failures + failures_of(batch, error)
         return failures
+
+    async def _pass(self, parts: Sequence[WritePart], deadline: Deadline) -> bool:
+        """Wait until no undo holds back the writers of these parts. Return False if the deadline comes first."""
+        meta, database_ids = self._node.meta, {part.database.id for part in parts}
+        while not meta.state.undo.held_ids.isdisjoint(database_ids):
+            if not await completes_within(meta.wait_for_change(), deadline.left_ms):
+                return False
+        return True
 
     def _clear_caches_after_loss(self) -> object:
         """Return the accepted losses of data, and clear the caches if there is a new one.
@@ -391,7 +430,7 @@ class BlockWriter:
         if options.change is not None:
             return [*outcomes, *await self._changes.write(located, options.change, deadline)]
         if options.compared or options.fills:
-            return [*outcomes, *await self.compared.write(located, deadline, fills=options.fills)]
+            return [*outcomes, *await self.compared.write(located, options, deadline)]
         by_owner: dict[int, list[tuple[WritePart, SlotLocation]]] = {}
         for part, location in located:
             by_owner.setdefault(location.group, []).append((part, location))

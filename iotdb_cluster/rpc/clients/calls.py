@@ -141,9 +141,8 @@ def login_of(caller: CallContext, session_id: int) -> LoginState:
 def success_status(result: Completion | None = None) -> Any:
     if result is None:
         return status(Status.SUCCESS, EXECUTED)
-    message = result.message
-    if result.summary:
-        message = result.summary + ("" if message == EXECUTED else f" {message}")
+    sentences = result.summary, "" if result.message == EXECUTED else result.message, result.undo
+    message = " ".join(filter(None, sentences)) or result.message
     return status(Status.SUCCESS, with_warnings(message, result.warnings))
 
 

@@ -50,9 +50,10 @@ async def _first_response(
         await cursor.close()
         raise
     header = cursor.header
+    message = with_warnings(header.undo or EXECUTED, header.warnings) if header.undo or header.warnings else None
     names = header.type_names if login.session.dialect.extended_types else None
     response = client().TSExecuteStatementResp(
-        status=status(Status.SUCCESS, with_warnings(EXECUTED, header.warnings) if header.warnings else None),
+        status=status(Status.SUCCESS, message),
         queryId=query_id,
         columns=list(header.columns),
         operationType=header.operation,

@@ -22,7 +22,7 @@ _QUERY_STARTS = ("select", "with", "values", "table", "(")
 _WRITES = {
     *("alter", "analyse", "analyze", "checkpoint", "cluster", "comment", "create", "delete", "drop", "grant"),
     *("import", "merge", "reassign", "refresh", "reindex", "revoke", "security", "truncate", "update"),
-    *("flush", "replay", "vacuum", "verify"),
+    *("flush", "purge", "replay", "undo", "vacuum", "verify"),
 }
 _CREATED_OBJECTS = ("database", "link", "materialized view", "mqtt rule", "role", "site", "user", "view")
 _LISTINGS = ("links", "sites")

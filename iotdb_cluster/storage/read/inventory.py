@@ -206,7 +206,9 @@ class Inventory:
                 census.add_source(item)
         return census
 
-    def scan(self, group: InventoryGroup, *, presence_only: bool = False) -> Iterator[ScanPiece]:
+    def scan(
+        self, group: InventoryGroup, *, presence_only: bool = False, low: int = INT64_MIN, high: int = INT64_MAX
+    ) -> Iterator[ScanPiece]:
         """Yield the live rows of a group of devices. Device positions in the result are indexes into `names`."""
         located = []
         for source, positions, indexes in interruptible(group.located):
@@ -214,9 +216,7 @@ class Inventory:
             if len(local):
                 located.append(LocatedDevices(source, local, indexes[rows]))
         undecoded = set(group.keys if presence_only else ())
-        scan = MultiDeviceScan(
-            located, len(group.positions), group.keys, INT64_MIN, INT64_MAX, undecoded, GROUP_SLICE_CELLS
-        )
+        scan = MultiDeviceScan(located, len(group.positions), group.keys, low, high, undecoded, GROUP_SLICE_CELLS)
         if group.density < 1 and not presence_only:
             slice_cells = max(GROUP_SLICE_CELLS, SPARSE_VALUE_CELLS * SPARSE_SLICE_VALUES * len(group.keys))
             scan = scan._replace(slice_cells=slice_cells, keeps_sparse=True)

@@ -20,6 +20,7 @@ from iotdb_cluster.common.widened_series import earlier_series
 from iotdb_cluster.query.devices.pages import device_of_rows
 from iotdb_cluster.storage import ShardRead
 from iotdb_cluster.storage.read.device_scan import scan_devices
+from iotdb_cluster.storage.read.stored_cells import matching_rows
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 from iotdb_cluster.tables.layout import ALL_EXACT, BY_STATEMENT, REMAINDER, ROW_MARKER
 
@@ -188,7 +189,9 @@ class _StoredRows:
             names = pick(self._names, positions)
             read = ShardRead([self._reader], names, self._series, low, high, presence_only=undecoded)
             for stored in scan_devices(read):
-                rows, stored_rows = _matches(self.ids, self._times, positions[device_of_rows(stored)], stored.times)
+                rows, stored_rows = matching_rows(
+                    self.ids, self._times, positions[device_of_rows(stored)], stored.times
+                )
                 yield rows, stored.columns, stored_rows
 
 
@@ -210,17 +213,3 @@ def _spans(times: Int64Array, gap: int) -> list[tuple[int, int]]:
     cuts = np.flatnonzero(gaps > gap)
     cuts = np.sort(cuts[np.argsort(gaps[cuts])[1 - SPANS_MAX :]])
     return list(zip(times[np.append(0, cuts + 1)].tolist(), times[np.append(cuts, -1)].tolist(), strict=True))
-
-
-def _matches(
-    row_ids: Int64Array, times: Int64Array, stored_devices: Int64Array, stored_times: Int64Array
-) -> tuple[Int64Array, Int64Array]:
-    """Return the rows of the tablet that are among the stored ones, and their positions there."""
-    ranks = times.searchsorted(stored_times)
-    candidates = np.flatnonzero(times.take(ranks, mode="clip") == stored_times)
-    if not len(candidates):
-        return candidates, candidates
-    stored_ids = stored_devices[candidates] * len(times) + ranks[candidates]  # ascending, like the rows of a scan
-    positions = stored_ids.searchsorted(row_ids)
-    tablet_rows = np.flatnonzero(stored_ids.take(positions, mode="clip") == row_ids)
-    return tablet_rows, candidates[positions[tablet_rows]]

@@ -30,6 +30,7 @@ from iotdb_cluster.tables.parsing.rules import (
 )
 from iotdb_cluster.tables.parsing.secrets import SecretRules
 from iotdb_cluster.tables.parsing.tag_conditions import TagConditionRules
+from iotdb_cluster.tables.parsing.undo import UndoRules
 from iotdb_cluster.tables.statements import (
     Condition,
     DeleteComparison,
@@ -48,6 +49,7 @@ _SHARED_WITH_TREE = re.compile(
 )
 _OF_ANY_SESSION = re.compile(
     r"\s*+(?:set\s+sql_dialect|show\s+current_(?:sql_dialect|database)"
+    r"|(?:(?:show|purge)\s+)?undo"
     r"|create\s+(?:users|secret)|drop\s+(?:secret|password)|show\s+secrets"
     r"|(?:create(?:\s+or\s+replace)?|preview|drop|show|replay|discard)\s+mqtt"
     r"|(?:create|alter|drop|flush|verify)\s+(?:link|site)|show\s+(?:links|sites))\b",
@@ -79,6 +81,7 @@ def table_parser() -> Lark:
         LinkRules(),
         SiteRules(),
         SecretRules(),
+        UndoRules(),
         PreparedRules(),
         PrivilegeRules(),
         TagConditionRules(),

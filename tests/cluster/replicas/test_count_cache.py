@@ -129,4 +129,5 @@ def test_replicas_count_once_and_still_find_a_short_one() -> None:
         trial.poll(lambda: point_counts(trial, group, shard) == dict.fromkeys((1, 2, 3), POINTS), 20_000)
 
         SqlSession(trial)("DROP DATABASE plant")
+        SqlSession(trial)("PURGE UNDO")
         trial.poll(lambda: not any(stored_shards(trial, node) for node in (1, 2, 3)), 30_000)

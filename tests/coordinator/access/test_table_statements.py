@@ -73,6 +73,9 @@ EXPECTED = [
     Expected("ALTER TABLE missing FORGET CORRECTIONS", "ALTER", WRITABLE, "ForgetCorrections"),
     Expected("SHOW DEVICES FROM missing", "SELECT"),
     Expected("COUNT DEVICES FROM missing", "SELECT"),
+    Expected("UNDO 999999", ADMINISTRATOR, WRITABLE, "Undo"),
+    Expected("PURGE UNDO 999999", ADMINISTRATOR, WRITABLE, "PurgeUndo"),
+    Expected("SHOW UNDO", ADMINISTRATOR),
     # --- views
     Expected("CREATE VIEW v AS SELECT 1 +", "CREATE", WRITABLE, "CreateView"),
     Expected("CREATE OR REPLACE VIEW v AS SELECT 1 +", "CREATE DROP", WRITABLE, "CreateView"),

@@ -215,6 +215,7 @@ def test_dropped_columns_are_purged_after_coordinator_crash(trial: Trial, sql: S
     with patch.object(DroppedColumnPurger, "purge"):
         sql("ALTER TABLE m DROP COLUMN v")
         sql("ALTER TABLE m DROP COLUMN note")
+        sql("PURGE UNDO")
     sql("ALTER TABLE m ADD COLUMN v DOUBLE")
     sql("INSERT INTO m(time, k, v) VALUES (0, 'd0', 5)")
     trial.crash(1)

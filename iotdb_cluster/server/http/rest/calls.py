@@ -81,7 +81,7 @@ def failure(error: CallerError) -> bytes:
 
 
 def success(done: Completion | None) -> bytes:
-    if done is None or (done.counts is None and not done.warnings):
+    if done is None or (done.counts is None and not done.warnings and not done.undo):
         return SUCCESS if done is None else _status_json(200, done.message)
     message = _SUCCESS_MESSAGE if done.message == EXECUTED else done.message
     members: dict[str, object] = {"code": 200, "message": message}
@@ -89,6 +89,8 @@ def success(done: Completion | None) -> bytes:
         members |= {"counts": done.counts, "summary": done.summary}
     if done.warnings:
         members["warnings"] = done.warnings
+    if done.undo:
+        members["undo"] = done.undo
     return msgspec.json.encode(members)
 
 

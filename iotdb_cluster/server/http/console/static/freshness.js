@@ -67,15 +67,15 @@ export function keepCurrent(refresh, pause, { isLoaded = false } = {}) {
   };
 }
 
-/** Refreshes a view that needs MAINTAIN, and replaces it with a notice on a denial. Returns { restart, stop }. */
-export function keepAdminViewCurrent(view, deniedTitle, load, pauseMs) {
+/** Refreshes a view that needs a privilege, and replaces it with a notice on a denial. Returns { restart, stop }. */
+export function keepAdminViewCurrent(view, deniedTitle, load, pauseMs, advice = "This page needs the MAINTAIN privilege.") {
   async function refresh(signal) {
     try {
       await load(signal);
     } catch (error) {
       if (error.code !== DENIED || signal.aborted) throw error;
       stop();
-      fill(view, empty(deniedTitle, make("p", {}, "This page needs the MAINTAIN privilege.")));
+      fill(view, empty(deniedTitle, make("p", {}, advice)));
     }
   }
   const start = () => keepCurrent(refresh, () => pauseMs);

@@ -11,6 +11,7 @@ import { showMqtt } from "./mqtt/mqtt.js";
 import { showQuery } from "./query/query.js";
 import { showReplication } from "./replication.js";
 import { forgetLogin, loginRules, mayMaintain, refreshAccount, user } from "./server.js";
+import { showUndo } from "./undo.js";
 import { BROWSER_ZONE, isZone, rememberZone, timeZone, useZone } from "./zone.js";
 
 const VIEWS = {
@@ -20,6 +21,7 @@ const VIEWS = {
   clients: ["Clients", showClients],
   mqtt: ["MQTT", showMqtt],
   replication: ["Links", showReplication],
+  undo: ["Undo", showUndo],
 };
 const OPEN_VIEWS = ["explore", "query"]; // the others need MAINTAIN
 const ACCOUNT_POLL_MS = 30_000;

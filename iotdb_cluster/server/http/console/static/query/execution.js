@@ -49,8 +49,9 @@ async function send({ sql, database }, limit, signal) {
   } catch (error) {
     if (!(error instanceof RequestError) || !error.message.includes(NOT_A_QUERY)) throw error;
   }
-  const { summary, message, warnings = [] } = await executeUpdate(sql, database);
-  return { text: [summary, message !== PLAIN_SUCCESS && message].filter(Boolean).join(" ") || "Done.", warnings };
+  const { summary, message, undo, warnings = [] } = await executeUpdate(sql, database);
+  const text = [summary, message !== PLAIN_SUCCESS && message].filter(Boolean).join(" ") || "Done.";
+  return { text: undo ? `${text} ${undo}` : text, warnings };
 }
 
 /** Returns a line for each row of a write's result, such as a count of devices or a new secret. */

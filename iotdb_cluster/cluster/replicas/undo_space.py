@@ -1,0 +1,25 @@
+"""Decides whether the disks have room for the state that UNDO needs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from iotdb_cluster.cluster.config import Settings
+
+RESERVES_MIN = 2  # kept state goes well before inserts are refused
+
+
+def is_short_of_space(free_bytes: int, settings: Settings) -> bool:
+    """Return whether a disk is too full to keep what statements remove."""
+    return free_bytes < RESERVES_MIN * settings.disk_free_min_bytes
+
+
+@dataclass(slots=True)
+class UndoSpace:
+    """The room on all running nodes. `free_bytes()` returns their free space by node."""
+
+    free_bytes: Callable[[], Mapping[int, int]] = dict
+
+    def short_nodes(self, settings: Settings) -> list[int]:
+        return sorted(node for node, size in self.free_bytes().items() if is_short_of_space(size, settings))

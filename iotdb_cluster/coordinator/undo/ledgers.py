@@ -1,0 +1,137 @@
+"""Reverts the steps that the schema slots have recorded for a statement, from the copies on the nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
+from itertools import groupby
+
+from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport.messages import OPEN_DELETES
+from iotdb_cluster.cluster.transport.undo_messages import SETTLE_COPIES
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
+from iotdb_cluster.coordinator.undo.progress import Progress
+from iotdb_cluster.coordinator.undo.rows import RevertedShard, RowRestorer
+from iotdb_cluster.coordinator.undo.series import SeriesRestorer
+from iotdb_cluster.coordinator.undo.sources import LISTING_MS, CopyHolders, CopyUnavailable, list_steps, tablets_of
+from iotdb_cluster.coordinator.views.health import time_text
+from iotdb_cluster.data.entries import DeleteIntent, IntentKind
+from iotdb_cluster.data.undo_entries import CopyKey, StepKind, UndoListing
+from iotdb_cluster.meta.commands import UndoEvent
+from iotdb_cluster.partition.slots import partition_bounds
+from iotdb_cluster.schema import PathPattern, SeriesSpec
+from iotdb_cluster.tables.errors import semantic_error
+
+RANGES_SHOWN_MAX = 5
+
+
+class LedgerUndo:
+    """One attempt to revert the steps of the record `undo`. `advance` records an event of that attempt."""
+
+    def __init__(self, progress: Progress, undo: int, advance: Callable[[UndoEvent], Awaitable[None]]) -> None:
+        self._progress = progress
+        self._node = progress.services.node
+        self._undo = undo
+        self._advance = advance
+        self._listings: dict[DatabaseRef, UndoListing] = {}
+        self._holders = CopyHolders(progress, {}, ())
+        self._has_new_steps = False  # since the last listing
+
+    async def list_steps(self, databases: Collection[DatabaseRef]) -> None:
+        """Wait for the statement's end in these databases, and find its steps and their copies."""
+        for database in databases:
+            wait = partial(self._progress.services.changes.wait_until_retired, database, OPEN_DELETES)
+            await self._progress.patiently(wait)
+            self._listings[database] = await list_steps(self._progress, database, self._undo)
+        self._holders = await CopyHolders.find(self._progress, self._undo)
+
+    # --- series -------------------------------------------------------------------------------------------------------
+
+    def series_restorer(self, database: DatabaseRef) -> SeriesRestorer:
+        return SeriesRestorer(self._progress, database, self._replace_series)
+
+    async def restore_schemas(self) -> None:
+        for database, listing in self._listings.items():
+            restorer = self.series_restorer(database)
+            for step in (step for step in reversed(listing.steps) if step.kind.changes_schema):
+                try:
+                    async for page in self._holders.pages(
+                        CopyKey(self._undo, database.id, step.number, step.step, None)
+                    ):
+                        if page.attributes is not None:
+                            await restorer.revert_attributes(page.attributes)
+                        for series in page.series:
+                            await restorer.restore(series)
+                except CopyUnavailable as reason:
+                    part = "attributes" if step.kind is StepKind.CHANGE_ATTRIBUTES else "definitions of deleted series"
+                    name = self._progress.services.name_of(database.path)
+                    self._progress.problems.add(f"A copy with {part} of {name} is missing: {reason}.")
+
+    async def _replace_series(self, database: DatabaseRef, specs: Sequence[SeriesSpec]) -> None:
+        """Delete series and create them with these declarations. Their points stay in copies, for `restore_newer`."""
+        node = self._node
+        if short_nodes := node.undo_space.short_nodes(node.settings):
+            raise semantic_error(f"node {short_nodes[0]} lacks the disk space to give series their earlier types")
+        if not self._has_new_steps:
+            await self._advance(UndoEvent.REPLACING_SERIES)
+            await node.meta.settle(node.write_deadline())
+            self._has_new_steps = True
+        patterns = tuple(PathPattern.exact(spec.path) for spec in specs)
+        intent = DeleteIntent(IntentKind.TIMESERIES, patterns, undo=self._undo, replacements=tuple(specs))
+
+        async def replace_once(deadline: Deadline) -> None:
+            await self._progress.services.changes.delete_in(database, intent, deadline)
+            # Otherwise the queue of a slow disk could overflow.
+            await node.poll(node.registered, SETTLE_COPIES, LISTING_MS)
+
+        await self._progress.patiently(replace_once)
+
+    # --- points -------------------------------------------------------------------------------------------------------
+
+    async def restore_newer(self) -> bool:
+        """Restore the points that replaced series had. Call this first. Return whether none of them is missing."""
+        if self._has_new_steps:
+            await self.list_steps(list(self._listings))
+        problem_count = self._progress.problems.count
+        await self._restore_points({StepKind.REPLACE_SERIES})
+        return self._progress.problems.count == problem_count
+
+    async def restore_older(self) -> None:
+        """Restore the points that the statement has deleted or changed."""
+        await self._restore_points(set(StepKind) - {StepKind.REPLACE_SERIES})
+
+    async def _restore_points(self, kinds: Collection[StepKind]) -> None:
+        for database, listing in self._listings.items():
+            restorer = RowRestorer(self._progress, database)
+            missing: dict[int, str] = {}  # the reason, by time partition
+            # Only empty cells are filled, so of two values the one that is written first stays.
+            for step in (step for step in reversed(listing.steps) if step.kind in kinds):
+                for shard_key in sorted(step.shard_keys, key=key_partition, reverse=True):
+                    key = CopyKey(self._undo, database.id, step.number, step.step, shard_key)
+                    try:
+                        async for page in self._holders.pages(key):
+                            tablets = await tablets_of(self._progress, page)
+                            if step.kind is not StepKind.CHANGE_CELLS:
+                                await restorer.fill(*tablets)
+                            elif (slot := listing.slots.get(shard_key)) is not None:  # or all its rows are gone
+                                shard = RevertedShard(shard_key, slot, listing.generations.get(shard_key, 0))
+                                await restorer.revert(shard, *tablets)
+                    except CopyUnavailable as reason:
+                        missing[key_partition(shard_key)] = str(reason)
+            if missing:
+                name, ranges = self._progress.services.name_of(database.path), self._describe(sorted(missing))
+                self._progress.problems.add(f"A copy with rows of {name} {ranges} is missing: {min(missing.values())}.")
+
+    def _describe(self, partitions: Sequence[int]) -> str:
+        interval, precision = self._node.partition_interval, self._node.settings.timestamp_precision
+        ranges = []
+        for _, run in groupby(enumerate(partitions), lambda pair: pair[1] - pair[0]):
+            adjacent = [partition for _, partition in run]
+            low = max(partition_bounds(adjacent[0], interval)[0], INT64_MIN)
+            end = min(partition_bounds(adjacent[-1], interval)[1] + 1, INT64_MAX)
+            ranges.append((time_text(low, precision), time_text(end, precision)))
+        if len(ranges) > RANGES_SHOWN_MAX:
+            ranges[RANGES_SHOWN_MAX - 1 :] = [(ranges[RANGES_SHOWN_MAX - 1][0], ranges[-1][1])]
+        return " and ".join(f"between {low} and {end}" for low, end in ranges)

@@ -1,0 +1,231 @@
+"""Applies the commands that record, undo and end destructive statements. See docs/design/undo.md."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from typing import Any, Protocol
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.meta import commands, tag_grants, undo_accounts, undo_tables
+from iotdb_cluster.meta.grace import ExpiryGrace
+from iotdb_cluster.meta.mqtt_records import account_of
+from iotdb_cluster.meta.undo_log import UndoableState
+from iotdb_cluster.meta.undo_records import (
+    ChangedRows,
+    DroppedAccount,
+    DroppedColumn,
+    DroppedDatabases,
+    DroppedTables,
+    Reverted,
+    TableMerge,
+    TreeMerge,
+    UndoOrigin,
+    UndoRecord,
+    UndoState,
+    UndoSubject,
+)
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.errors import semantic_error
+
+
+class _State(UndoableState, Protocol):
+    grace: ExpiryGrace
+
+    @property
+    def restoring(self) -> bool: ...
+
+
+_Dispatch = Callable[[int, commands.Command], Any]
+
+
+def apply(state: _State, index: int, command: commands.UndoCommand, dispatch: _Dispatch) -> Any:
+    """Apply a command, and return its result. `dispatch` applies the drop inside a `DropUndoably`."""
+    match command:
+        case commands.DropUndoably():
+            return _drop(state, index, command, dispatch)
+        case commands.RecordChangedRows():
+            return _record_rows(state, index, command)
+        case commands.BeginUndo(number):
+            return _begin(state, index, state.undo.numbered(number))
+        case commands.EndUndo(undos, is_forced):
+            records = filter(None, map(state.undo.by_id, dict.fromkeys(undos)))
+            end_records(state, index, [record for record in records if is_forced or record.may_end])
+        case commands.AdvanceUndo():
+            _advance(state, index, command)
+    return None
+
+
+# --- recording --------------------------------------------------------------------------------------------------------
+
+
+def _add(state: _State, index: int, origin: UndoOrigin, subject: UndoSubject) -> dict[str, int]:
+    record = state.undo.add(index, origin, subject)
+    while (surplus := state.undo.surplus()) is not None:
+        end_records(state, index, [surplus])
+    return {"undo": record.id, "number": record.number}
+
+
+def _record_rows(state: _State, index: int, command: commands.RecordChangedRows) -> dict[str, int]:
+    if not command.undo:
+        return _add(state, index, command.origin, ChangedRows(tuple(command.database_ids)))
+    record = state.undo.by_id(command.undo)
+    if record is not None and isinstance(record.subject, ChangedRows):
+        database_ids = dict.fromkeys([*record.subject.database_ids, *command.database_ids])
+        state.undo.change(record, subject=ChangedRows(tuple(database_ids)))
+    return {}
+
+
+def _drop(state: _State, index: int, command: commands.DropUndoably, dispatch: _Dispatch) -> dict[str, Any]:
+    drop = command.drop
+    value: dict[str, Any] = {}
+    subject: UndoSubject | None
+    if state.restoring:  # the drop may abandon the restore, and a later one reuses the ids of tables
+        return dispatch(index, drop) or {}
+    if isinstance(drop, commands.DropUser | commands.DropRole):
+        subject = _drop_account(state, index, drop, dispatch)
+    elif isinstance(drop, commands.DropDatabases):
+        value, subject = _drop_databases(state, index, drop, dispatch)
+    else:
+        value, subject = _drop_definitions(state, index, drop, dispatch)
+    return value if subject is None else value | _add(state, index, command.origin, subject)
+
+
+def _drop_account(
+    state: _State, index: int, drop: commands.DropUser | commands.DropRole, dispatch: _Dispatch
+) -> DroppedAccount:
+    name = drop.role if isinstance(drop, commands.DropRole) else drop.user
+    account = undo_accounts.saved_account(state, name, isinstance(drop, commands.DropRole))
+    dispatch(index, drop)
+    return undo_accounts.with_dropped_members(state, account) if account.is_role else account
+
+
+def _drop_databases(
+    state: _State, index: int, drop: commands.DropDatabases, dispatch: _Dispatch
+) -> tuple[dict[str, Any], DroppedDatabases | None]:
+    template_paths = dict(state.templates.paths)
+    value = dispatch(index, drop)
+    # The others were being dropped already.
+    paths = [item.path for item in filter(None, map(state.registry.by_id, value["ids"])) if item.changed == index]
+    database_ids = tuple(state.registry.set_aside(path, index) for path in paths)
+    unset = {path: name for path, name in template_paths.items() if path not in state.templates.paths}
+    return value, DroppedDatabases(database_ids, unset) if database_ids else None
+
+
+def _drop_definitions(
+    state: _State, index: int, drop: commands.ChangeTables, dispatch: _Dispatch
+) -> tuple[dict[str, Any], DroppedTables | DroppedColumn | None]:
+    catalog, change = state.tables, drop.change
+    database = catalog.database(change["database"])
+    if database is None:
+        return dispatch(index, drop), None
+    named = catalog.get(database.name, change.get("table", ""))
+    before = [table for table in catalog.all_tables() if table.database == database.name]
+    catalog.revivable_ids |= {table.id for table in before}  # or grants would forget their renamed tags
+    try:
+        value = dispatch(index, drop)
+    finally:
+        catalog.revivable_ids = state.undo.dropped_table_ids()
+    if named is not None and (after := catalog.get(database.name, named.name)) is not None:
+        return value, _dropped_column(named, after)
+    tables = tuple(table for table in before if catalog.get(database.name, table.name) is None)
+    is_whole = catalog.database(database.name) is None
+    if not tables and not is_whole:
+        return value, None
+    catalog.revivable_ids |= {table.id for table in tables}
+    stored = [table for table in tables if state.registry.by_path(table.storage_path) is not None]
+    storage_ids = {table.name: state.registry.set_aside(table.storage_path, index) for table in stored}
+    owners = {owner: account_of(state.auth, owner) for table in tables if (owner := table.owner) is not None}
+    return value, DroppedTables(database, is_whole, tables, storage_ids, owners)
+
+
+def _dropped_column(before: Table, after: Table) -> DroppedColumn | None:
+    for position, column in enumerate(before.columns):
+        if column.id not in after.column_ids:
+            return DroppedColumn(before.database, before.id, column, position)
+    return None
+
+
+# --- undoing ----------------------------------------------------------------------------------------------------------
+
+
+def _begin(state: _State, index: int, record: UndoRecord) -> dict[str, int]:
+    """Bring back what a statement has dropped. What remains to be done is left to the meta group's leader."""
+    subject = record.subject
+    if record.state is UndoState.RUNNING or (isinstance(subject, Reverted) and not record.merges):
+        return {"undo": record.id}
+    if isinstance(subject, ChangedRows | Reverted):
+        state.undo.change(record, state=UndoState.RUNNING, attempt=index)
+        return {"undo": record.id}
+    merges: tuple[TableMerge | TreeMerge, ...] = ()
+    if isinstance(subject, DroppedTables):
+        merges = undo_tables.revive_tables(state, index, record.number, subject)
+    elif isinstance(subject, DroppedColumn):
+        merges = undo_tables.revive_column(state, subject)
+    elif isinstance(subject, DroppedDatabases):
+        merges = _revive_databases(state, index, subject)
+    else:
+        undo_accounts.revive_account(state, subject)
+    progress = UndoState.RUNNING if merges else UndoState.UNDONE
+    holds_writers = any(isinstance(merge, TableMerge) for merge in merges)
+    changes = {"subject": Reverted(), "merges": merges, "holds_writers": holds_writers}
+    state.undo.change(record, state=progress, attempt=index, **changes)
+    _forget_ended_tables(state)
+    return {"undo": record.id}
+
+
+def _revive_databases(state: _State, index: int, dropped: DroppedDatabases) -> tuple[TreeMerge, ...]:
+    registry = state.registry
+    databases = list(filter(None, map(registry.by_id, dropped.database_ids)))
+    successors = {database.id: registry.successor_of(database.path) for database in databases}
+    merges = []
+    for database in databases:
+        if (successor := successors[database.id]) is None:
+            registry.revive(database.id, index)
+            state.grace.revealed[database.id] = index  # views over the tree recompute their windows
+        else:
+            merges.append(TreeMerge(database.id, successor.id))
+            if successor.path == database.path and successor.ttl_ms is None and database.ttl_ms is not None:
+                registry.set_ttl(database.path, database.ttl_ms, index)
+    for path, name in dropped.template_paths.items():
+        with suppress(CallerError):  # the template has been dropped, or a later assignment takes precedence
+            state.templates.set(name, path)
+    return tuple(merges)
+
+
+def _advance(state: _State, index: int, command: commands.AdvanceUndo) -> None:
+    record = state.undo.by_id(command.undo)
+    if record is None or record.attempt != command.attempt or record.state is not UndoState.RUNNING:
+        raise semantic_error("this undo has ended, or was started again")
+    match command.event:
+        case commands.UndoEvent.WRITERS_RELEASED:
+            state.undo.change(record, holds_writers=False)
+        case commands.UndoEvent.REPLACING_SERIES:
+            state.undo.change(record, has_replaced_series=True)
+        case commands.UndoEvent.SERIES_REPLACED:
+            state.undo.change(record, has_replaced_series=False)
+        case commands.UndoEvent.FAILED:
+            state.undo.change(record, state=UndoState.INCOMPLETE, detail=command.detail)
+        case commands.UndoEvent.COMPLETED:
+            state.registry.drop_set_aside(record.set_aside_ids, index)
+            changes = {"merges": (), "holds_writers": False, "has_replaced_series": False}
+            state.undo.change(record, state=UndoState.UNDONE, detail=command.detail, **changes)
+
+
+# --- ending -----------------------------------------------------------------------------------------------------------
+
+
+def end_records(state: UndoableState, index: int, records: Iterable[UndoRecord]) -> None:
+    """Make statements final. The nodes remove their copies when they find that the records are gone."""
+    has_tables = False
+    for record in records:
+        state.registry.drop_set_aside(record.set_aside_ids, index)
+        state.undo.remove(record)
+        has_tables |= isinstance(record.subject, DroppedTables)
+    if has_tables:
+        _forget_ended_tables(state)
+
+
+def _forget_ended_tables(state: UndoableState) -> None:
+    state.tables.revivable_ids = state.undo.dropped_table_ids()
+    tag_grants.forget_dropped_tables(state.auth, state.tables)

@@ -1,0 +1,135 @@
+"""The list of the statements that can be undone, and the parts of the meta state that an undo changes."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Hashable, Iterator, Mapping
+from typing import Any, Protocol, TypeVar
+
+import msgspec
+from msgspec import structs
+
+from iotdb_cluster.auth import AuthState
+from iotdb_cluster.common.limits import TABLES_MAX
+from iotdb_cluster.meta.continuous import ContinuousQueries
+from iotdb_cluster.meta.databases import DatabaseRegistry
+from iotdb_cluster.meta.sites import Sites
+from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.meta.templates import TemplateRegistry
+from iotdb_cluster.meta.undo_records import (
+    ChangedRows,
+    DroppedColumn,
+    DroppedTables,
+    UndoOrigin,
+    UndoRecord,
+    UndoSubject,
+)
+from iotdb_cluster.tables.catalog import TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+
+SubjectT = TypeVar("SubjectT", bound=UndoSubject)
+
+UNDO_RECORDS_MAX = 2_000
+DROPPED_TABLES_MAX = 2 * TABLES_MAX  # in all records
+
+
+def _series_of(record: UndoRecord) -> Hashable:
+    """Return a value that is equal for the statements of one job."""
+    subject = record.subject
+    return record.origin.user, subject.database_ids[:1] if isinstance(subject, ChangedRows) else type(subject)
+
+
+class UndoLog:
+    """The records by id, oldest first."""
+
+    def __init__(self, dumped: Mapping[str, Any] | None = None) -> None:
+        records = msgspec.convert(dumped["records"], list[UndoRecord]) if dumped else []
+        self._by_id = {record.id: record for record in records}
+        self.last_number: int = dumped["last"] if dumped else 0
+        self.held_ids: frozenset[int] = frozenset()  # the databases that clients cannot write to for the moment
+        self.unfinished: list[UndoRecord] = []  # these run, or must run again
+        self._index()
+
+    def __len__(self) -> int:
+        return len(self._by_id)
+
+    def all(self) -> list[UndoRecord]:
+        return list(self._by_id.values())
+
+    def by_id(self, undo: int) -> UndoRecord | None:
+        return self._by_id.get(undo)
+
+    def numbered(self, number: int) -> UndoRecord:
+        """Return the record that users know by a number. Raises CallerError if there is none."""
+        for record in self._by_id.values():
+            if record.number == number:
+                return record
+        if 0 < number <= self.last_number:
+            reasons = "its time is over, it was purged, or its space was needed"
+            raise semantic_error(f"statement {number} can no longer be undone: {reasons}. Restore a backup instead")
+        raise semantic_error(f"there is no statement {number}: SHOW UNDO lists the numbers")
+
+    def with_subject(self, kind: type[SubjectT]) -> Iterator[tuple[UndoRecord, SubjectT]]:
+        """Yield the records with a kind of subject. They may be changed meanwhile."""
+        return ((record, record.subject) for record in self.all() if isinstance(record.subject, kind))
+
+    def dropped_table_ids(self) -> set[int]:
+        return {table.id for _, dropped in self.with_subject(DroppedTables) for table in dropped.tables}
+
+    def dropped_columns(self, table_id: int) -> list[TableColumn]:
+        """Return the columns that an undo could bring back to a table."""
+        return [dropped.column for _, dropped in self.with_subject(DroppedColumn) if dropped.table_id == table_id]
+
+    def hidden_column_ids(self, table_id: int) -> frozenset[int]:
+        """Return the ids of the columns that have left a table, but whose values must stay."""
+        merges = [merge for record in self.unfinished for merge in record.table_merges if merge.source.id == table_id]
+        interim = [column for merge in merges for column in merge.source.fields]
+        return frozenset(column.id for column in (*self.dropped_columns(table_id), *interim))
+
+    def add(self, index: int, origin: UndoOrigin, subject: UndoSubject) -> UndoRecord:
+        self.last_number += 1
+        record = self._by_id[index] = UndoRecord(index, self.last_number, origin, subject)
+        return record
+
+    def change(self, record: UndoRecord, **changes: Any) -> None:
+        """Replace some fields of a record."""
+        self._by_id[record.id] = structs.replace(self._by_id[record.id], **changes)
+        if changes.keys() != {"subject"}:
+            self._index()
+
+    def remove(self, record: UndoRecord) -> None:
+        del self._by_id[record.id]
+        if not record.may_end:
+            self._index()
+
+    def _index(self) -> None:
+        self.unfinished = [record for record in self._by_id.values() if not record.may_end]
+        holding = [record for record in self.unfinished if record.holds_writers]
+        self.held_ids = frozenset(merge.target_id for record in holding for merge in record.table_merges)
+
+    def surplus(self) -> UndoRecord | None:
+        """Return a record that must end because there are too many. A frequent job displaces only its own."""
+        endable = [record for record in self.all()[:-1] if record.may_end]
+        if sum(len(dropped.tables) for _, dropped in self.with_subject(DroppedTables)) > DROPPED_TABLES_MAX:
+            return next((record for record in endable if isinstance(record.subject, DroppedTables)), None)
+        if len(self._by_id) <= UNDO_RECORDS_MAX or not endable:
+            return None
+        ((longest, _),) = Counter(map(_series_of, endable)).most_common(1)
+        return next(record for record in endable if _series_of(record) == longest)
+
+    def dump(self) -> dict[str, Any]:
+        return {"last": self.last_number, "records": msgspec.to_builtins(self.all())}
+
+
+class UndoableState(Protocol):
+    """The parts of `MetaState` that drops and their undo change."""
+
+    undo: UndoLog
+    auth: AuthState
+    tables: TableCatalog
+    templates: TemplateRegistry
+    continuous: ContinuousQueries
+    sites: Sites
+
+    @property
+    def registry(self) -> DatabaseRegistry: ...

@@ -1,0 +1,165 @@
+"""The records of the statements that can be undone. They exist since cluster level 11, and are a stored format."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Any, TypeAlias
+
+import msgspec
+
+from iotdb_cluster.tables.catalog import Database, Table, TableColumn
+
+Grantee: TypeAlias = tuple[bool, str]  # whether it is a role, and its name
+
+
+class UndoOrigin(msgspec.Struct, frozen=True):
+    """A destructive statement. It can be undone until `end_ms`, a time without the clock's pending steps."""
+
+    user: str
+    text: str
+    time_ms: int
+    end_ms: int
+
+
+class _Subject(msgspec.Struct, frozen=True, tag_field="kind", omit_defaults=True):
+    """The base of the descriptions of what a statement has removed."""
+
+
+class ChangedRows(_Subject, frozen=True, tag="rows"):
+    """Deleted or changed points, series or attributes. The nodes have the copies, and the schema slots list them."""
+
+    database_ids: tuple[int, ...]
+
+
+class DroppedTables(_Subject, frozen=True, tag="tables"):
+    """Dropped tables and views, which are all that their database had if `is_whole`.
+
+    `storage_ids` has the database of each table that stores rows, and `owners` the account of each owner of a view.
+    `later_readers` were granted SELECT on one of the names afterwards; "" stands for the whole database.
+    """
+
+    database: Database
+    is_whole: bool
+    tables: tuple[Table, ...]
+    storage_ids: dict[str, int]  # by table name
+    owners: dict[str, str | None] = {}
+    later_readers: tuple[tuple[Grantee, str], ...] = ()
+
+
+class DroppedColumn(_Subject, frozen=True, tag="column"):
+    """A dropped column, with its position among the columns of its table."""
+
+    database: str
+    table_id: int
+    column: TableColumn
+    position: int
+
+
+class DroppedDatabases(_Subject, frozen=True, tag="databases"):
+    """Dropped databases of the tree, with the templates that were set on paths within them."""
+
+    database_ids: tuple[int, ...]
+    template_paths: dict[str, str] = {}
+
+
+class DroppedAccount(_Subject, frozen=True, tag="account"):
+    """A dropped user or role. `saved` is the result of `AuthState.extract`.
+
+    A role has the account ids of its `members`. A user has the ids or names of what it owned.
+    """
+
+    name: str
+    is_role: bool
+    saved: dict[str, Any]
+    members: dict[str, str] = {}
+    view_ids: tuple[int, ...] = ()
+    query_ids: tuple[int, ...] = ()
+    site: str = ""
+
+
+class Reverted(_Subject, frozen=True, tag="reverted"):
+    """A drop whose definitions are back."""
+
+
+UndoSubject: TypeAlias = ChangedRows | DroppedTables | DroppedColumn | DroppedDatabases | DroppedAccount | Reverted
+
+
+class TableMerge(msgspec.Struct, frozen=True, tag="table"):
+    """Rows of an interim table or column, which had taken a dropped name and now move to its earlier holder.
+
+    `source` has only the columns that move, and `column_ids` has the target's column for each. If the two databases are
+    the same, the source is a column.
+    """
+
+    source_id: int
+    target_id: int
+    source: Table
+    table_id: int
+    column_ids: tuple[tuple[int, int], ...]
+
+    @property
+    def is_of_column(self) -> bool:
+        return self.source_id == self.target_id
+
+
+class TreeMerge(msgspec.Struct, frozen=True, tag="tree"):
+    """A dropped database of the tree whose series and points move to the database that now has its path."""
+
+    source_id: int
+    target_id: int
+
+
+class UndoState(StrEnum):
+    """The progress of a statement's undo. SHOW UNDO displays the values."""
+
+    AVAILABLE = "AVAILABLE"
+    RUNNING = "RUNNING"
+    INCOMPLETE = "INCOMPLETE"
+    UNDONE = "UNDONE"
+
+
+class UndoRecord(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A statement that can be undone. Users know its `number`, and log entries its `id`, which is a meta index.
+
+    * `attempt` is the meta index of the latest UNDO, and `detail` describes its outcome.
+    * While the record `holds_writers`, no client writes to the targets of its table merges.
+    * `has_replaced_series` is set once points that were written after the statement may exist only in its copies.
+    """
+
+    id: int
+    number: int
+    origin: UndoOrigin
+    subject: UndoSubject
+    state: UndoState = UndoState.AVAILABLE
+    attempt: int = 0
+    detail: str = ""
+    merges: tuple[TableMerge | TreeMerge, ...] = ()
+    holds_writers: bool = False
+    has_replaced_series: bool = False
+
+    @property
+    def table_merges(self) -> list[TableMerge]:
+        return [merge for merge in self.merges if isinstance(merge, TableMerge)]
+
+    @property
+    def has_newer_rows(self) -> bool:
+        """Whether rows that were written after the statement are out of sight until its undo is complete."""
+        return bool(self.table_merges) or self.has_replaced_series
+
+    @property
+    def may_end(self) -> bool:
+        """Whether time, lack of space or an erasure may end it."""
+        return self.state is not UndoState.RUNNING and not self.has_newer_rows
+
+    @property
+    def keeps_rows(self) -> bool:
+        """Whether ending it may free disk space."""
+        return isinstance(self.subject, ChangedRows | DroppedColumn) or bool(self.merges or self.set_aside_ids)
+
+    @property
+    def set_aside_ids(self) -> list[int]:
+        """The databases that exist only for the sake of this record."""
+        database_ids = [merge.source_id for merge in self.merges if merge.source_id != merge.target_id]
+        if isinstance(self.subject, DroppedTables):
+            return [*database_ids, *self.subject.storage_ids.values()]
+        return [*database_ids, *self.subject.database_ids] if type(self.subject) is DroppedDatabases else database_ids

@@ -1,0 +1,32 @@
+"""Parsed statements that list, revert and end the statements that can be undone."""
+
+from __future__ import annotations
+
+from iotdb_cluster.tables.statement_checks import Caller
+from iotdb_cluster.tables.statements import ReadOnlyStatement, TableStatement
+
+
+def _require_administrator(caller: Caller) -> None:
+    """The statements are those of all users, and an undo can bring back any table, account or grant."""
+    caller.require_administrator("No permissions for this operation: only the administrator can use UNDO")
+
+
+class Undo(TableStatement, frozen=True):
+    number: int
+
+    def authorize(self, caller: Caller) -> None:
+        _require_administrator(caller)
+
+
+class PurgeUndo(TableStatement, frozen=True):
+    """PURGE UNDO, which makes one statement final or, without a `number`, all of them."""
+
+    number: int | None
+
+    def authorize(self, caller: Caller) -> None:
+        _require_administrator(caller)
+
+
+class ShowUndo(ReadOnlyStatement, frozen=True):
+    def authorize(self, caller: Caller) -> None:
+        _require_administrator(caller)

@@ -1,0 +1,114 @@
+"""What statements have removed is kept for a limited time, never fills a disk, and can be erased."""
+
+import pytest
+
+from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
+from tests.coordinator.undo.support import (
+    READINGS,
+    create_meters,
+    insert,
+    kept_files,
+    listed,
+    readings,
+    slip,
+)
+from tests.coordinator.views.support import CREATE_HOURLY, DAY, advance_clocks, refreshed, refuses
+from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
+
+RESERVE_BYTES = 8 * MIB
+
+
+def data_files(trial):
+    return [path for path, _ in trial.disk(1).files("/data") if path.endswith(".chunk") or "/undo/" in path]
+
+
+def ledgers(trial):
+    schemas = [schema for machine in trial.machines(1).values() for schema in machine.data.schemas().values()]
+    return [schema.ledger.steps for schema in schemas if schema.ledger.steps]
+
+
+def test_kept_state_ends_with_its_time():
+    with Trial(1, nodes=1, replication=1, undo_retention_ms=30_000) as trial:
+        sql = create_meters(trial)
+        deleted = slip(sql, "DELETE FROM meters WHERE time > 0")
+        trial.simulation.run_until(15_000)
+        slip(sql, "DROP TABLE meters")
+        assert all(row["kept_bytes"] > 0 for row in listed(sql).values())
+
+        trial.simulation.run_until(22_000)
+        assert list(listed(sql)) == [deleted + 1]
+        assert (kept_files(trial, 1), ledgers(trial)) == ([], [])
+        refuses(sql, f"UNDO {deleted}", "can no longer be undone")
+        trial.poll(lambda: not data_files(trial))
+        assert listed(sql) == {}
+
+
+def test_a_step_of_the_clock_ends_nothing():
+    with Trial(1, nodes=1, replication=1, ttl_grace_ms=DAY) as trial:
+        sql = create_meters(trial)
+        number = slip(sql, "DROP TABLE meters")
+        trial.simulation.run_until(2_000)
+        advance_clocks(trial, 400 * DAY)
+        trial.simulation.run_until(30_000)
+        sql(f"UNDO {number}")
+        assert readings(sql) == READINGS
+
+
+def test_with_no_retention_statements_are_final():
+    with Trial(1, nodes=1, replication=1, undo_retention_ms=0) as trial:
+        sql = create_meters(trial)
+        assert [sql.undo_note(text) for text in ("DELETE FROM meters", "DROP TABLE meters")] == ["", ""]
+        assert (listed(sql), kept_files(trial, 1)) == ({}, [])
+
+
+def test_kept_state_goes_before_inserts_are_refused():
+    with Trial(1, nodes=1, replication=1, disk_free_min_bytes=RESERVE_BYTES) as trial:
+        sql = create_meters(trial)
+        sql("CREATE USER visitor 'secret-123456'")
+        user = slip(sql, "DROP USER visitor")
+        for statement in ("DELETE FROM meters WHERE time = 0", "ALTER TABLE meters DROP COLUMN note"):
+            slip(sql, statement)
+        disk = trial.disk(1)
+        disk.capacity = disk.used_bytes + 3 * RESERVE_BYTES // 2
+        trial.simulation.run_until(10_000)
+
+        assert (list(listed(sql)), kept_files(trial, 1)) == ([user], [])
+        insert(sql, [(1, "a", 1.0)], "time, meter, kw")
+        assert (
+            sql.undo_note("DROP TABLE meters") == "Warning: this cannot be undone, because node 1 is low on disk space."
+        )
+        trial.poll(lambda: not data_files(trial))
+
+
+@pytest.mark.parametrize("ending", ["PURGE UNDO", "FULL MERGE"])
+def test_erasure_removes_copies_dropped_columns_and_dropped_tables(trial, sql, ending):
+    sql("CREATE TABLE old (kw DOUBLE)")
+    sql("INSERT INTO old VALUES (1, 1)")
+    for statement in (
+        "DELETE DEVICES FROM meters WHERE meter = 'a'",
+        "ALTER TABLE meters DROP COLUMN note",
+        "DROP TABLE old",
+    ):
+        slip(sql, statement)
+    SqlSession(trial, tables=False, dialect=DEFAULT_DIALECT if ending == "FULL MERGE" else CURRENT_DIALECT)(ending)
+
+    assert (listed(sql), kept_files(trial, 1), trial.state().registry.all_set_aside()) == ({}, [], [])
+    (schema,) = [schema for machine in trial.machines(1).values() for schema in machine.data.schemas().values()]
+    assert schema.tree.measurement_names() == {"r", "f3"}
+
+
+def test_the_servers_own_deletes_keep_nothing(trial, sql):
+    sql(CREATE_HOURLY)
+    refreshed(sql)
+    sql(f"PURGE UNDO {slip(sql, 'DELETE FROM meters')}")
+    assert refreshed(sql) == []
+    assert (listed(sql), kept_files(trial, 1)) == ({}, [])
+
+
+def test_a_frequent_job_displaces_only_its_own_statements(sql, monkeypatch):
+    monkeypatch.setattr("iotdb_cluster.meta.undo_log.UNDO_RECORDS_MAX", 4)
+    dropped = slip(sql, "ALTER TABLE meters DROP COLUMN note")
+    numbers = [slip(sql, f"UPDATE meters SET kw = {value} WHERE time = 0") for value in range(6)]
+    assert list(listed(sql)) == [dropped, *numbers[-3:]]
