@@ -162,6 +162,7 @@ async def check_space_is_freed(installation: Installation, rng: Random) -> None:
     for name in reversed(installation.defined.views):
         await edge.execute(f"DROP MATERIALIZED VIEW IF EXISTS cold.{name}")
     await edge.execute(rng.choice(REMOVALS))
+    await edge.execute("PURGE UNDO")
 
     async def attempt() -> None:
         if files := [(node, path) for node in edge.cluster.members for path in edge.cluster.data_files(node)]:

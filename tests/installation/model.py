@@ -86,6 +86,21 @@ class Correction:
 Change = Insert | Correction
 
 
+class Slip(NamedTuple):
+    """A mistake that is going to be undone. It deletes rows or, with a `column`, sets that to a value."""
+
+    column: str = ""
+    value: float | str | None = None
+
+    def passing_states(self, state: State) -> set[State]:
+        """Return what a row can look like meanwhile. Later writes and the undo each bring back some of its values."""
+        if state is None:
+            return {None}
+        if self.column:
+            return {state, state._replace(**{self.column: self.value})}
+        return {None, state, state._replace(temp=None), state._replace(door=None), state._replace(temp=None, door=None)}
+
+
 @dataclass
 class TableModel:
     """The possible states of a table's rows."""
@@ -93,6 +108,7 @@ class TableModel:
     states: States = field(default_factory=dict)
     _open: dict[Change, list[Change]] = field(default_factory=dict)  # each with the changes that have overlapped it
     _watchers: dict[object, States] = field(default_factory=dict)
+    _slip: Slip | None = None
 
     def begin(self, change: Change) -> None:
         """Record that a change may take effect at any time from now on."""
@@ -125,14 +141,30 @@ class TableModel:
             reached |= new
             pending += new
         self.states[key] = frozenset(reached)
+        self._show(key)
+
+    def _visible(self, key: Key) -> frozenset[State]:
+        states = self.states[key]
+        return states if self._slip is None else states.union(*map(self._slip.passing_states, states))
+
+    def _show(self, key: Key) -> None:
         for seen in self._watchers.values():
-            seen[key] = seen.get(key, ABSENT) | reached
+            seen[key] = seen.get(key, ABSENT) | self._visible(key)
+
+    @contextmanager
+    def reverting(self, slip: Slip) -> Iterator[None]:
+        """Record a mistake that is undone within the block. Readers may see it, but it leaves no trace."""
+        self._slip = slip
+        for key in self.states:
+            self._show(key)
+        yield
+        self._slip = None
 
     @contextmanager
     def watch(self) -> Iterator[States]:
         """Collect all states that rows may have during a block. A query or a backup in it can see any of them."""
         token = object()
-        self._watchers[token] = dict(self.states)
+        self._watchers[token] = {key: self._visible(key) for key in self.states}
         try:
             yield self._watchers[token]
         finally:

@@ -79,6 +79,12 @@ PRESETS = {
         crash merge""",
         {"center_nodes": (1,)},
     ),
+    "undo": Preset(
+        "undo_correction undo_drop undo_account undo_in_tree lose_undo_for_space",
+        """backfill read flush merge merge_one_node back_up crash blackout power_cut isolate outage flip_bits resize
+        replace_node move_slot cut_line rename_column widen shorten_ttl redraw_view""",
+        {"center_nodes": (1,)},
+    ),
     "restores": Preset(
         "restore_copy drop_and_restore_table restore_cluster shorten_ttl",
         "delete_range backfill flush resize crash blackout power_cut isolate outage lose_files",

@@ -140,10 +140,10 @@ def device_path(unit: str) -> str:
     return f"root.grid.{SITES[0]}.{unit}"
 
 
-async def pick_side_table(installation: Installation, rng: Random) -> SideTable:
-    """Return a side table that exists, preferably one that earlier steps have used."""
+async def pick_side_table(installation: Installation, rng: Random, name: str = "") -> SideTable:
+    """Return a side table that exists, by default preferably one that earlier steps have used."""
     existing = list(installation.defined.side_tables)
-    table = SideTable(installation, rng.choice([*NAMES, *existing, *existing]), rng)
+    table = SideTable(installation, name or rng.choice([*NAMES, *existing, *existing]), rng)
     if table.name not in existing:
         await table.create()
     return table

@@ -27,6 +27,7 @@ class Subject(Flag):
     VIEWS = auto()
     FROZEN = auto()
     DEFAULTS = auto()
+    UNDO = auto()
 
 
 REASONS = {
@@ -50,4 +51,5 @@ REASONS = {
     Subject.VIEWS: "the model must know which views a statement or a backup covers",
     Subject.FROZEN: "the model must know the rows of a window when it freezes",
     Subject.DEFAULTS: "the model must know the defaults that a backup has",
+    Subject.UNDO: "one step would make the mistake final that the other is about to undo",
 }

@@ -15,6 +15,7 @@ from tests.installation.steps import (
     partial_restores,
     rows,
     side_tables,
+    undo,
     upkeep,
     views,
 )
@@ -36,6 +37,7 @@ __all__ = [
     "partial_restores",
     "rows",
     "side_tables",
+    "undo",
     "upkeep",
     "views",
 ]

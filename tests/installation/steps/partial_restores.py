@@ -80,7 +80,7 @@ async def _copy_archive(installation: Installation, rng: Random, backup: Backup,
     await reader.expect("SELECT time, content FROM rescued.documents", backup.definitions.documents)
 
 
-@step(3, changes=Subject.BACKUP, needs=DEFINITIONS)
+@step(3, changes=Subject.BACKUP, needs=DEFINITIONS | Subject.UNDO)
 async def restore_copy(installation: Installation, rng: Random) -> None:
     """Restore something under another name, and check it after expiry and a merge."""
     backup = installation.backup or await take_backup(installation)

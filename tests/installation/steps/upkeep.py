@@ -36,7 +36,9 @@ async def flush(installation: Installation, _: Random) -> None:
 @step(2)
 async def merge(installation: Installation, rng: Random) -> None:
     await installation.edge.execute("FLUSH")
-    await installation.edge.execute(rng.choice(("MERGE", "FULL MERGE")), tables=False)
+    statement = rng.choice(("MERGE", "FULL MERGE"))
+    # FULL MERGE would make the mistake of another step final.
+    await installation.edge.execute("MERGE" if Subject.UNDO in installation.round.changes else statement, tables=False)
 
 
 @step(needs=Subject.MEMBERS, nodes_min=2, is_simulated=True)
