@@ -195,7 +195,7 @@ class SelectiveRestore:
         if not path.startswith("root."):
             raise _invalid(f"{source.path} is a database of the tree model: give --as a path such as root.restored")
         if (existing := state.live_database_of(path)) is not None:
-            raise _invalid(f"{existing.path} already exists: restore into another database with --as")
+            raise _invalid(f"{existing.path} already exists: use --merge, or another database with --as")
         definitions = self._tree_definitions(source, path)
         if (template := state.templates.of(path)) is not None and path not in definitions.template_paths:
             raise _invalid(f"the template {template.name} applies to {path}: choose another path with --as")

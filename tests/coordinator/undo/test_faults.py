@@ -63,6 +63,7 @@ def test_a_damaged_copy_is_read_elsewhere_and_a_missing_one_is_named():
                     trial.disk(node).flip(path, 20)
         refuses(sql, f"UNDO {number}", r"rows of plant\.meters between 1970-01-08.* and 1970-01-15.* is missing")
         assert readings(sql) == READINGS[:12] + READINGS[24:]
+        assert f"UNDO {number} is incomplete" in str(trial.send_command(leader, "checkup"))
 
 
 def crash_during(trial, sql, statement, delay_ms):
