@@ -1,0 +1,42 @@
+"""A browser test of the console's Undo page."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from contextlib import closing
+
+import pytest
+
+from tests.support.browser import NEEDS_CHROMIUM, console_tab, expect_texts, start_page
+from tests.support.http_calls import HttpCaller
+from tests.support.processes import Processes
+
+pytestmark = [pytest.mark.slow, NEEDS_CHROMIUM]
+
+MISTAKE = "DELETE FROM probes WHERE probe <> '<b>m7</b>'"
+
+
+def test_a_statement_is_undone_after_a_second_click(new_cluster: Callable[..., Processes]) -> None:
+    with new_cluster(nodes=1) as node:
+        port = node.member(1).web_port
+        with closing(HttpCaller(port)) as caller, console_tab(port) as page, start_page(page):
+
+            def sql(route: str, statement: str) -> dict:
+                body = json.dumps({"sql": statement, "database": "cold"})
+                return caller.call("POST", f"/rest/table/v1/{route}", body)[1]
+
+            caller.call("POST", "/write?db=cold", "probes,probe=m8 temp=20 0")
+            page.get_by_role("link", name="Undo").click()
+            page.get_by_text("There is nothing to undo").wait_for()
+            sql("nonQuery", MISTAKE)
+            expect_texts(page.locator("#view td code"), [MISTAKE])
+
+            page.get_by_role("button", name="Undo", exact=True).dblclick()
+            confirmation = page.get_by_role("button", name="Confirm undo")
+            confirmation.wait_for()
+            assert sql("query", "SELECT temp FROM probes")["values"] == []
+            confirmation.click()
+            page.get_by_text("Statement 1 is undone").wait_for()
+            expect_texts(page.locator("#view td .good"), ["undone"])
+            assert sql("query", "SELECT temp FROM probes")["values"] == [[20]]
