@@ -47,7 +47,7 @@ def parse_options() -> argparse.Namespace:
     add("--clickhouse", type=Path, metavar="DIR", help="the peer's directory, if it is not in --data")
     add("--no-clickhouse", action="store_true", help="of the queries, check only `count`")
     add("--checkout", type=Path, metavar="DIR", help="run the server of another source tree")
-    add("--baseline", metavar="FILE", help="the output of `load` and `view` for release 0.6.0")
+    add("--baseline", metavar="FILE", help="the output of `load` and `view` for release 0.6.0, and of `undo` for 0.8.0")
     add("--shorter", metavar="FILE", help="the output of `load`, `queries` and `operations` for fewer days")
     add("--quiet-s", type=float, metavar="S", help="the idle time that ends a load or a step, for shorter waits")
     add("--ladders", nargs="+", choices=LADDERS, default=list(LADDERS), help="of the sweep, by longest interval")
@@ -111,6 +111,7 @@ def main() -> int:
         *targets.baseline_targets(tables, options.baseline),
         *targets.growth_targets(tables, options.shorter),
         *targets.operation_targets(tables, options.shorter),
+        *targets.undo_targets(tables, options.baseline),
         *targets.sweep_targets(swept),
     ):
         print_row(name, figure, limit, missed=figure > limit)

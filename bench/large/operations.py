@@ -61,6 +61,7 @@ class Operations:
 
     def restore(self) -> None:
         self._execute("DROP TABLE t")
+        execute_as_0_12(self._cluster.ports[0], "FULL MERGE")  # ends the undo, in a way that all releases accept
         self._finish_background_work()
         with self._measured("restore"):
             database = self._expected.table.database

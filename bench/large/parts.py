@@ -23,6 +23,7 @@ from bench.large.nodes import chunk_sizes, copied, evict_page_cache, finish_back
 from bench.large.operations import operations
 from bench.large.queries import Query, local_day_queries, standard_queries
 from bench.large.run import LoadRecord, Run
+from bench.large.undo import undo
 from bench.large.writers import TableWriter, TreeWriter
 
 WRITING_DAYS_MAX = 6  # less than a partition
@@ -186,6 +187,7 @@ PARTS: dict[str, Callable[[Run], Figures]] = {
     "writing": writing,
     "view": view,
     "operations": operations,
+    "undo": undo,
     "tree_load": partial(load, dialect="tree"),
     "tree": tree,
 }
@@ -193,6 +195,6 @@ PARTS: dict[str, Callable[[Run], Figures]] = {
 
 def applies(part: str, table: Table) -> bool:
     """Return whether a part runs for a table."""
-    if part == "view":
+    if part in ("view", "undo"):
         return table.name == "plant"
     return not (table.is_untidy and part in ("operations", "tree_load", "tree"))

@@ -8,6 +8,7 @@ from pathlib import Path
 from statistics import geometric_mean
 
 from bench.history.run import Figures
+from bench.large.nodes import NODE_MEMORY_MB
 
 Target = tuple[str, float, float]  # name, measured figure, limit
 QUERY_MEAN_MAX = 0.5  # times ClickHouse
@@ -27,6 +28,7 @@ STEP_BACKUPS_MAX = {"restore": 4, "grow": 10, "outage": 4, "update_cell": 0.3, "
 OUTAGE_WRITTEN_MAX = 0.15  # times the table
 CONSTANT_STEPS = ("outage", "update_cell", "restart", "idle")  # whose cost must not follow the history
 STEP_GROWTH_MAX = 1.3
+UNDO_RATIO_MAX = 2
 
 
 def read_figures(file: str) -> dict[str, Figures]:
@@ -102,6 +104,21 @@ def operation_targets(tables: dict[str, Figures], shorter: dict[str, Figures]) -
                 yield f"{table} outage, written / table", costs["written"], OUTAGE_WRITTEN_MAX
             if step in CONSTANT_STEPS and step in earlier:
                 yield f"{table} {step} / shorter history", costs["cpu_s"] / earlier[step]["cpu_s"], STEP_GROWTH_MAX
+
+
+def undo_targets(tables: dict[str, Figures], baseline: dict[str, Figures]) -> Iterator[Target]:
+    """Compare the statements with release 0.8.0, and the undo of a delete with the load of its rows."""
+    for table, parts in tables.items():
+        figures = parts.get("undo", {})
+        costs = {step: costs["cpu_s"] for step, costs in figures.get("steps", {}).items()}
+        if costs and (earlier := baseline.get(table, {}).get("undo", {}).get("steps")):
+            yield f"{table} delete, s", costs["delete"], UNDO_RATIO_MAX * earlier["delete"]["cpu_s"] + 1
+            yield f"{table} corrections, s", costs["corrections"], UNDO_RATIO_MAX * earlier["corrections"]["cpu_s"]
+        if "undo_drop" in costs:
+            yield f"{table} undo of a drop, s", max(costs["undo_drop"], figures["steps"]["undo_drop"]["wall_s"]), 1
+            yield f"{table} peak memory of undo, MB", figures["undo_peak_mb"], NODE_MEMORY_MB
+        if "load_cpu_s" in figures:
+            yield f"{table} undo of a delete / load", costs["undo_delete"] / figures["load_cpu_s"], UNDO_RATIO_MAX
 
 
 def sweep_targets(sweep: Figures) -> Iterator[Target]:

@@ -1,6 +1,6 @@
 """Measures the server CPU time of a fleet that keeps sending: its queries, its materialized views and its late rows.
 
-Each part starts empty nodes of 1 GiB. `installation` runs only if it is named.
+Each part starts empty nodes of 1 GiB. `backups` and `installation` run only if they are named.
 
 The last line is JSON. Exits with 1 if a request fails, a result is wrong or, at full sizes, a target is missed.
 """
@@ -17,12 +17,19 @@ from bench.harness.launcher import FAILURES
 from bench.harness.report import print_heading, print_result, print_row
 from bench.history.run import WrongResult
 from bench.stream import parts
+from bench.stream.backups import backups
 from bench.stream.installation import installation
 from bench.stream.queries import TEMPLATES
 from bench.stream.targets import targets
 from iotdb_cluster.cli.import_export.process_setup import keep_freed_memory
 
-PARTS = {"queries": parts.queries, "views": parts.views, "meters": parts.meters, "installation": installation}
+PARTS = {
+    "queries": parts.queries,
+    "views": parts.views,
+    "meters": parts.meters,
+    "backups": backups,
+    "installation": installation,
+}
 SIZES = {
     "devices": (100_000, "of the fleet"),
     "interval_ms": (10_000, "between the rows of a device"),
@@ -30,6 +37,7 @@ SIZES = {
     "phase_s": (270.0, "of each measurement of `views`"),
     "meters": (10_000, "of `meters`"),
     "days": (28, "of `meters`"),
+    "backup_interval_s": (300, "of `backups`"),
     "installation_hours": (4.0, "of history"),
     "installation_minutes": (20.0, "at the fleet's pace"),
 }

@@ -30,6 +30,10 @@ def targets(parts: Figures, baseline: Figures) -> Iterator[tuple[str, float, flo
         for name, costs in compared.items():
             yield f"{name}: second run, ms", costs["ms"][1], 1.5 * costs["clickhouse_ms"][1] + 50
 
+    if backups := parts.get("backups"):
+        yield "backups: CPU time, to ingest alone", backups["cores"] / backups["cores_alone"], 1.25
+        yield "backups: rows that a restore lacks, s", backups["lost_s"], backups["interval_s"]
+
     if periods := parts.get("installation"):
         earlier_mb = max(periods[name]["memory_mb"] for name in ("steady", "backup", "killed_leader"))
         yield "installation: lag at the end, s", periods["end"]["lag_s"], max(LAG_S_MAX, periods["steady"]["lag_s"])

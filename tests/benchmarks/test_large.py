@@ -38,7 +38,7 @@ def run_benchmark(directory: Path, options: str) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("table", "query_counts"),
     [
-        ("plant", {"load": 0, "fields": 1, "view": 0}),
+        ("plant", {"load": 0, "fields": 1, "view": 0, "undo": 0}),
         ("vehicles", {"load": 0, "cold": 13, "writing": 13}),
         ("utility", {"load": 0, "zones": 6, "tree_load": 0, "tree": 14}),
     ],

@@ -35,6 +35,14 @@ def test_part_runs_and_checks_its_results(part: str, figure: str) -> None:
     assert f"(commit {results[part].commit})" in generated_pages(results, ROOT)[ROOT / "docs/performance.md"]
 
 
+@pytest.mark.slow
+def test_backups_are_measured_and_restored() -> None:
+    command = [sys.executable, "-m", "bench.stream", "--parts", "backups", "--backup-interval-s", "3", *TINY.split()]
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert run.returncode == 0, run.stdout + run.stderr
+    assert "backups: rows that a restore lacks" in run.stdout
+
+
 def test_every_query_is_published() -> None:
     assert FLEET_QUERIES.keys() == TEMPLATES.keys()
 
