@@ -23,8 +23,11 @@ def test_the_first_backup_says_that_it_created_the_repository(outputs: dict[str,
     assert "created" not in outputs["A damaged backup"]
 
 
-def test_deleted_rows_are_copied_back(outputs: dict[str, str]) -> None:
-    assert re.findall(r"(\d+) rows (\w+)", outputs["A wrong DELETE or DROP"]) == [("3", "deleted"), ("3", "written")]
+def test_a_delete_is_undone_and_the_rows_of_a_final_one_are_copied_back(outputs: dict[str, str]) -> None:
+    output = outputs["A wrong DELETE or DROP"]
+    assert re.findall(r"(\d+) rows deleted.*UNDO (\d) reverts", output) == [("3", "1"), ("3", "2")]
+    assert "Statement 1 is undone" in output
+    assert "merged 3 points into grid.meters" in output
 
 
 def test_a_wrong_ttl_is_listed_and_corrected(outputs: dict[str, str]) -> None:

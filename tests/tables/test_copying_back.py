@@ -28,7 +28,7 @@ def trial() -> Iterator[Trial]:
 
 def test_the_repair_of_a_wrong_update_restores_nulls_and_keeps_later_writes(trial: Trial) -> None:
     section = (ROOT / "docs" / "recovery.md").read_text().partition("## A wrong UPDATE")[2].partition("\n## ")[0]
-    mistake, *repair = re.findall(r"^(?:UPDATE|INSERT) .*;$", section, re.MULTILINE)
+    mistake, clearing = re.findall(r"^UPDATE .*;$", section, re.MULTILINE)
     sql = SqlSession(trial)
     rng = random.Random(1)
 
@@ -53,10 +53,9 @@ def test_the_repair_of_a_wrong_update_restores_nulls_and_keeps_later_writes(tria
     sql(f"INSERT INTO grid.meters VALUES {late_arrivals[0]}")
     assert not run_job(trial, "backup", repository="/backups")["failure"]
 
-    options = {"snapshot": snapshot, "database": "grid", "table": "meters", "new_database": "rescued"}
+    sql(clearing)
+    options = {"snapshot": snapshot, "database": "grid", "table": "meters", "merge": True}
     assert not run_job(trial, "restore", repository="/backups", **options)["failure"]
-    for statement in repair:
-        sql(statement)
     without_lost = [(time, meter, kw, None if meter == "m1" else volts) for time, meter, kw, volts in between]
     assert sql("SELECT * FROM grid.meters ORDER BY time, meter") == [*saved, *without_lost, *late_arrivals, *later]
 
