@@ -173,6 +173,8 @@ class ClusterState:
             cluster.nodes[identifier] = replace(cluster.nodes[identifier], labels=Domain(*labels))
         cluster.rolled_back = frozenset(dumped.get("rolled_back", ()))
         cluster.mislabelled = dumped.get("mislabelled", False)
+
+        # In version 1, a replica has a voter flag instead of a role, and a group's replicas are its initial members.
         for number, generation, replicas, *optional in dumped["groups"]:
             if version == 1:
                 replicas = [
@@ -183,10 +185,13 @@ class ClusterState:
             cluster.groups[number] = GroupRecord(
                 number, generation, members, tuple(initial_members), tuple(map(tuple, earlier))
             )
+
+        # Ids must never be reused. Version 1 predates the removal of nodes, so there the present ones give the highest.
         highest = max(cluster.nodes, default=0)
         cluster.highest_node = dumped.get("highest_node", highest)
         cluster.first_replica = dumped.get("first_replica", highest + 1)
         cluster.next_replica = dumped["next_replica"]
+
         cluster.table = None if dumped["table"] is None else PartitionTable(dumped["table"])
         for move, source, target, slots in dumped.get("moves", ()):
             cluster.moves[move] = Move(move, source, target, tuple((slot, epoch) for slot, epoch in slots))
@@ -200,6 +205,8 @@ class ClusterState:
             Loss(meta_index, node, tuple(lost_groups), slots)
             for meta_index, node, lost_groups, slots in dumped.get("losses", ())
         )
+
+        # The slot map is not stored. It follows from the settings and the meta group, which the bootstrap creates.
         if cluster.table is not None:
             cluster.map_slots()
         cluster.changed = dumped["members_changed"]

@@ -132,11 +132,14 @@ def _remove(cluster: ClusterState, index: int, command: commands.RemoveGroup) ->
 
 
 def _force(cluster: ClusterState, index: int, command: commands.ForceGroup) -> Any:
+    """Start the next generation of a group without its dead replicas, and return the survivors."""
     group_id, generation, dead = command.group, command.generation, set(command.dead)
     accept_loss = command.accept_loss
     group = _require_group(cluster, group_id)
     if group_id == META_GROUP:
         return _force_meta(cluster, index, group, generation, dead)
+
+    # The command must match the present generation and members, so that a repeated or outdated one is refused.
     if generation != group.generation + 1:
         raise command_error(f"group {group_id} is at generation {group.generation}: {generation} is not the next one")
     if not dead <= {replica.id for replica in group.replicas}:
@@ -148,6 +151,9 @@ def _force(cluster: ClusterState, index: int, command: commands.ForceGroup) -> A
         raise command_error(
             f"no replica of group {group_id} survives: bring one of its nodes back, or remove them with --accept-loss"
         )
+
+    # Raft may be in any of the configurations, so all of them count. Losing exactly half of one stops the group but
+    # loses nothing, because every majority includes a survivor.
     if all(2 * len(dead & set(members)) < len(members) for members in group.configurations):
         raise command_error(f"a majority of group {group_id} is alive: no forced recovery is needed")
     lost_majorities, slots = group.lost_majorities(dead), cluster.owners.slots_of(group_id)
@@ -157,10 +163,16 @@ def _force(cluster: ClusterState, index: int, command: commands.ForceGroup) -> A
             f"writes that only they acknowledged in its {slots_text(slots)} would be lost; bring one back, "
             "or accept the loss with --accept-loss"
         )
+
+    # The old configurations are kept until the survivors are reported as voters. Until then, one survivor may have the
+    # only copy of acknowledged entries.
     roles = [replica.role if replica.role is ReplicaRole.LEARNER else ReplicaRole.VOTER for replica in survivors]
     replicas = tuple(replace(replica, role=role) for replica, role in zip(survivors, roles, strict=True))
     earlier = tuple(dict.fromkeys(group.configurations))
     cluster.groups[group_id] = replace(group, generation=generation, replicas=replicas, earlier_targets=earlier)
+
+    # The surviving log may lack entries about moves, and may reuse the indexes of lost entries. Higher epochs order the
+    # new writes after those of the old generation.
     cancel_moves(cluster, group_id)
     raise_epochs(cluster, group_id)
     if lost_majorities:

@@ -101,6 +101,7 @@ class Links(NamedRecords[Link]):
                 self._store(_with_restored_table(link, replace(record, id=new_ids[record.id]), catalog))
 
     def apply(self, index: int, command: commands.LinkCommand, catalog: TableCatalog) -> bool | None:
+        """Apply a command to a link. For `ConfirmConnection`, return whether the sender may use the connection."""
         match command:
             case commands.CreateLink():
                 self._create(index, command, catalog)
@@ -112,6 +113,7 @@ class Links(NamedRecords[Link]):
                 self._check_login(replace(link, url=url or link.url))
                 self._store(replace(link, url=url or link.url, password=password, options=options or link.options))
             case commands.PauseLink(name, reason):
+                # A link that was restored from a backup has no password, and could not log in.
                 if reason is None and self.named(name).password is None:
                     advice = f"run ALTER LINK {sql_name(name)} PASSWORD '...' first"
                     raise semantic_error(f"the link '{name}' has no password: {advice}")
@@ -119,12 +121,15 @@ class Links(NamedRecords[Link]):
             case commands.AcceptLinkGaps(name):
                 self._store(replace(without_kept_rows(self.named(name)), gaps=()))
             case commands.ConfirmConnection(link_id, connection, site_tag):
+                # Confirming clears the offer, so only one of two leaders that sent the same token can use it.
                 current = self.by_id(link_id)
                 if current is None or current.offered != connection.token:
                     return False
                 self._store(replace(current, accepted=connection, offered="", site_tag=site_tag))
                 return True
             case _:
+                # A sender's command may arrive after DROP LINK. It names the link by id, so it cannot affect a new link
+                # of the same name.
                 if (current := self.by_id(command.link)) is not None:
                     self._store(_with_progress(current, command, catalog))
         return None

@@ -65,6 +65,8 @@ def abandon_groups(cluster: ClusterState, index: int, node: int, lost: list[Grou
     slots = [slot for slot, owner in enumerate(cluster.owners.owners) if owner in lost_ids]
     if slots and not targets:
         raise command_error("no group is left to take over the slots: bring the node back")
+
+    # Moves to a surviving target are decided first, because `cancel_moves` would return their slots to the lost source.
     for move in [move for _, move in sorted(cluster.moves.items()) if move.source in lost_ids]:
         if move.target not in targets:
             continue
@@ -74,6 +76,9 @@ def abandon_groups(cluster: ClusterState, index: int, node: int, lost: list[Grou
     for group_id in sorted(lost_ids):
         cancel_moves(cluster, group_id)
         del cluster.groups[group_id]
+
+    # Each remaining slot counts toward the group that has the fewest. The shares are computed first, so that each group
+    # gets a consecutive part of these slots.
     orphaned = [slot for slot in slots if cluster.owners.owner(slot)[0] in lost_ids]
     counts = cluster.owners.counts()
     shares = dict.fromkeys(targets, 0)
@@ -85,6 +90,7 @@ def abandon_groups(cluster: ClusterState, index: int, node: int, lost: list[Grou
         for _ in range(share):
             slot = next(unassigned)
             cluster.owners.decide(slot, group_id, cluster.owners.owner(slot)[1] + 1)
+
     if slots:
         record_loss(cluster, Loss(index, node, tuple(sorted(lost_ids)), len(slots)))
     return slots

@@ -88,8 +88,12 @@ def bootstrap(cluster: ClusterState, index: int, command: commands.Bootstrap) ->
 
 
 def register(cluster: ClusterState, index: int, command: commands.RegisterNode) -> Any:
+    """Record that a member has started, and raise the cluster level if that is now possible."""
     identifier, incarnation = command.node, command.incarnation
     start, level, address = command.start, command.level, command.address
+
+    # The node acts on the first refusal. Membership comes first, so that a removed node learns of its removal whatever
+    # its disks hold. Start numbers are comparable only within one incarnation.
     node = cluster.nodes.get(identifier)
     if node is None:
         raise command_error(f"node {identifier} {RegistrationRefusal.NOT_A_MEMBER} of the cluster")
@@ -113,16 +117,23 @@ def register(cluster: ClusterState, index: int, command: commands.RegisterNode) 
     other = cluster.node_at(address)
     if other is not None and other.id != identifier:
         raise command_error(f"node {other.id} already {RegistrationRefusal.ADDRESS_TAKEN} {address.name}")
+
     labels = command.labels or node.labels
     cluster.nodes[identifier] = replace(
         node, incarnation=incarnation, start=start, address=address, level=level, labels=labels
     )
     if not node.registered and cluster.supports_domains:
         _correct_bootstrap(cluster, index, node)
+
+    # The level is the lowest that a member supports, and never falls. A full restart does not wait for the other
+    # members, which stay isolated until they are upgraded.
     cluster.level = max(cluster.level, min(member.level for member in cluster.nodes.values()))
     restart_below = command.full_restart
     if restart_below and cluster.level < max(restart_below, FIRST_FULL_RESTART_BELOW):
         cluster.level = level
+
+    # Whether a loss is recorded depends on the new level. A node may register again without restarting, which must not
+    # record its loss twice.
     if command.log_loss and start > node.start:
         record_log_loss(cluster, index, identifier)
     cluster.changed = index
@@ -159,9 +170,13 @@ def join(cluster: ClusterState, index: int, command: commands.JoinNode, schemas_
     address, incarnation, replaces = command.address, command.incarnation, command.replaces
     start, level, settings = command.start, command.level, command.settings
     name, labels = address.name, command.labels or Domain()
+
+    # A node that has lost the response asks again. This comes first, because its own record would fail the checks of
+    # identity and address.
     occupant = cluster.node_at(address)
     if occupant is not None and occupant.incarnation == incarnation and occupant.stays:
         return _join_result(cluster, occupant.id)
+
     mismatches = [
         f"{key} is {settings.get(key)!r} at {name} and {value!r} in the cluster"
         for key, value in _shared_settings(cluster).items()
@@ -171,6 +186,8 @@ def join(cluster: ClusterState, index: int, command: commands.JoinNode, schemas_
         raise command_error(f"{'; '.join(mismatches)}: put the cluster's values into the configuration of {name}")
     if level < cluster.level:
         raise command_error(f"the cluster is at level {cluster.level}, {name} only supports level {level}: upgrade it")
+
+    # The identity is checked before the address, or a leaving node would be advised to replace itself.
     same_identity = next((node for node in cluster.nodes.values() if node.incarnation == incarnation != 0), None)
     if same_identity is not None and same_identity is occupant:
         raise command_error(
@@ -187,6 +204,8 @@ def join(cluster: ClusterState, index: int, command: commands.JoinNode, schemas_
             f"node {occupant.id} is already at {name}, with different data: replace it with this node (add-node.sh "
             f"--replace {occupant.id}), or remove it first"
         )
+
+    # The replacement of a staying member is allowed during any change, which may be waiting for that dead node.
     replaced, lost = cluster.nodes.get(replaces), list[GroupRecord]()
     if replaced is not None:
         lost = _check_loss(cluster, [replaces], command, schemas_in)
@@ -194,6 +213,9 @@ def join(cluster: ClusterState, index: int, command: commands.JoinNode, schemas_
         raise command_error(f"node {replaces} is not found in the cluster, so it cannot be replaced")
     if replaced is None or not replaced.stays:
         check_can_begin(cluster, level, merges=not replaces)
+
+    # A refused command must change nothing. `_start_leaving` is the last step that can refuse, so the new node is added
+    # after it.
     loss = {} if replaced is None else _start_leaving(cluster, index, {replaces: True}, lost, schemas_in)
     identifier = cluster.allocate_node_id()
     cluster.nodes[identifier] = NodeRecord(

@@ -78,6 +78,7 @@ class Sites(NamedRecords[Site]):
                 self._store_bindings(site, name, replace(bindings, renames=bindings.renames + 1))
 
     def apply(self, command: commands.SiteCommand, auth: AuthState, catalog: TableCatalog) -> int | None:
+        """Apply a command to a site. Return whether an edge's request is accepted, or how many deletes were decided."""
         match command:
             case commands.CreateSite():
                 self._create(command, auth, catalog)
@@ -88,9 +89,12 @@ class Sites(NamedRecords[Site]):
             case commands.AcceptConnection():
                 return self._accept(command)
             case _:
+                # The remaining commands come from an edge's requests. The token is checked here, in log order, because
+                # another connection may have been accepted since the request arrived.
                 site = self.get(command.site)
                 if site is None or site.connection is None or site.connection.token != command.token:
                     return False
+
                 if isinstance(command, commands.ChargeDeletes):
                     return self._charge(site, command)
                 if isinstance(command, commands.BindSiteColumns):

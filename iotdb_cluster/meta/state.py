@@ -440,7 +440,10 @@ class MetaState:
         return CommandResult(error=CallerError(Status(outcome[0]), outcome[1]), duplicate=True)
 
     def _dispatch(self, index: int, command: commands.Command) -> Any:
+        """Pass a command to the part of the state that it changes, and return its result."""
         if isinstance(command, commands.MembershipCommand):
+            # These are read first, because the command may replace the members of the meta group and reassign the slots
+            # of lost groups.
             losses_before = self.losses
             loses_entries = losses.may_lose_meta_entries(self.cluster, command)
             owners = {
@@ -448,13 +451,17 @@ class MetaState:
                 for database in self._databases.all_set_aside()
             }
             value = self._change_membership(index, command)
+
             if self.losses != losses_before:
                 self._end_undo_of_lost_schemas(index, owners)
+            # After a loss, this cluster may lack rows that it has sent as an edge or acknowledged as a center. Lost
+            # entries of the meta group count too, although they are not recorded in `losses`.
             if loses_entries or self.losses != losses_before:
                 self.links.break_histories()
                 self.sites.break_histories()
                 self.sites.forget_dropped_tables(self.tables)
             return value
+
         if isinstance(command, commands.UndoCommand):
             return undo_commands.apply(self, index, command, self._dispatch)
         if isinstance(command, commands.DatabaseCommand):
@@ -467,6 +474,8 @@ class MetaState:
             return self._restore_fully(index, command)
         if isinstance(command, commands.PartialRestoreCommand):
             return self._restore_partially(index, command)
+
+        # The remaining commands have no result.
         if isinstance(command, commands.AccountCommand):
             self._change_accounts(command)
         elif isinstance(command, commands.CredentialCommand):
@@ -595,17 +604,25 @@ class MetaState:
             raise CallerError(Status.TIMESERIES_NOT_EXIST, f"Not TTL rule set for {path}")
 
     def _change_definitions(self, index: int, command: commands.DefinitionCommand) -> Any:
+        """Apply a change to tables, continuous queries, templates or MQTT rules. Only the first has a result."""
         match command:
             case commands.ChangeTables():
                 if command.starts is not None:
                     table_storage.check_starts(self.nodes, command.starts)
+
+                # A rename of a column needs the earlier definition, so that is read before the change.
                 parts = self.tables, self._databases, self.auth
                 before = self.tables.get(str(command.change.get("database")), str(command.change.get("table")))
                 value = table_storage.change_tables(
                     *parts, index, command, self.restoring, self._stored_ttl, self.features.line_sources
                 )
+
+                # Sites record tables by name, and a later table of that name must not inherit the record.
                 if command.change.get("type") in _CHANGES_THAT_FREE_NAMES:
                     self.sites.forget_dropped_tables(self.tables)
+
+                # The catalog returns a refusal instead of raising it. The feature flags keep the state equal on nodes
+                # of different releases, and when an old log is replayed.
                 is_rename = command.change.get("type") == "RenameColumn" and "refused" not in value
                 if is_rename and before is not None:
                     undo_accounts.follow_renamed_tags(self, [before])
@@ -825,6 +842,8 @@ class MetaState:
         """Restore a state from a snapshot. Raises CorruptData if it is corrupt or has an unknown version."""
         version, content = _ENVELOPE.open(data)
         dumped, buffers = packing.unpack(content)
+
+        # `decided` is not stored. `applied` is a safe substitute, because no later change is in the snapshot.
         state = cls()
         state._applied = state._decided = dumped["applied"]
         state.cluster = ClusterState.load(dumped, version)
@@ -832,6 +851,8 @@ class MetaState:
         state.auth = AuthState.load(dumped["auth"])
         state._window = RequestWindow.load(dumped["window"])
         state._outcomes = {node: dict(items) for node, items in dumped["outcomes"]}
+
+        # The other parts are absent from the snapshots of older releases, and most of them also when they are empty.
         state._read_only = dumped.get("read_only", False)
         state.ttl_rules = TtlRules.load(dumped.get("ttls", ()))
         state.templates = TemplateRegistry.load(dumped.get("templates", ((), ())))
@@ -847,5 +868,7 @@ class MetaState:
         state.backup_schedule = msgspec.convert(dumped.get("backup_schedule"), BackupSchedule | None)
         state.partial_restores = PartialRestores(dumped.get("partial_restores", ()))
         state.undo = UndoLog(dumped.get("undo"))
+
+        # This index is not stored either. Without it, links and grants would forget tables that an undo can bring back.
         state.tables.revivable_ids = state.undo.dropped_table_ids()
         return state

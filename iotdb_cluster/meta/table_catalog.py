@@ -152,9 +152,13 @@ class TableCatalog:
     # --- changing -----------------------------------------------------------------------------------------------------
 
     def apply(self, change: changes.AnyChange, *, keeps_backslashes: bool = False) -> tuple[list[Table], Table | None]:
-        """Apply a change. Return the definitions that it removed or replaced, and the one that it stored."""
+        """Apply a change. Return the definitions that it removed or replaced, and the one that it stored.
+
+        The caller drops and creates storage accordingly, so a stored table that replaces none is taken for a new one.
+        """
         if change.database == INFORMATION_SCHEMA:
             raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
+
         if isinstance(change, changes.CreateKeptTable):
             self._store(KEPT_TABLE)
             return [], None
@@ -166,6 +170,9 @@ class TableCatalog:
             return self._define_readings(change)
         if isinstance(change, changes.DefineView):
             return self._define_view(change)
+
+        # A view may have been renamed or dropped since these were proposed, so they find it by id. They return no
+        # definition, because its storage is not affected.
         if isinstance(change, changes.SetViewTypes):
             if (view := self.by_id(change.database, change.table_id)) is not None:
                 self._store(saved_queries.with_result_types(view, change))
@@ -174,6 +181,7 @@ class TableCatalog:
             if (view := self.by_id(change.database, change.table_id)) is not None and view.rollup is not None:
                 self._store(structs.replace(view, rollup=rollups.record_state(view.rollup, change)))
             return [], None
+
         if isinstance(change, changes.DeclareLines):
             return self._declare_lines(change)
         if isinstance(change, changes.CreateLineDatabase):
@@ -396,6 +404,7 @@ class TableCatalog:
         return None if is_view else self._databases[database].ttl_ms
 
     def _change_table(self, change: changes.TableChange) -> tuple[list[Table], Table | None]:
+        """Alter or drop a table or view. Return the definitions that were removed, and the new one if there is any."""
         old = self.get(change.database, change.table)
         if old is None:
             if change.if_exists:
@@ -407,15 +416,22 @@ class TableCatalog:
             raise semantic_error(f"'{old.full_name}' is a materialized view: write MATERIALIZED VIEW instead of VIEW")
         if change.only_view and old.has_storage:
             raise semantic_error(f"'{old.full_name}' is a table, not a view")
+
+        # The new definition is built before the old one is removed, so that a refusal changes nothing.
         new = None if isinstance(change, changes.DropTable) else self._alter_table(old, change)
         self._remove(old.database, old.name)
         if new is not None:
             self._store(new)
             if isinstance(change, changes.RenameColumn):
                 self._record_renamed_source(new)
+
+        # The fields that views compute from a widened one are widened in the same entry, so that its values fit.
         for field in change.view_fields if isinstance(change, changes.SetColumnType) else ():
             if (view := self.by_id(field.database, field.table_id)) is not None:
                 self._store(with_wider_fields(view, {field.column_id: field.type}))
+
+        # A view's last readings are found by its name, so they must follow a rename. After a drop they are returned as
+        # removed, which drops their storage too.
         if (readings := self._remove(old.database, old.name + READINGS_SUFFIX)) is not None:
             if new is None:
                 return [old, readings], None
@@ -429,20 +445,25 @@ class TableCatalog:
                 self._store(structs.replace(view, rollup=rollups.with_latest_names(view.rollup, source)))
 
     def _alter_table(self, table: Table, change: changes.TableChange) -> Table:
+        """Return a table's definition after a change, without storing it. Raises CallerError if it is refused."""
         match change:
+            # The refusals for views come first, because the general cases below match the same changes.
             case changes.AddColumns() | changes.DropColumn() if table.rollup is not None:
                 raise semantic_error(f"'{table.full_name}' is a materialized view: its query determines its columns")
             case changes.AddColumns() | changes.DropColumn() | changes.SetTableTtl() if table.query is not None:
                 text = "its query determines its columns and rows, so use CREATE OR REPLACE VIEW"
                 raise semantic_error(f"'{table.full_name}' is a view: {text}")
+
             case changes.RenameTable(new_name=name):
                 if (other := self.get(table.database, name)) is not None:
                     raise _table_exists_error(other)
                 _check_name(name, "table")
+                # The id stays, and with it the rows. Senders of line protocol do not follow the table to its new name.
                 return structs.replace(table, name=name, spelling=None, line_source=None, imported_from="")
             case changes.SetTableTtl(ttl_ms=ttl_ms):
                 return structs.replace(table, ttl_ms=self.ttl_for(table, ttl_ms))
             case changes.AddColumns(columns=columns, if_column_not_exists=skips):
+                # Concurrent writes may have added some of the columns, or used up the quota.
                 added = [new for new in columns if not (skips and new.name in table.by_name)]
                 return table if _exceeds_quota(table, change, added) else with_columns(table, added)
             case changes.SetComment(column=None, comment=comment):

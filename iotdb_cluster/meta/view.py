@@ -31,6 +31,7 @@ def cluster_view(state: MetaState) -> ClusterView:
     check(meta is not None, "a plan was requested before the bootstrap")
     members = meta.replicas if meta is not None else ()
     change = state.change
+
     return ClusterView(
         nodes=tuple(
             MemberView(node.id, node.state is NodeState.JOINING, node.stays, node.dead, node.domain)
@@ -51,5 +52,6 @@ def cluster_view(state: MetaState) -> ClusterView:
         else tuple((planned.source, planned.target, planned.slots) for planned in change.planned_moves),
         change=0 if change is None else change.id,
         paused=change is not None and change.paused,
+        # A running change keeps the setting with which it began, even if the cluster level rises meanwhile.
         spread=state.cluster.supports_domains if change is None else change.spread,
     )

@@ -52,11 +52,16 @@ class Config:
 
     def verify(self) -> None:
         """Check that the settings are consistent. Raises InvariantViolation."""
+        # The two highest ids address the replica's own state machine and log writer.
         check(NO_NODE < self.id < LOCAL_APPLY, "invalid replica id %d", self.id)
+
+        # Followers must get a heartbeat within each election timeout, or they would campaign against a healthy leader.
         check(self.heartbeat_tick > 0, "invalid heartbeat_tick %d", self.heartbeat_tick)
         check(
             self.election_tick > self.heartbeat_tick, "election_tick %d must exceed heartbeat_tick", self.election_tick
         )
+
+        # Each limit must let some work through, or the group would stall.
         check(self.inflight_messages_max > 0, "invalid inflight_messages_max %d", self.inflight_messages_max)
         check(
             self.inflight_bytes_max == 0 or self.inflight_bytes_max >= self.message_bytes_max,
@@ -76,4 +81,6 @@ class Config:
             "invalid committed_entries_per_ready_max %d",
             self.committed_entries_per_ready_max,
         )
+
+        # Without the quorum check, a leader that is cut off would never step down, and would serve stale reads.
         check(self.check_quorum or not self.lease_reads, "lease reads need check_quorum")

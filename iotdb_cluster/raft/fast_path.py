@@ -53,6 +53,9 @@ def propose(core: RaftCore, payload: bytes) -> tuple[Entries, int, int] | None:
     uncommitted = core.uncommitted_bytes
     last = log.last_submitted(ENTRIES_MAX)
     members = core.progress
+
+    # The entry must not overtake anything in the next `Ready`. A proposal that must be dropped is refused too, so that
+    # the general path raises the error.
     if (
         not last
         or core.role is not _LEADER
@@ -64,6 +67,8 @@ def propose(core: RaftCore, payload: bytes) -> tuple[Entries, int, int] | None:
         or (uncommitted and uncommitted + size > core.config.uncommitted_bytes_max)
     ):
         return None
+
+    # The caller sends the same message to all members, so each must expect exactly this index and have space for it.
     cost = size + ENTRY_OVERHEAD_BYTES
     index = last + 1
     for member in core.other_ids:
@@ -75,6 +80,8 @@ def propose(core: RaftCore, payload: bytes) -> tuple[Entries, int, int] | None:
             or not progress.inflights.has_capacity(cost)
         ):
             return None
+
+    # Nothing has changed so far, as a refusal requires. The leader counts its own copy only once it is durable.
     core.uncommitted_bytes = uncommitted + size
     commit = log.committed
     log_term = log.term(last)
@@ -111,6 +118,8 @@ def append(core: RaftCore, source: int, log_term: int, commit: int, entry: Entri
 
 def handle_ack(core: RaftCore, source: int, term: int, index: int) -> int:
     """Handle a member's (or the leader's own) acknowledgement of entries up to `index`, and return a result code."""
+    # Refuse before any change if the acknowledgement may require more than a commit: completing a transfer, releasing
+    # reads, ending a probe or snapshot, or sending further entries.
     if term != core.term or core.role is not _LEADER or core.transferee or core.pending_reads:
         return REFUSED
     progress = core.progress.get(source)
@@ -120,11 +129,15 @@ def handle_ack(core: RaftCore, source: int, term: int, index: int) -> int:
     last = log.last_index
     if source != core.id and progress.next != last + 1:
         return REFUSED
+
     check(index <= last, "member %d acknowledges %d, the log ends at %d", source, index, last)
     progress.active = True
     if not progress.maybe_update(index):
         return HANDLED
     progress.inflights.free_to(index)
+
+    # Commit notices suffice only if every member has been sent all entries and can take a message. Otherwise the
+    # general path decides what each one gets.
     if index > log.committed and core.maybe_commit():
         if not _up_to_date(core, last + 1):
             core.broadcast_append()
@@ -132,6 +145,8 @@ def handle_ack(core: RaftCore, source: int, term: int, index: int) -> int:
         for member in core.other_ids:
             core.progress[member].sent_commit = log.committed
         return COMMITTED
+
+    # The commit index has not moved, but this member may not have been sent it yet.
     if source != core.id and progress.can_bump_commit(log.committed):
         progress.sent_entries(0, 0)
         progress.sent_commit = log.committed

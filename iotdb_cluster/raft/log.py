@@ -305,6 +305,9 @@ class RaftLog:
         check(
             free_bytes > 0, "%d bytes are being applied, the limit is %d", self.applying_bytes, self.applying_bytes_max
         )
+
+        # Entries from the fast path need no read of the log. They cannot be stale, because any replacement of entries
+        # discards them. Other entries may first have to be loaded from the disk.
         entries = self._fast.pop(low, None)
         if entries is None:
             entries = self.next_committed(False)
@@ -316,11 +319,14 @@ class RaftLog:
                 if following is None or entries.byte_size + following.byte_size > free_bytes:
                     break
                 entries = entries.concat(self._fast.pop(index))
+
+        # The state machine must get each entry once, in order, and only when it is committed and durable here.
         last = low + len(entries.terms) - 1
         if not low == entries.first <= last < end:
             check(False, "entries %d to %d were returned for [%d, %d)", entries.first, last, low, end)
         self.applying = last
         self.applying_bytes += entries.byte_size
+        # If entries were held back, pause until some are applied, to avoid many small reads.
         self.applying_paused = self.applying_bytes >= self.applying_bytes_max or last + 1 < end
         return entries
 

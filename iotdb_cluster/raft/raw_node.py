@@ -461,10 +461,14 @@ class RawNode:
         raft = self.core
         log = raft.log
         check(not self._after_advance, "ready() before advance()")
+
         ready = Ready(messages=raft.messages, read_states=raft.read_states, entries=log.next_unstable())
         if applying:
             ready.committed = log.next_committed(not self._async)
         ready.snapshot = log.next_snapshot
+
+        # State is reported only if it has changed. A new commit index alone needs no sync: unlike a term, a vote or an
+        # entry, it can be learned again after a crash.
         if raft.leader != self._leader or raft.role is not self._role:
             self._leader, self._role = raft.leader, raft.role
             ready.soft_state = SoftState(raft.leader, raft.role)
@@ -473,10 +477,15 @@ class RawNode:
             _check_hard_state(raft.id, before, hard)
             ready.hard_state = self._hard = hard
         ready.must_sync = bool(ready.entries.terms) or hard.vote != before.vote or hard.term != before.term
+
+        # Both modes take the messages in `after_append`, and release them only after this write. They include votes and
+        # acknowledgements, which promise that it is durable.
         if self._async:
             self._add_storage_messages(ready)
         else:
             self._expect_advance(ready)
+
+        # The lists now belong to the `Ready`, so they are replaced instead of cleared.
         raft.messages, raft.after_append, raft.read_states = [], [], []
         log.accept_unstable()
         committed = ready.committed

@@ -96,18 +96,23 @@ def decode_message(data: bytes | bytearray | memoryview) -> Message:
     version, kind, flags, to, source, term, log_term, index, commit, vote, hint, context_bytes, count = (
         _HEADER.unpack_from(frame)
     )
+
+    # The version defines the other fields, so it is checked first. A message without a term would bypass the comparison
+    # of terms in `Raft.step`, which only forwarded requests may do.
     if version != VERSION:
         raise CorruptData(f"a raft message has unsupported version {version} (supported: {VERSION})")
     if kind >= len(_TYPES) or kind in LOCAL_TYPES or flags > 3:
         raise CorruptData(f"a raft message has type {kind} and flags {flags}")
     if not term and kind not in _TERMLESS_TYPES:
         raise CorruptData(f"a raft message of type {kind} has no term")
+
     offset = _HEADER.size + context_bytes
     if offset > len(frame):
         raise CorruptData(f"a raft message of {len(frame)} bytes is truncated within a context of {context_bytes}")
     entries = NO_ENTRIES
     if count:
         entries, offset = _decode_entries(frame, offset, count)
+        # A follower matches its log at `index`, which proves nothing about entries that begin elsewhere.
         if kind == MessageType.APP and entries.first != index + 1:
             raise CorruptData(f"a raft message appends from {entries.first} after {index}")
     snapshot = None
@@ -115,6 +120,7 @@ def decode_message(data: bytes | bytearray | memoryview) -> Message:
         snapshot, offset = _decode_snapshot(frame, offset)
     if offset != len(frame):
         raise CorruptData(f"a raft message of {len(frame)} bytes ends at {offset}")
+
     return Message(
         _TYPES[kind],
         to,
