@@ -120,8 +120,11 @@ def compare(
     is_cleared = np.zeros(len(stored), np.bool_)
     written = {}
     cleared = {}
+
     for name in mapping.attributes if stored.of_attributes else mapping.fields:
         new, old = wanted.fields.get(name), stored.fields.get(name)
+        # A value that the center lacks is written at any time, because that destroys nothing. A different one may be
+        # newer than the edge's, and is kept before `overwrites_from`.
         if new is not None:
             rows, cells = values_of(new)
             positions = _positions(old, stored_row[rows])
@@ -133,6 +136,9 @@ def compare(
                 is_kept[rows[differing]] |= ~is_due[differing]
             is_written[rows[is_due]] = True
             written[name] = field_of(new.type, len(wanted), rows[is_due], cells[is_due])
+
+        # A selected value that the edge lacks is cleared, unless its whole row is left to the removal below, or it is
+        # an attribute of a device that the edge has lost.
         if old is not None:
             rows, cells = values_of(old)
             partners = wanted_row[rows]
@@ -140,10 +146,13 @@ def compare(
             is_due &= (partners >= 0) | ~(selected.rows[rows] | stored.of_attributes)
             is_cleared[rows[is_due]] = True
             cleared[name] = field_of(old.type, len(stored), rows[is_due], cells[is_due])
+
+    # A row is removed only if it is selected as a whole. A selection of columns must leave its other values.
     is_removed = (wanted_row < 0) & (stored.times >= removes_from) & selected.rows
     if stored.of_attributes:
         is_written &= stored_row >= 0
         is_removed[:] = False
+
     return Differences(
         _with_values(wanted, written).take(is_written),
         _with_values(stored, cleared).take(is_cleared),

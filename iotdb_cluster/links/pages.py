@@ -137,11 +137,13 @@ class RowEncoder:
         self._size = 0
 
     def encode(self, mapping: TableMapping, rows: LinkRows) -> bytes:
-        """Return a page. Raises CallerError if the rows are too large for one."""
+        """Encode rows as a page, and add their new devices to the dictionary. Raises CallerError if they do not fit."""
         if self._size > DICTIONARY_BYTES_MAX or (mapping is not self._mapping and mapping != self._mapping):
             self.reset()
             self._columns = {name: number for number, name in enumerate(sorted(mapping.columns))}
         self._mapping = mapping
+
+        # New devices get the next numbers, in the order in which the decoder will add their tags.
         numbers = np.fromiter(map(self._devices.get, rows.names, repeat(-1)), np.int64, rows.device_count)
         (new,) = (numbers < 0).nonzero()
         names = pick(rows.names, new)
@@ -154,6 +156,9 @@ class RowEncoder:
         tag_bytes = _tag_bytes(tags, len(new), len(mapping.tag_positions))
         if (size := rows.nbytes + tag_bytes) > PAGE_BYTES_MAX:
             raise semantic_error(f"{len(rows)} rows of '{mapping.table.full_name}' are too large to be sent at once")
+
+        # Ascending device numbers have small differences, which encode well. The steps between times leave out those
+        # from one device to the next, because each device's first time is sent separately.
         if rows.nbytes < SORTED_DEVICE_BYTES_MAX * rows.device_count and (numbers[1:] < numbers[:-1]).any():
             order = numbers.argsort()
             rows = rows.in_device_order(order)
@@ -172,6 +177,8 @@ class RowEncoder:
             self._stacks(mapping, rows.fields, len(rows)),
         )
         data = _SIZE.pack(size) + msgspec.msgpack.encode(page)
+
+        # The dictionary grows only once the page exists, so that a failure adds no device that is never sent.
         self._devices.update(zip(names, range(len(self._devices), len(self._devices) + len(names)), strict=True))
         self._digest = _next_digest(page, data)
         self._size += tag_bytes
@@ -254,6 +261,9 @@ class RowDecoder:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise malformed(str(error)) from None
         self._select_dictionary(mapping, page.base)
+
+        # The page is untrusted, so memory is counted against its declared size before it is allocated. Tags count three
+        # times in all, as in `_tag_bytes`.
         known = len(self._devices)
         if page.new_devices > page.device_count:
             raise malformed("it has devices without rows")
@@ -266,6 +276,8 @@ class RowDecoder:
         counts, times = _decode_times(values, page, of_attributes)
         category = Category.ATTRIBUTE if of_attributes else Category.FIELD
         fields = self._decode_columns(values, page.fields, len(times), category)
+
+        # The dictionary grows only after all arrays have been decoded, and its digest changes with it.
         if page.new_devices:
             count = page.new_devices
             added = mapping.devices_of({name: column.dense() for name, column in tags.items()}, count)
@@ -273,6 +285,8 @@ class RowDecoder:
             self._size += _tag_bytes(tags, count, self._levels)
             self.nbytes += DEVICE_BYTES * count + sum(map(len, added))
         self._digest = _next_digest(page, data)
+
+        # Two numbers may stand for the same tags, so duplicates can only be found by name.
         names = pick(self._devices, numbers)
         if len(set(names)) < len(names):
             raise malformed("it names a device twice")

@@ -122,13 +122,19 @@ def scoped_differences(
     scope = request.scope
     overwrites_from = INT64_MIN if request.overwrites else horizon
     first = INT64_MAX if request.complete_from is None else request.complete_from
+    # Without a scope, nothing proves that a statement has selected the surplus rows.
     if scope is None or not len(stored):
         differences = compare(mapping, wanted, stored, overwrites_from, max(horizon, first))
         return ScopedDifferences(differences, is_unproven=differences.surplus_rows > 0)
+
+    # The scope is untrusted, so its tags and its total size are checked before any of it is used.
     if not mapping.tag_positions.keys() >= set(_named_tags(scope)):
         raise OutdatedColumns(mapping.table.full_name)
     if sum(decoded_bytes(listed.page) for listed in scope.rows) > PAGE_BYTES_MAX:
         raise malformed("it selects too many rows")
+
+    # Rows that may have expired at the edge are never selected, because their absence there is not a delete. Ranges are
+    # sorted so that those with the same tags share an index.
     devices = _DeviceIndex(mapping, stored)
     is_unexpired = _unexpired(devices, stored, scope)
     mask = CellMask(stored)
@@ -140,11 +146,16 @@ def scoped_differences(
         mask.add(listed.columns, np.flatnonzero(has_partner(stored, keys) & is_unexpired))
     if scope.drops_empty_rows:
         mask.rows |= _emptied_rows(stored, undeclared, mask)
+
+    # The first comparison has only the cells that statements are known to have selected. Whatever the second one adds
+    # is unproven, and needs an administrator's approval.
     proven = differences = compare(mapping, wanted, stored, overwrites_from, first, mask)
     if scope.unspecified:
         for low, high in scope.unspecified:
             mask.rows |= (stored.times >= low) & (stored.times <= high) & is_unexpired
         differences = compare(mapping, wanted, stored, overwrites_from, first, mask)
+
+    # The horizon is applied to removals only now, so that the rows that it protects can be reported to the edge.
     horizon = max(horizon, scope.horizon)
     allowed = differences.removing_from(horizon)
     times = np.concatenate([differences.cleared.times, differences.removed.times])

@@ -143,8 +143,14 @@ class DeclaredTable:
         columns = columns_by_sent_name(self._record, table)
         if len(response.types) != len(columns):
             raise ChannelError("the center has responded with the types of other columns", is_lasting=True)
+
+        # The center has accepted the names of the columns, so they are fixed before any row is sent under them. A new
+        # version of its copy makes the trackers compare all times.
         self._record = structs.replace(self._record, center_version=response.version)
         await self._store(self._record)
+
+        # The horizon is recorded once per history: one that the center moves later makes no more of this edge's values
+        # outdated. It is rounded up to this cluster's precision, and does not apply to a table that began empty.
         link = self._connection.link()
         if (history := history_of(link, table)) != self.copy.history:
             horizon = (
@@ -152,11 +158,17 @@ class DeclaredTable:
             )
             horizon = min(horizon, outdated_before(link, table))
             await self._change_copy(commands.RecordTableHistory(link.id, table.id, history, horizon))
+
+        # Only the fields that these records affect are updated. The others stay as declared, so that `follow` notices
+        # if they have changed meanwhile.
         tracked = tracked_table(node.meta.state, self._connection.link(), table)
         self.tracked = structs.replace(self.tracked, version=tracked.version, outdated_before=tracked.outdated_before)
         self.horizon = response.horizon
         self.holds_deletes = response.held > 0
         self._center_ttl_ms = response.ttl_ms
+
+        # The center starts a new dictionary with each declaration. The mapping is set last, because it allows rows to
+        # be sent.
         self.encoder.reset()
         types = dict(zip(columns, response.types, strict=True))
         self.mapping = TableMapping(

@@ -65,18 +65,23 @@ def _timestamp(node: NodeContext, time_ms: int | None) -> int | None:
 
 
 def _link_rows(node: NodeContext, report: LinkReport) -> Iterator[Row]:
+    """Yield a row of SHOW LINKS for each table of a link, or one for the whole link if no table has a status."""
     link, status, delays_ms = report
     precision = node.settings.timestamp_precision
     now_ms = node.world.clock.wall_ms()
     gaps = dict(link.gaps)
     kept = kept_rows(node.meta.state, link)
+
     whole = LinkedTableStatus(0, "", status.state, status.complete_until_ms, (), 0, 0, status.sent_bytes, 0, 0, None)
     for table in sorted(status.tables, key=lambda table: table.name) or [whole]:
+        # Warnings share the column `error`, so only the most urgent text is shown: an error, then a held delete, then
+        # the rows that the center has kept.
         copy = link.copy_of(table.table)
         warning = table.hold_advice
         if warning is None and table.table in kept:
             times = ranges_text(unite([copy.kept_deletes, copy.kept_values]), precision)
             warning = "; ".join([*(item.sentence for item in kept[table.table]), f"affected: {times}"])
+
         yield (
             link.name,
             table.name or None,

@@ -67,8 +67,13 @@ class _LinkRunner:
             await self._pause(message, is_lasting=is_lasting)
 
     async def _send_until_failure(self) -> tuple[str | None, bool]:
-        """Run a new sender. Return the error that has ended it, and whether that is lasting."""
+        """Connect, and run a new sender until it fails. Return the error, and whether an early retry is pointless.
+
+        There is no error if the connection was superseded. The changes that the sender has not released stay claimed,
+        and the next one repeats them.
+        """
         link = self._progress.link
+
         try:
             endpoint = Endpoint(link.url, link.user, link.password or "", link.options.ca_file, link.options.proxy)
             channel = self._node.world.open_channel(endpoint)
@@ -91,6 +96,7 @@ class _LinkRunner:
         except InvariantViolation:
             raise
         except Exception as error:
+            # A new sender starts from the trackers alone, so even an unexpected error can be retried safely.
             logger.exception("link %s failed", link.name)
             return f"internal error: {error!r}", True
         return None, False

@@ -129,12 +129,15 @@ def _held_deletes(site: Site) -> list[Finding]:
 
 
 def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> SiteStatus:
+    """Return the state and the problems of a site, according to its latest contact with any node."""
+    # The meta group records only some contacts, and an edge may send to any node, so a node may know a later one.
     contact_ms = site.contact_ms
     report = site.report
     for contact in contacts:
         if contact_ms is None or contact.contact_ms >= contact_ms:
             contact_ms = contact.contact_ms
             report = contact.report
+
     now_ms = node.world.clock.wall_ms()
     tolerated_ms = tolerated_lag_ms(report.interval_ms)
     failures = _site_failures(node, site)
@@ -147,6 +150,10 @@ def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> 
         *held,
         *(Finding.problem(f"its edge reports {text!r}", _AT_EDGE) for text in report.problems),
     ]
+
+    # A failure that the center sees comes first, because it may be the cause of silence. Silence comes before the
+    # edge's own problems, since its last report may no longer hold. The lag is measured at the last contact, so that
+    # the pause between two reports does not count.
     if failures:
         state = SiteState.FAILING
     elif contact_ms is None:
@@ -160,6 +167,7 @@ def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> 
         state = SiteState.CATCHING_UP
     else:
         state = SiteState.CURRENT
+
     rows = sum(contact.received_rows for contact in contacts)
     size = sum(contact.received_bytes for contact in contacts)
     times = contact_ms, complete_until_ms, report.interval_ms

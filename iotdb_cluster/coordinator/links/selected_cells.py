@@ -236,6 +236,9 @@ class SelectionSet:
         cells = self.cells(mapping)
         hashes = []
         times = []
+
+        # Listed rows are limited to the slice's devices. Their size in memory is checked before they are encoded,
+        # because a page has a maximum size.
         lists = {}
         for columns, rows in cells.rows(piece).items():
             devices = hashes_of_rows(mapping, rows)
@@ -244,6 +247,8 @@ class SelectionSet:
                 hashes.append(devices[is_own])
                 times.append(lists[columns].times)
         _require_smaller(piece, 1 + sum(rows.nbytes for rows in lists.values()) // SCOPE_ROWS_BYTES_MAX, hashes, times)
+
+        # Only a range that names all tags has device hashes. Any other may match devices in every slice.
         by_device = []
         others = []
         for selected in (item for item in cells.ranges if item.low <= piece.high and piece.low <= item.high):
@@ -255,9 +260,14 @@ class SelectionSet:
                 by_device.append(structs.replace(selected, values=tuple(pick(selected.values, own))))
                 hashes.append(devices[own])
                 times.append(np.full(len(own), max(selected.low, piece.low)))
+
+        # The center decodes each page by itself, so each has its own encoder. `others` do not count toward the size,
+        # because dividing the slice by device would not shrink them.
         pages = tuple(SelectedRows(columns, RowEncoder().encode(mapping, rows)) for columns, rows in lists.items())
         _require_smaller(piece, 1 + len(msgspec.msgpack.encode([by_device, pages])) // bytes_max, hashes, times)
+
         ranges = (*by_device, *others)
+        # A row of a view over the tree exists only while it has a value, so deleting some series may remove it.
         drops_empty_rows = mapping.table.view is not None and any(item.columns for item in ranges)
         return Scope(ranges, pages, intersect([self.unspecified, ((piece.low, piece.high),)]), drops_empty_rows)
 

@@ -274,8 +274,12 @@ class Sender:
     async def _publish(self) -> None:
         """Update the link's status, tell the center if that is due, and then wake the statements that are waiting."""
         progress = self._progress
+        # An empty backlog proves nothing if the center has lost a table since it last confirmed the declarations.
         if self._is_check_due() and any(table.is_complete for table in self._tables.values()):
             await self._check_declarations()
+
+        # A table is complete up to the start of the round only if the claim covers the present definitions, and no
+        # write of an earlier connection can still overwrite its rows.
         tables = list(self._current_tables().values())
         is_claimed = self._tracked() == self.claims.tables and self._connection.settled_ms is None
         started = self._round if is_claimed else None
@@ -286,11 +290,16 @@ class Sender:
             behind_ms = self._clock.wall_ms() - (table.progress.complete_until_ms or 0)
             is_recent = abs(behind_ms) <= 2 * max(ROUND_MS, self._interval_ms)
             table.progress.is_catching_up = not (is_recent and (table.is_complete or table.progress.complete_round))
+
+        # A stopped table ends its round too, so that a waiting statement gets the error. It still holds back the time
+        # up to which the link is complete.
         rounds = [max(table.progress.complete_round, table.progress.error_round) for table in tables]
         complete_round = 0 if started is None else min([started[0], *rounds])
         times = [table.progress.complete_until_ms or 0 for table in tables]
         if started is not None:
             progress.complete_until_ms = min([started[1], *times]) or None
+
+        # FLUSH LINK returns once `complete_round` advances, so the release and the report to the center come first.
         has_advanced = complete_round > progress.complete_round
         if has_advanced:
             await self._release()
