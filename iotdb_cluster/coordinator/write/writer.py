@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 from functools import partial
+from typing import NamedTuple
 
 import numpy as np
 
@@ -114,6 +115,16 @@ def _payload(part: WritePart, location: SlotLocation, change: RowChange, request
 
 class TypesNotCached(StaleSchema):
     """The failure of rows with `WriteOptions.cached_types` whose series must be looked up again."""
+
+
+class _ResolvedPiece(NamedTuple):
+    """Rows of one database whose series were resolved at the schema `epoch`. Their times are within [low, high]."""
+
+    database: DatabaseRef
+    piece: BlockPiece
+    epoch: int
+    low: int
+    high: int
 
 
 def _unless_expired(failures: Sequence[WriteFailure]) -> list[CallerError]:
@@ -326,6 +337,12 @@ class BlockWriter:
     async def _plan(
         self, batch: Batch, now_ms: int, deadline: Deadline, options: WriteOptions
     ) -> tuple[list[WritePart], list[WriteFailure]]:
+        """Resolve the series of a batch, and cut its rows into parts that each fit in a log entry of one partition.
+
+        Return the parts, and the failures of the rows that were refused. Missing series may be created, but no row is
+        written.
+        """
+        # The cache is tried for all blocks first, so that the misses of the whole batch are looked up together.
         results: list[ResolvedColumns | BlockResolution] = []
         incomplete: list[tuple[Block, BlockResolution]] = []
         total = since_turn = 0
@@ -339,12 +356,18 @@ class BlockWriter:
                 incomplete.append((block, result))
             total += len(block)
             since_turn += len(block.devices.names)
+
+        # If the rows got their types from the cache, a miss may mean that those series were deleted. They must not be
+        # created again with the old types. `complete` updates the resolutions in `results` in place.
         if incomplete and options.cached_types:
             return [], failures_of(batch, TypesNotCached("the series have changed: try again"))
         if incomplete:
             await self._resolver.complete(incomplete, options, deadline)
+
+        # Refused rows do not fail the rest of the batch. The others are grouped by database, because a part belongs to
+        # one, and a block can span several.
         failures: list[WriteFailure] = []
-        by_database: dict[int, list[tuple[DatabaseRef, BlockPiece, int, int, int]]] = {}
+        by_database: dict[int, list[_ResolvedPiece]] = {}
         for piece, result in zip(batch, results, strict=True):
             try:
                 routes = (
@@ -367,11 +390,17 @@ class BlockWriter:
                 continue
             low, high = span_of(piece.block)
             for block, rows, resolved in routes:
+                # A cached resolution may have an outdated TTL.
                 database = self._catalog.current(resolved.database) or resolved.database
                 routed = BlockPiece(block, piece.origin, piece.rows_in_call(rows))
                 expired = [] if options.ignores_ttl else expired_rows(self._node, now_ms, database, block, low)
                 if (kept := without_rows(routed, expired, failures) if expired else routed) is not None:
-                    by_database.setdefault(database.id, []).append((database, kept, resolved.epoch, low, high))
+                    by_database.setdefault(database.id, []).append(
+                        _ResolvedPiece(database, kept, resolved.epoch, low, high)
+                    )
+
+        # A part carries the lowest schema epoch of its database's rows, so that a shard refuses it if any of them was
+        # resolved before a delete of series.
         parts: list[WritePart] = []
         cost = max(total / CUT_INLINE_ROWS, len(batch) / CUT_INLINE_BLOCKS)
         for members in by_database.values():
