@@ -419,7 +419,9 @@ class TableCatalog:
 
         # The new definition is built before the old one is removed, so that a refusal changes nothing.
         new = None if isinstance(change, changes.DropTable) else self._alter_table(old, change)
-        self._remove(old.database, old.name)
+        frees_name = new is None or new.name != old.name
+        if frees_name:  # otherwise a query on a worker could miss the table for a moment
+            self._remove(old.database, old.name)
         if new is not None:
             self._store(new)
             if isinstance(change, changes.RenameColumn):
@@ -432,7 +434,7 @@ class TableCatalog:
 
         # A view's last readings are found by its name, so they must follow a rename. After a drop they are returned as
         # removed, which drops their storage too.
-        if (readings := self._remove(old.database, old.name + READINGS_SUFFIX)) is not None:
+        if frees_name and (readings := self._remove(old.database, old.name + READINGS_SUFFIX)) is not None:
             if new is None:
                 return [old, readings], None
             self._store(structs.replace(readings, name=new.name + READINGS_SUFFIX))
