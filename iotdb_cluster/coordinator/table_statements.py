@@ -24,6 +24,7 @@ from iotdb_cluster.coordinator.tables.statement_guard import StatementGuard
 from iotdb_cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.coordinator.tree_statements import TreeStatements
 from iotdb_cluster.coordinator.views.source_deletes import table_delete_warning
+from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind
@@ -106,7 +107,8 @@ class TableStatements:
         if isinstance(statement, st.ExecuteStatement):
             return await self.execute_prepared(call, await self._executed(call, statement), statement.parameters, kind)
         if isinstance(statement, st.TreeStatement):
-            return await self._executors.tree.execute(replace(call, text=statement.text), kind)
+            grammar = DEFAULT_DIALECT if statement.is_legacy else None
+            return await self._executors.tree.execute(replace(call, text=statement.text), kind, grammar)
         if kind == "update" and statement.returns_only_counts:
             return await self._execute_without_counts(call, statement)
         if kind != "any" and statement.is_query is not (kind == "query"):

@@ -109,9 +109,14 @@ class TreeStatements:
 
     # --- entry points -------------------------------------------------------------------------------------------------
 
-    async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Completion | None:
-        """Parse and execute a statement. `kind` restricts it to a query or an update, or allows both."""
-        statement = await self._parse(call.text, call.zone, call.session.dialect)
+    async def execute(
+        self, call: StatementCall, kind: StatementKind, grammar: Dialect | None = None
+    ) -> ResultSet | Completion | None:
+        """Parse and execute a statement. `kind` restricts it to a query or an update, or allows both.
+
+        It is parsed in the session's dialect, unless `grammar` names another.
+        """
+        statement = await self._parse(call.text, call.zone, grammar or call.session.dialect)
         if isinstance(statement, Query) and statement.into and call.session.dialect.grammar.into_paths:
             await self._select_into(call, statement, kind)
             return None

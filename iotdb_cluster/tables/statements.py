@@ -211,9 +211,13 @@ class TableFlush(_CatalogLookup, frozen=True):
 
 
 class TreeStatement(DirectStatement, frozen=True):
-    """A statement that both models share, such as CREATE USER, with names quoted as the tree's grammar needs them."""
+    """A statement that both models share, such as CREATE USER, with names quoted as the tree's grammar needs them.
+
+    If it `is_legacy`, as FULL MERGE is, only the grammar of 0.12 has it.
+    """
 
     text: str
+    is_legacy: bool = False
 
 
 class TableSelect(DirectStatement, frozen=True):

@@ -47,6 +47,7 @@ _SHARED_WITH_TREE = re.compile(
     r"|show\s+(?:version|variables|cluster|clusterid|(?:data|config|ai)nodes|(?:data\s+|schema\s+)?regions))\b",
     re.IGNORECASE,
 )
+_SHARED_WITH_LEGACY = re.compile(rf"{SPACE}((?:full|show)\s+merge|tracing)\b", re.IGNORECASE)
 _OF_ANY_SESSION = re.compile(
     r"\s*+(?:set\s+sql_dialect|show\s+current_(?:sql_dialect|database)"
     r"|(?:(?:show|purge)\s+)?undo"
@@ -60,6 +61,11 @@ _GRANT_WITH_CONDITION = re.compile(rf"{SPACE}(?:grant|revoke)\b.*?\bwhere\b", re
 _TAG_GRANT_HINT = (
     "A grant by tag looks like GRANT SELECT ON t WHERE site IN ('a', 'b') AND unit = current_user TO USER name; "
     "see docs/tag-grants.md"
+)
+_TIMESCALE_OPTION = re.compile(r"\b(?:timescaledb|tsdb)\.(?:continuous|materialized_only)\b", re.IGNORECASE)
+_TIMESCALE_HINT = (
+    "Leave out the options of TimescaleDB, and write CREATE MATERIALIZED VIEW name AS SELECT ...: "
+    "every materialized view is kept current, and needs no refresh policy"
 )
 _INSERT = re.compile(rf"{SPACE}insert\b", re.IGNORECASE)
 _LONG_RUNNING = re.compile(rf"{SPACE}(?:verify|replay|discard)\b", re.IGNORECASE)
@@ -147,13 +153,19 @@ def parse_statement(
         return TableSelect(text)
     if _SHARED_WITH_TREE.match(text):
         return TreeStatement(_QUOTED.sub(_to_backquotes, text))
+    if legacy := _SHARED_WITH_LEGACY.match(text):
+        return TreeStatement(text[legacy.start(1) :], is_legacy=True)  # that grammar has no comments
     source = TableStatementSource(text, context, database, find=find if has_quotes(text) else None)
     try:
         return run_parser(table_parser(), source, TableStatement)
     except CallerError as error:
-        raise with_hint(
-            error, lambda: _TAG_GRANT_HINT if _GRANT_WITH_CONDITION.match(text) else account_hint(text)
-        ) from None
+        raise with_hint(error, lambda: _hint(text)) from None
+
+
+def _hint(text: str) -> str | None:
+    if _GRANT_WITH_CONDITION.match(text):
+        return _TAG_GRANT_HINT
+    return _TIMESCALE_HINT if _TIMESCALE_OPTION.search(text) else account_hint(text)
 
 
 def parse_condition(text: str, context: ParseContext, table: Table | None = None) -> Condition:
