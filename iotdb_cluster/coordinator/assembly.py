@@ -144,29 +144,41 @@ class Coordinator:
             audit,
         )
         tables = self._table_executors(services, writes, statements, scheduler, rollup_guard)
+        self._create_port(services, writes, statements, tables, mqtt_clients)
+        ReceiptExpiry(node)
+        serve_certificate_checks(node)
+        self.loops = [scheduler.run, self._login_history.run, *mqtt_clients.loops]
+
+    def _create_port(
+        self,
+        services: ReadServices,
+        writes: WriteService,
+        statements: TreeStatements,
+        tables: TableExecutors,
+        mqtt_clients: MqttClients,
+    ) -> None:
+        """Create the client port, and the listings of its sessions."""
+        node = self._node
         self.backends = PostgresBackends(node)
         calls = CoordinatorHandler(
             node,
-            writer,
+            self.writer,
             writes,
             MetadataFetcher(services),
-            changes,
-            queries,
+            self.changes,
+            self.queries,
             statements,
             TableStatements(node, tables, self._next_query_id),
             tables.influx,
             self._lines,
             self.mqtt,
-            privileges,
+            self.privileges,
             self.logins,
             self.sites,
             mqtt_clients,
         )
-        self.port = ClientPort(node, calls, audit)
+        self.port: ClientPort = ClientPort(node, calls, self.audit)
         self.listings = NodeListings(node, self.port.service.idle_times, self.backends.activities)
-        ReceiptExpiry(node)
-        serve_certificate_checks(node)
-        self.loops = [scheduler.run, self._login_history.run, *mqtt_clients.loops]
 
     def _create_account_services(self, mqtt_clients: MqttClients, maintenance: Maintenance) -> None:
         """Create the components that check logins and change accounts."""

@@ -53,7 +53,7 @@ def revive_account(state: UndoableState, account: DroppedAccount) -> None:
     auth, name = state.auth, account.name
     kind = "role" if account.is_role else "user"
     if name in auth.roles() if account.is_role else auth.password_of(name) is not None:
-        raise semantic_error(f"there is a new {kind} {name}, whose grants would be mixed with the dropped one's")
+        raise semantic_error(f"there is a new {kind} {name}: drop it, and run UNDO again")
     auth.adopt(AuthState.load(account.saved), name, account.is_role)
     tag_grants.forget_dropped_tables(auth, state.tables)
     if not account.is_role:

@@ -152,13 +152,14 @@ def _dropped_column(before: Table, after: Table) -> DroppedColumn | None:
 def _begin(state: _State, index: int, record: UndoRecord) -> dict[str, int]:
     """Bring back what a statement has dropped. What remains to be done is left to the meta group's leader."""
     subject = record.subject
-    if record.state is UndoState.RUNNING or (isinstance(subject, Reverted) and not record.merges):
+    if record.state in (UndoState.RUNNING, UndoState.UNDONE):  # a second run would revert later deletes
         return {"undo": record.id}
     if isinstance(subject, ChangedRows | Reverted):
         state.undo.change(record, state=UndoState.RUNNING, attempt=index)
         return {"undo": record.id}
     merges: tuple[TableMerge | TreeMerge, ...] = ()
     if isinstance(subject, DroppedTables):
+        undo_tables.check_newest_drop(state, record, subject)
         merges = undo_tables.revive_tables(state, index, record.number, subject)
     elif isinstance(subject, DroppedColumn):
         merges = undo_tables.revive_column(state, subject)
@@ -210,6 +211,15 @@ def _advance(state: _State, index: int, command: commands.AdvanceUndo) -> None:
             state.registry.drop_set_aside(record.set_aside_ids, index)
             changes = {"merges": (), "holds_writers": False, "has_replaced_series": False}
             state.undo.change(record, state=UndoState.UNDONE, detail=command.detail, **changes)
+            _reopen_earlier(state, record)
+
+
+def _reopen_earlier(state: _State, record: UndoRecord) -> None:
+    """Offer the undo of earlier statements again if it ran while this one hid their changes, which are now back."""
+    for earlier in state.undo.changing_same_data(record):
+        if earlier.id < record.id < earlier.attempt and earlier.state is UndoState.UNDONE:
+            detail = f"Undoing statement {record.number} may have brought back its effect."
+            state.undo.change(earlier, state=UndoState.AVAILABLE, detail=detail)
 
 
 # --- ending -----------------------------------------------------------------------------------------------------------

@@ -73,6 +73,12 @@ class UndoLog:
         """Yield the records with a kind of subject. They may be changed meanwhile."""
         return ((record, record.subject) for record in self.all() if isinstance(record.subject, kind))
 
+    def changing_same_data(self, record: UndoRecord) -> list[UndoRecord]:
+        """Return the other deletes and corrections of the tables or databases that one of these has changed."""
+        database_ids = set(record.subject.database_ids) if isinstance(record.subject, ChangedRows) else set()
+        others = self.with_subject(ChangedRows)
+        return [other for other, rows in others if other.id != record.id and database_ids & set(rows.database_ids)]
+
     def dropped_table_ids(self) -> set[int]:
         return {table.id for _, dropped in self.with_subject(DroppedTables) for table in dropped.tables}
 

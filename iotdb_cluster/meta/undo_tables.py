@@ -14,7 +14,7 @@ from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.meta.table_catalog import TableCatalog, with_columns, with_owner
 from iotdb_cluster.meta.undo_log import UndoableState
-from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, Grantee, TableMerge
+from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, Grantee, TableMerge, UndoRecord
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.changes import DropTable
 from iotdb_cluster.tables.errors import semantic_error
@@ -106,12 +106,22 @@ def _absorb(table: Table, interim: Table, number: int) -> _Absorption:
 
 def _check_mergeable(state: UndoableState, table: Table, interim: Table) -> None:
     advice = "rename or drop it, and run UNDO again"
-    if not (table.is_base_table and interim.is_base_table):
+    if not (table.is_base_table and interim.is_base_table and interim.id > table.id):
         raise semantic_error(f"the name '{interim.full_name}' has been taken since: {advice}")
     for view in state.tables.all_tables():
         if interim.id in view.source_ids:
             raise semantic_error(f"the view '{view.full_name}' reads the new table '{interim.full_name}': {advice}")
     _check_not_merging(state, interim)
+
+
+def check_newest_drop(state: UndoableState, record: UndoRecord, dropped: DroppedTables) -> None:
+    """Raise CallerError if a successor of a table was dropped too. Its rows could not be merged after this undo."""
+    names = {table.full_name for table in dropped.tables if table.is_base_table}
+    for later, subject in reversed(list(state.undo.with_subject(DroppedTables))):
+        taken = [table.full_name for table in subject.tables if table.is_base_table and table.full_name in names]
+        if later.id > record.id and taken:
+            advice = f"first run UNDO {later.number}, or PURGE UNDO {later.number} if you do not want its rows"
+            raise semantic_error(f"a later table '{taken[0]}' was dropped too: {advice}")
 
 
 def _check_not_merging(state: UndoableState, table: Table) -> None:

@@ -252,7 +252,8 @@ class Completion:
 
     `database` and `tables` are the session's new settings, which clients repeat when they reconnect. `counts` has the
     numbers of rows that were "written", "merged", "updated" or "deleted", or of "devices" that were updated.
-    `warnings` are those about the query in the statement. `undo` says how it can be undone, or why not.
+    `warnings` are those about the query in the statement. `undo` says how it can be undone or, if it
+    `is_final`, why not.
     """
 
     message: str
@@ -261,6 +262,7 @@ class Completion:
     counts: Mapping[str, int] | None = None
     warnings: tuple[str, ...] = ()
     undo: str = ""
+    is_final: bool = False
 
     @property
     def summary(self) -> str:

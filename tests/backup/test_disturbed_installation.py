@@ -42,6 +42,7 @@ def test_unused_files_are_removed_if_their_shard_was_closed_before_a_sweep() -> 
         fleet.write(range(2))
         fleet.job("backup")
         fleet.sql("DROP TABLE m")
+        fleet.sql("PURGE UNDO")
         with patch.object(RestoreTarget, "sweep", AsyncMock()):  # a returning replica applies all this at once
             fleet.job("restore", database="plant")
             fleet.sql(f"DELETE FROM m WHERE time < {WEEK_MS}")

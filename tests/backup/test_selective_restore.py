@@ -180,6 +180,7 @@ def test_wrongly_written_rows_are_not_published_and_can_be_discarded(distort: An
             assert "differs from the backup in plant.m" in plant.failure("restore", database="plant", insert_rows=True)
         assert plant.sql("SHOW TABLES") == []
         assert plant.send_command(1, "abort-restore", database="plant") == {"aborted": ["plant"]}
+        plant.sql("PURGE UNDO")
         plant.until(lambda: not plant.machines(1)[1].data.shards())
 
 

@@ -2,7 +2,6 @@
 
 import http.client
 import json
-import re
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -146,8 +145,10 @@ def test_no_acknowledged_reading_is_lost(new_cluster: Callable[..., Processes], 
         plant.create()
         with plant.sending():
             plant.wait_for_readings(list(plant.acknowledged))
-            responses = [plant.sql(statement) for _, statement in TABLE_MISTAKES.values()]
-            responses += [plant.sql(statement, "v2/nonQuery") for statement in TREE_MISTAKES.values()]
+            for _, statement in TABLE_MISTAKES.values():
+                plant.sql(statement)
+            for statement in TREE_MISTAKES.values():
+                plant.sql(statement, "v2/nonQuery")
             accepting = ["d3", "d5", "d6", "d7", "d8", *TREE_MISTAKES]
             plant.wait_for_readings(accepting)
 
@@ -164,8 +165,8 @@ def test_no_acknowledged_reading_is_lost(new_cluster: Callable[..., Processes], 
                 cluster.kill(2)
                 cluster.remove(2, through=1)
 
-            for response in responses:
-                plant.sql(re.search(r"UNDO \d+", response["undo"])[0])
+            for number, *_ in plant.sql("SHOW UNDO", "table/v1/query")["values"]:
+                plant.sql(f"UNDO {number}")
             plant.wait_for_readings(list(plant.acknowledged))
         plant.check()
         assert cluster.complaints() == []

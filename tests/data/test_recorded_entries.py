@@ -30,6 +30,7 @@ from iotdb_cluster.data import correction_entries as corrections
 from iotdb_cluster.data import entries, moves
 from iotdb_cluster.data import link_tracking as links
 from iotdb_cluster.data import receipt_entries as receipts
+from iotdb_cluster.data import undo_entries as undo
 from iotdb_cluster.data.bodies import BODY_TYPES, EntryKind
 from iotdb_cluster.data.entries import EntryHeader
 from iotdb_cluster.data.group import DataGroup
@@ -67,6 +68,8 @@ LINK_CLAIM = links.ClaimLinkChanges(9, LINKED, 10, 4)
 MEASUREMENT = ("a", DataType.INT64, Encoding.RLE, Compressor.SNAPPY, ())
 RANGE = entries.DeleteIntent(entries.IntentKind.RANGE, (PathPattern.exact("root.db.d1.a"),), 300, 310, 0, 0)
 SERIES = entries.DeleteIntent(entries.IntentKind.TIMESERIES, (PathPattern.exact("root.db.d2.a"),))
+UNDOABLE = msgspec.structs.replace(RANGE, undo=30)
+LAST_INTENT = 9
 ATTRIBUTES = {"root.db.d1": {"site": [None, "x"]}, "root.db.d4": {"model": ["m", None]}}
 SOURCE = corrections.CorrectionSource("key", "SET a = 1", False, "UTC", 1_000)
 EMPTY_EXPORT = pack({"units": [], "storage_groups": [], "dropped": [], "requests": []})
@@ -138,6 +141,15 @@ LOG = [
     entry(moves.OwnSlots(((60, 61, 2),), 24, 23)),
     entry(moves.Dissolve(25)),
     entry(entries.InstallShard(entries.OpenShard(0, 0), 77, entries.InstalledCounts(4, 2, 2, 1)), database_id=VIEW),
+    entry(UNDOABLE),
+    entry(entries.DeleteInShard(LAST_INTENT, 0, UNDOABLE, entries.OpenShard(0, 0))),
+    entry(entries.DeleteRetire(LAST_INTENT)),
+    entry(lambda header: entries.encode_row_change(header, corrections.REVERSION, rows(400))),
+    entry(undo.ListUndoSteps(30)),
+    entry(undo.ForgetUndoSteps((30,))),
+    entry(undo.ListUndoSteps(30)),
+    entry(undo.SealDatabase(("a",))),
+    entry(lambda header: entries.encode_insert(header, rows(600))),
 ]
 
 

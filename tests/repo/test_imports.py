@@ -262,7 +262,8 @@ def test_cluster_packages_use_only_the_interfaces_of_lower_ones() -> None:
     violations = []
     packages = {f"cluster.{name}": below for name, below in CLUSTER_LAYERS.items()} | CLUSTER_USERS
     for package, below in packages.items():
-        allowed = {f"cluster.{lower}{part}" for lower in below for part in ("", ".messages", ".link_messages")}
+        interfaces = "", ".messages", ".link_messages", ".undo_messages"
+        allowed = {f"cluster.{lower}{part}" for lower in below for part in interfaces}
         violations += [
             f"{path.relative_to(ROOT)}:{line} imports {name}"
             for path in sorted((PACKAGE / package.replace(".", "/")).rglob("*.py"))

@@ -161,6 +161,7 @@ def test_query_result_is_cached_until_its_data_changes(monkeypatch: pytest.Monke
     with Simulation(12) as simulation:
         clients = cluster(simulation)
         simulation.run(fill(clients[0]))
+        simulation.run_until(3_000)  # the first record of the time follows its delete, and invalidates all results
         before = []
         for number, change in enumerate(["FLUSH", *CHANGES]):
             simulation.run(clients[number % 3].execute(change))

@@ -66,8 +66,8 @@ def search_field(page: Any) -> Any:
     return page.get_by_label("Search tables and series")
 
 
-def expect_texts(locator: Any, texts: list[str]) -> None:
-    """Wait until the matching elements have exactly these texts."""
+def expect_texts(locator: Any, texts: list[Any]) -> None:
+    """Wait until the matching elements have exactly these texts, or match these patterns."""
     from playwright.sync_api import expect
 
     expect(locator).to_have_text(texts, timeout=TIMEOUT_MS)

@@ -199,7 +199,7 @@ def test_deleting_devices_does_not_fail_a_query(trial: Trial, sql: SqlSession, m
     expected = [row for row in rows if row[1] != "t" and row[2] != "k003"]
     assert sorted(sql("SELECT time, site, k, a, v FROM m WHERE site <> 't'")) == expected
     assert not statements
-    statements.append(["ALTER TABLE m DROP COLUMN v"])
+    statements.append(["ALTER TABLE m DROP COLUMN v", "PURGE UNDO"])
     with pytest.raises(CallerError, match="run the query again"):
         sql("SELECT v FROM m")
 

@@ -231,7 +231,5 @@ def test_delete_devices_works_as_update_statement() -> None:
         sql("CREATE DATABASE plant")
         sql("CREATE TABLE m (site TAG, v INT32)")
         sql("INSERT INTO m VALUES (1, 'a', 1), (1, 'b', 2)")
-        options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": sql.service.next_query_id()}
-        text = "DELETE DEVICES FROM m WHERE site = 'a'"
-        assert trial.run(sql.service.handler.execute(sql.session, text, "update", **options)) is None
+        assert sql.undo_note("DELETE DEVICES FROM m WHERE site = 'a'").startswith("UNDO 1 reverts this")
         assert sql("SHOW DEVICES FROM m") == [("b",)]

@@ -269,6 +269,7 @@ def test_dropped_column_loses_all_its_series(trial: Trial, sql: SqlSession) -> N
         sql(f"ALTER TABLE m ALTER COLUMN n TYPE {kind}")
         sql("INSERT INTO m (time, k, n) VALUES (1, 'a', 8)")
     sql("ALTER TABLE m DROP COLUMN n")
+    sql("PURGE UNDO")
     sql("ALTER TABLE m ADD COLUMN n INT32")
     assert sql("SELECT n FROM m") == [(None,)]
     machines = [machine for node in trial.numbers for machine in trial.machines(node).values()]

@@ -8,8 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from itertools import chain, islice
 
-from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.replicas.undo_space import is_short_of_space
+from iotdb_cluster.cluster.replicas import NodeContext, is_short_of_space
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.undo_messages import (
     LIST_COPIES,

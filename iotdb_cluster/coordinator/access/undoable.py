@@ -101,7 +101,9 @@ class UndoableStatement:
             await self._end_if_unused()
             raise
         await self._end_if_unused()
-        return replace(completion or Completion(EXECUTED), undo=self.note) if self.note else completion
+        if not self.note:
+            return completion
+        return replace(completion or Completion(EXECUTED), undo=self.note, is_final=self._is_final)
 
     @property
     def note(self) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, replace
 
 from iotdb_cluster.cluster.maintenance import freeze_erased_windows
@@ -26,6 +26,7 @@ from iotdb_cluster.tables.errors import semantic_error
 
 WAIT_MS = 30 * DAY_MS  # unless the client sets a timeout
 MEASURE_MS = 2_000
+NUMBERS_SHOWN_MAX = 5
 _LISTING = "Number:INT64 Time:TIMESTAMP User Statement KeptBytes:INT64 Until:TIMESTAMP State Detail"
 
 
@@ -48,6 +49,8 @@ class UndoStatements:
         if not node.meta.state.features.undo:
             raise semantic_error("UNDO is available once all nodes have been upgraded")
         before = node.meta.state.undo.numbered(statement.number)
+        if before.state is UndoState.UNDONE:
+            return Completion(f"Statement {before.number} has already been undone.")
         await node.meta.propose(commands.BeginUndo(statement.number), deadline)
         await node.meta.barrier(deadline)
         await node.meta.settle(deadline)  # writes and logins use their node's state without a barrier
@@ -63,7 +66,17 @@ class UndoStatements:
             text = f"statement {record.number} is not completely undone. {record.detail} UNDO can be repeated."
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, text)
         sentences = f"Statement {record.number} is undone.", record.detail, *dict.fromkeys(warnings)
-        return Completion(" ".join(filter(None, sentences)))
+        return Completion(" ".join(filter(None, (*sentences, *self._advice_on_others(record)))))
+
+    def _advice_on_others(self, record: UndoRecord) -> Iterator[str]:
+        """Yield what to do about the statements that may have changed the same rows."""
+        others = self._node.meta.state.undo.changing_same_data(record)
+        available = [other for other in others if other.state is UndoState.AVAILABLE]
+        for other in [other for other in reversed(available) if other.attempt][:NUMBERS_SHOWN_MAX]:
+            yield f"Run UNDO {other.number} again, because it ran before this one."
+        if later := [str(other.number) for other in available if other.id > record.id and not other.attempt]:
+            numbers = ", ".join(later[:NUMBERS_SHOWN_MAX]) + ", ..." * (len(later) > NUMBERS_SHOWN_MAX)
+            yield f"Later statements ({numbers}) did not apply to the values that are back: repeat or undo them."
 
     def _revived_tables(self, subject: UndoSubject) -> list[Table]:
         catalog = self._node.meta.state.tables

@@ -35,7 +35,9 @@ class Space(Trial):
     """Three nodes with daily partitions; `points` is what was written, by device."""
 
     def __init__(self, **changes: Any) -> None:
-        super().__init__(1, partition_interval_ms=DAY, memtable_flush_bytes=64 * MIB, **changes)
+        super().__init__(
+            1, partition_interval_ms=DAY, memtable_flush_bytes=64 * MIB, undo_retention_ms=1_000, **changes
+        )
         self.today = self.world.clock.wall_ms() // DAY * DAY
         self.points: dict[str, dict[int, float]] = {}
 

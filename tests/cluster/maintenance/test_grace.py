@@ -192,6 +192,7 @@ def test_state_is_removed_with_its_table(plant: Plant) -> None:
     plant.sql("ALTER TABLE m SET PROPERTIES TTL=5d")
     assert plant.state().grace.erased
     plant.sql("DROP TABLE m")
+    plant.sql("PURGE UNDO")
     plant.until(lambda: not plant.state().grace)
 
 

@@ -39,6 +39,7 @@ def test_database_drop_reaches_a_group_created_during_the_drop() -> None:
             bootstrapped=True,
             groups=groups,
             databases=lambda **_: list(dropping),
+            registry=SimpleNamespace(all_set_aside=list),
             owner_of_slot=lambda slot: (groups[1], slot),
             slot_map=SimpleNamespace(schema_slot_of=len),
         )

@@ -331,7 +331,7 @@ class CheckpointHarness:
         )
         meta = SimpleNamespace(checkpoint_due=False)
         cursors = SimpleNamespace(expire=lambda: None, end_oldest=self.ended.append)
-        self.keeper = Checkpointer(self.node, meta, cursors)  # type: ignore[arg-type]
+        self.keeper = Checkpointer(self.node, meta, cursors, SimpleNamespace(save=AsyncMock()))  # type: ignore[arg-type]
 
     def pin(self, replica: int, share: float) -> None:
         """Make a replica pin this fraction of the log's size limit."""
@@ -581,6 +581,7 @@ def reconcilers(
 
     state = SimpleNamespace(
         bootstrapped=True,
+        registry=SimpleNamespace(all_set_aside=list),
         databases=lambda dropping, **_: [SimpleNamespace(id=9, path="root.sg", changed=40, dropping=dropping)],
         owner_of_slot=lambda _: (SimpleNamespace(id=7), 1),
         slot_map=SimpleNamespace(schema_slot_of=len),

@@ -39,6 +39,7 @@ def trial() -> Iterator[Trial]:
 def filled(trial: Trial) -> SqlSession:
     sql = SqlSession(trial)
     sql("DROP DATABASE IF EXISTS plant")
+    sql("PURGE UNDO")
     sql("CREATE DATABASE plant")
     sql("CREATE TABLE m (k TAG, trail ATTRIBUTE, v INT32)")
     sql("INSERT INTO m VALUES " + ", ".join(f"({300 * row}, 'd{row % 3}', '', 0)" for row in range(ROWS)))

@@ -9,7 +9,14 @@ import pytest
 from msgspec import structs
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.coordinator.links import comparison, linked_table, receiver, selected_cells, site_tables
+from iotdb_cluster.coordinator.links import (
+    comparison,
+    linked_table,
+    receiver,
+    reconnection,
+    selected_cells,
+    site_tables,
+)
 from iotdb_cluster.data import link_tracking
 from iotdb_cluster.links import messages
 from iotdb_cluster.meta import commands
@@ -121,13 +128,13 @@ def test_only_selected_attributes_are_removed(pair: LinkedClusters) -> None:
 @pytest.mark.parametrize(("cause", "decision"), [("overflow", "ACCEPT"), ("overflow", "REJECT"), ("upgrade", "REJECT")])
 def test_a_delete_without_a_selection_is_held(pair: LinkedClusters, cause: str, decision: str) -> None:
     tracked_table = linked_table.tracked_table
-    without_selections = {
-        "overflow": patch.object(link_tracking, "TRACKER_SELECTION_BYTES_MAX", 1),
-        "upgrade": patch.object(
-            linked_table, "tracked_table", lambda *args: structs.replace(tracked_table(*args), outdated_before=None)
-        ),
-    }
-    with without_selections[cause]:
+    with pytest.MonkeyPatch.context() as patches:
+        if cause == "overflow":
+            patches.setattr(link_tracking, "TRACKER_SELECTION_BYTES_MAX", 1)
+        for module in (linked_table, reconnection) if cause == "upgrade" else ():
+            patches.setattr(
+                module, "tracked_table", lambda *args: structs.replace(tracked_table(*args), outdated_before=None)
+            )
         before = link_with_other_rows(pair)
         pair.edge("ALTER LINK center PAUSE")
         pair.edge("DELETE FROM meters WHERE meter = 'b' AND time = 0")

@@ -114,3 +114,22 @@ def test_an_undo_that_cannot_work_changes_nothing_and_says_what_to_do(sql):
     for number in (table, column, column):
         sql(f"UNDO {number}")
     assert readings(sql) == READINGS
+
+
+def test_two_drops_of_a_name_are_undone_newest_first(sql):
+    definition = sql("SHOW CREATE TABLE meters")
+    first = slip(sql, "DROP TABLE meters")
+    sql("CREATE TABLE meters (kw INT32, meter TAG)")
+    insert(sql, [(-1, "a", 5)], "time, meter, kw")
+    second = slip(sql, "DROP TABLE meters")
+    refuses(sql, f"UNDO {first}", f"first run UNDO {second}")
+    for number in (second, first):
+        sql(f"UNDO {number}")
+    assert (sql("SHOW CREATE TABLE meters"), readings(sql)) == (definition, [(-1, "a", 5.0, None), *READINGS])
+
+
+def test_an_older_table_that_took_the_name_is_not_merged(sql):
+    sql("CREATE TABLE newer (meter TAG, kw DOUBLE)")
+    number = slip(sql, "DROP TABLE newer")
+    sql("ALTER TABLE meters RENAME TO newer")
+    refuses(sql, f"UNDO {number}", "has been taken since: rename or drop it")

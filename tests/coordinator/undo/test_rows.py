@@ -133,3 +133,21 @@ def test_a_shard_that_the_delete_opens_needs_no_rows():
         before = readings(sql)
         sql(f"UNDO {slip(sql, 'DELETE FROM meters')}")
         assert readings(sql) == before
+
+
+def test_a_repeated_undo_leaves_later_deletes_alone(sql):
+    number = slip(sql, "DELETE FROM meters")
+    sql(f"UNDO {number}")
+    sql("DELETE FROM meters WHERE meter = 'b'")
+    assert sql.message(f"UNDO {number}") == f"Statement {number} has already been undone."
+    assert readings(sql) == [row for row in READINGS if row[1] != "b"]
+
+
+@pytest.mark.parametrize("later", ["UPDATE meters SET kw = 200", "DELETE FROM meters"])
+def test_an_undo_in_the_wrong_order_is_offered_again(sql, later):
+    first, second = slip(sql, "UPDATE meters SET kw = 100"), slip(sql, later)
+    assert f"Later statements ({second})" in sql.message(f"UNDO {first}")
+    assert f"Run UNDO {first} again" in sql.message(f"UNDO {second}")
+    assert [row["state"] for row in listed(sql).values()] == ["AVAILABLE", "UNDONE"]
+    assert sql.message(f"UNDO {first}") == f"Statement {first} is undone."
+    assert readings(sql) == READINGS

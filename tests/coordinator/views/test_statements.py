@@ -83,6 +83,7 @@ def test_view_is_listed_altered_and_dropped(trial: Trial, sql: SqlSession) -> No
     ((_, definition),) = sql("SHOW CREATE MATERIALIZED VIEW hourly")
     sql("DROP MATERIALIZED VIEW hourly")
     sql("DROP MATERIALIZED VIEW IF EXISTS hourly")
+    sql("PURGE UNDO")
     trial.until(lambda: all(b"trackers" not in machine.data.dump_state() for machine in trial.machines(1).values()))
     sql(definition)
     assert sql("SHOW TABLES DETAILS")[0] == ("hourly", str(WEEK), "USING", "means", "MATERIALIZED VIEW")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from typing import Any
@@ -65,7 +66,8 @@ def press(page: Any, keys: str = "Control+Enter") -> None:
 
 
 def expect_outcomes(page: Any, *texts: str) -> None:
-    expect_texts(page.locator(".outcomes span"), list(texts))
+    patterns = [re.compile(rf"^{re.escape(text)}( UNDO \d+ reverts this until .*)?$") for text in texts]
+    expect_texts(page.locator(".outcomes span"), patterns)
 
 
 def decline(page: Any, reason: str, key: str = "Enter") -> None:

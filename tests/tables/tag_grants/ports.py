@@ -67,6 +67,7 @@ class Ports(ExitStack):
         body = json.dumps({"database": self.database, **request})
         _, result = self._http.call("POST", f"/rest/table/v1/{route}", body, self._login)
         rows = list(map(tuple, result.pop("values", ())))
+        result.pop("undo", None)  # each statement has another number
         return Response(str(result), rows) if result.get("code", 200) == 200 else Response(error=str(result))
 
     def metrics(self) -> str:

@@ -97,6 +97,7 @@ def test_grants_follow_a_renamed_tag(trial: Trial, root: SqlSession, acme: SqlSe
         assert "WITH GRANT OPTION" in refusal(acme, f"GRANT SELECT ON {scope} WHERE site = 'north' TO USER bolt")
     acme("GRANT SELECT ON rooms WHERE place = 'north' TO USER bolt")
     root("DROP TABLE rooms")
+    root("PURGE UNDO")
     assert trial.state().auth.tag_grants("acme")[""].dump() == before
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Protocol, TypeVar
 
 import msgspec
@@ -92,6 +92,13 @@ def success(done: Completion | None) -> bytes:
     if done.undo:
         members["undo"] = done.undo
     return msgspec.json.encode(members)
+
+
+def tree_success(done: Completion | None) -> bytes:
+    """Encode a response as Apache IoTDB does, unless it must warn. Generated clients reject unknown members."""
+    if done is None or done.is_final or not done.undo:
+        return success(done)
+    return success(None if done == Completion(EXECUTED, undo=done.undo) else replace(done, undo=""))
 
 
 def read_statement(version: RestVersion, data: bytes) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from iotdb_cluster.server.http.rest.bodies import RestVersion
-from iotdb_cluster.server.http.rest.calls import RestCall, insert, read_statement, success, update
+from iotdb_cluster.server.http.rest.calls import RestCall, insert, read_statement, success, tree_success, update
 from iotdb_cluster.server.http.rest.grafana import panel_query, read_node, read_panel
 from iotdb_cluster.server.http.rest.inserts import read_records, read_tablet
 from iotdb_cluster.server.http.rest.queries import QueryCall, read_last, read_query
@@ -24,7 +24,7 @@ def _calls(version: RestVersion) -> dict[str, RestCall | QueryCall]:
     )
     return {
         f"{rest}/query": QueryCall(partial(read_query, version), encoder),
-        f"{rest}/nonQuery": RestCall(partial(read_statement, version), update, success),
+        f"{rest}/nonQuery": RestCall(partial(read_statement, version), update, tree_success),
         f"{rest}/insertTablet": RestCall(partial(read_tablet, version), insert, success),
         f"{grafana}/query/expression": QueryCall(partial(read_panel, version), encoder, panel_query),
         f"{grafana}/variable": QueryCall(partial(read_query, version), JsonChoicesEncoder),

@@ -67,8 +67,10 @@ export function keepCurrent(refresh, pause, { isLoaded = false } = {}) {
   };
 }
 
+const NEEDS_MAINTAIN = "This page needs the MAINTAIN privilege.";
+
 /** Refreshes a view that needs a privilege, and replaces it with a notice on a denial. Returns { restart, stop }. */
-export function keepAdminViewCurrent(view, deniedTitle, load, pauseMs, advice = "This page needs the MAINTAIN privilege.") {
+export function keepAdminViewCurrent(view, deniedTitle, load, pauseMs, advice = NEEDS_MAINTAIN) {
   async function refresh(signal) {
     try {
       await load(signal);

@@ -79,6 +79,7 @@ export function showUndo(view) {
     draw();
   }
 
-  const polling = keepAdminViewCurrent(view, "Undo is for the administrator", load, POLL_MS, "Log in as the administrator.");
+  const advice = "Log in as the administrator.";
+  const polling = keepAdminViewCurrent(view, "You cannot undo statements", load, POLL_MS, advice);
   return { leave: polling.stop };
 }

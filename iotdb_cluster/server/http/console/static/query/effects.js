@@ -15,7 +15,8 @@ const HARMLESS = [
 ];
 const BOUNDED = [/^insert /, /^(?:update|delete from|delete devices from) .* where /];
 const IMMEDIATE = /^execute\s+immediate\s+'((?:''|[^'])*)'/i;
-const OTHER_START = /^(?:alter|create|deactivate|delete|discard|drop|execute|purge|refresh|revoke|set|undo|unset|update) /;
+const OTHER_START =
+  /^(?:alter|create|deactivate|delete|discard|drop|execute|purge|refresh|revoke|set|undo|unset|update) /;
 
 /**
  * Returns the words of a statement that are outside parentheses, in lower case and each followed by a space. Literals,
