@@ -237,7 +237,7 @@ bench-shapes: env ## sparse, wide, text and short-lived data, compared with Clic
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
 	$(PY) -m bench.shapes --seed $(SEED) $(if $(SHAPES),--shapes $(SHAPES)) $(ARGS)
 
-bench-large: env ## billions of points, compared with ClickHouse: DATA=dir; TABLES="plant vehicles utility"; PARTS="load queries cold zones fields writing view operations tree_load tree sweep"; ARGS=--help
+bench-large: env ## billions of points, compared with ClickHouse: DATA=dir; TABLES="plant vehicles utility"; PARTS="load queries cold zones fields writing view operations undo tree_load tree sweep"; ARGS=--help
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
 	$(PY) -m bench.large --seed $(SEED) $(if $(DATA),--data $(DATA)) $(if $(TABLES),--tables $(TABLES)) \
 		$(if $(PARTS),--parts $(PARTS)) $(ARGS)
@@ -254,7 +254,7 @@ bench-hold: env ## HOLD over a year of 10,000 signals, against DuckDB and a plai
 bench-time-groups: env ## Grafana's and Superset's time groups cost at most 1.2 times date_bin: METERS=100
 	$(PY) -m bench.history.time_groups $(if $(METERS),--meters $(METERS))
 
-bench-stream: env ## 100,000 devices that keep sending, with their views: PARTS="queries views meters installation"; ARGS=--help
+bench-stream: env ## 100,000 devices that keep sending, with their views: PARTS="queries views meters backups installation"; ARGS=--help
 	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
 	$(PY) -m bench.stream --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
 
