@@ -45,7 +45,7 @@ class UndoableStatement:
     def is_recorded(self) -> bool:
         return bool(self._id)
 
-    def _begin(self) -> UndoOrigin | None:
+    def _begin(self, *, keeps_rows: bool = True) -> UndoOrigin | None:
         """Return the statement's description, or None if it is final. The first call decides that."""
         if self._origin is not None or self._is_final:
             return self._origin
@@ -53,7 +53,7 @@ class UndoableStatement:
         state, retention_ms = node.meta.state, node.settings.undo_retention_ms
         if retention_ms and not state.features.undo:
             self._finality = "This cannot be undone, because not all nodes have been upgraded."
-        elif retention_ms and (short_nodes := node.undo_space.short_nodes(node.settings)):
+        elif retention_ms and keeps_rows and (short_nodes := node.undo_space.short_nodes(node.settings)):
             self._finality = f"Warning: this cannot be undone, because node {short_nodes[0]} is low on disk space."
         elif retention_ms:
             now_ms = node.clock.wall_ms()
@@ -66,7 +66,7 @@ class UndoableStatement:
 
     async def drop(self, command: commands.UndoableDrop, deadline: Deadline) -> Any:
         """Propose a drop, and return its result."""
-        if (origin := self._begin()) is None:
+        if (origin := self._begin(keeps_rows=not isinstance(command, commands.DropUser | commands.DropRole))) is None:
             self._changes += 1
             return await self._node.meta.propose(command, deadline)
         value = await self._node.meta.propose(commands.DropUndoably(origin, command), deadline)

@@ -76,6 +76,8 @@ def test_kept_state_goes_before_inserts_are_refused():
 
         assert (list(listed(sql)), kept_files(trial, 1)) == ([user], [])
         insert(sql, [(1, "a", 1.0)], "time, meter, kw")
+        sql(f"UNDO {user}")
+        assert slip(sql, "DROP USER visitor") > user  # an account takes no space
         assert (
             sql.undo_note("DROP TABLE meters") == "Warning: this cannot be undone, because node 1 is low on disk space."
         )
