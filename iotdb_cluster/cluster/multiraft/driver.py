@@ -90,6 +90,7 @@ class RaftDriver:
         self._tick_at = 0.0
         self.delays = Durations()  # how late ticks come
         self._longest_delay_ms = 0.0
+        self.ignored_nodes: frozenset[int] = frozenset()  # their messages are dropped, as by a partition
         self._stopped = False
         self.groups: dict[int, RaftGroup] = {}
         self._budget = ApplyBudget()

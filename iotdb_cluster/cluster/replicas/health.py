@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.replicas.context import NodeContext
 from iotdb_cluster.cluster.replicas.gossip import Gossip
 from iotdb_cluster.cluster.replicas.leadership import FORGOTTEN_MS, Probation
 from iotdb_cluster.cluster.replicas.links import PeerLinks
-from iotdb_cluster.cluster.replicas.overload import OwnLoad, grace_ms, is_only_busy
+from iotdb_cluster.cluster.replicas.overload import OwnLoad, grace_ms, ignored_peers, is_only_busy
 from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, Symptom, diagnose, explains_delay
 from iotdb_cluster.cluster.transport.messages import NodeVitals
 
@@ -48,6 +48,7 @@ class Health:
         self._episodes: dict[int, Episode] = {}  # by node that has been sick
         self._starts: dict[int, int] = {}  # the start number of each member
         self._load = OwnLoad(node.world.clock.monotonic_ms(), node.world.cpu_seconds())
+        self._last_lags_ms: dict[int, float] = {}  # by member, however old its last report is
         self._is_only_busy = False
         self.diagnosis = Diagnosis()
         self.probation = Probation()
@@ -98,6 +99,7 @@ class Health:
         self._forget_restarted()
         self._update_sick_nodes()
         self._allow_for_load()
+        self._ignore_starved(peers)
         round_trips_ms = {peer: links.longest_round_trip_ms(peer) for peer in peers if links.is_open(peer)}
         node.calls.round_trip_ms = max(round_trips_ms.values(), default=0.0)
         node.calls.relays = self._choose_relays(round_trips_ms)
@@ -115,6 +117,17 @@ class Health:
             node.driver.allow_for_load(
                 group, grace_ms(node.id, group.leader_node, group.voter_nodes(), lags_ms, load.stall_ms)
             )
+
+    def _ignore_starved(self, peers: Collection[int]) -> None:
+        node = self._node
+        lags_ms = self._last_lags_ms | {member: vitals.lag_ms for member, vitals in self._vitals.items()}
+        self._last_lags_ms = {member: lags_ms[member] for member in (node.id, *peers) if member in lags_ms}
+        cut = set(filter(self._links.is_cut, peers))
+        voters = (group.voter_nodes() for group in node.driver.groups.values())
+        ignored = ignored_peers(node.id, self._last_lags_ms, cut, voters)
+        for peer in sorted(ignored - node.driver.ignored_nodes):
+            logger.warning("node %d is too slow to respond, so its groups elect other leaders", peer)
+        node.driver.ignored_nodes = ignored
 
     def _forget_restarted(self) -> None:
         """End the probation of nodes that have left or restarted, since a repair usually includes a restart."""

@@ -524,7 +524,7 @@ class Replicas:
         try:
             node, incarnation, envelopes = read_batch(batch)
             expected = self._incarnations.setdefault(node, incarnation)
-            if node != identity.node or expected != incarnation:
+            if node != identity.node or expected != incarnation or node in self._driver.ignored_nodes:
                 return
             for envelope in envelopes:
                 message = envelope.message

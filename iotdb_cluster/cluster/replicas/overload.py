@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 from iotdb_cluster.cluster.replicas.links import RecentDelays
 from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis
@@ -15,6 +15,7 @@ STALL_GRACE_FACTOR = 2
 LOADED_LAG_MS = 10  # a node with less lag gets no grace
 PAUSE_FACTOR = 20  # rare pauses, such as a garbage collection, are this much longer than the usual lag
 GRACE_MS_MAX = 2_000
+STARVED_LAG_MS = 500
 
 
 class OwnLoad:
@@ -68,3 +69,18 @@ def grace_ms(node: int, leader: int, voters: Sequence[int], lags_ms: Mapping[int
     lag_ms = max(awaited_ms, lags_ms.get(node, 0.0))
     for_lag_ms = PAUSE_FACTOR * lag_ms if lag_ms >= LOADED_LAG_MS else 0.0
     return min(max(for_lag_ms, STALL_GRACE_FACTOR * stall_ms), GRACE_MS_MAX)
+
+
+def ignored_peers(
+    node: int, lags_ms: Mapping[int, float], cut: Collection[int], groups: Iterable[Sequence[int]]
+) -> frozenset[int]:
+    """Return the peers that are too late to answer pings, if no group with these voters needs them for a majority.
+
+    Such a leader serves nothing and cannot hand over, but its old heartbeats keep arriving and prevent elections.
+    """
+    lag_ms_min = max(STARVED_LAG_MS, PAUSE_FACTOR * lags_ms.get(node, 0.0))
+    starved = {peer for peer in cut if lags_ms.get(peer, 0.0) >= lag_ms_min}
+    for voters in groups if starved else ():
+        if 2 * sum(voter not in cut for voter in voters) <= len(voters):
+            starved.difference_update(voters)
+    return frozenset(starved)

@@ -7,7 +7,7 @@ import math
 
 import pytest
 
-from iotdb_cluster.cluster.replicas.overload import GRACE_MS_MAX, OwnLoad, grace_ms, is_only_busy
+from iotdb_cluster.cluster.replicas.overload import GRACE_MS_MAX, OwnLoad, grace_ms, ignored_peers, is_only_busy
 from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, Symptom
 from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
 from tests.support.raft_drivers import TICK_MS, RaftCluster, run_virtual
@@ -65,6 +65,23 @@ def test_grace_follows_the_lag_of_the_node_and_of_those_that_it_waits_for(
     leader: int, lags_ms: dict[int, float], stall_ms: float, expected_ms: float
 ) -> None:
     assert grace_ms(1, leader, [1, 2, 3], lags_ms, stall_ms) == expected_ms
+
+
+@pytest.mark.parametrize(
+    ("lags_ms", "cut", "expected"),
+    [
+        ({2: 900}, {2}, {2}),
+        ({2: 900}, set(), set()),
+        ({2: 400}, {2}, set()),
+        ({1: 50, 2: 900}, {2}, set()),
+        ({2: 900}, {2, 3}, set()),
+        ({2: 900, 4: 900}, {2, 4}, {2, 4}),
+    ],
+)
+def test_a_starved_peer_is_ignored_only_by_an_idle_node_that_does_not_need_it(
+    lags_ms: dict[int, float], cut: set[int], expected: set[int]
+) -> None:
+    assert ignored_peers(1, lags_ms, cut, [[1, 2, 3], [1, 2, 3, 4, 5]]) == expected
 
 
 def test_an_idle_leader_that_runs_only_every_third_tick_is_not_replaced() -> None:
