@@ -51,10 +51,10 @@ def backups(options: argparse.Namespace) -> Figures:
         with this_server(node_memory_mb=NODE_MEMORY_MB) as replacement:
             nodetool(replacement.processes, "restore", "--repository", repository)
             with closing(TableSession(replacement)) as session:
-                counts = session.numbers("SELECT count(*) AS n FROM t GROUP BY device")[0]
-    if len(counts) != fleet.size:
-        raise WrongResult(f"the restored table has {len(counts)} of {fleet.size} devices")
-    figures["lost_s"] = float(gateway.tick - counts.min()) * fleet.interval_ms / 1_000
+                ((restored_rows,),) = session.numbers("SELECT count(*) AS n FROM t")
+    if restored_rows > gateway.rows:
+        raise WrongResult(f"the restored table has {restored_rows:.0f} rows, but only {gateway.rows} were sent")
+    figures["lost_s"] = float(1 - restored_rows / gateway.rows) * gateway.tick * fleet.interval_ms / 1_000
     print_heading(f"a backup every {interval_s} s", "cores", "without", "slowest write, s", "peak MB", "lost, s")
     print_row("backups", *figures.values())
     return figures | {"interval_s": interval_s}

@@ -108,6 +108,8 @@ class TableClients:
 
     async def check(self, names: Sequence[str]) -> None:
         """Raise AssertionError unless these nodes finish all work, and the tables agree with their models."""
+        with self._session(names[0]) as session:
+            await session.execute_all("PURGE UNDO")  # until then, the values of dropped fields stay
         for _ in range(FINISHED_S):
             if not (unfinished := [work for name in names for work in _unfinished(self._nodes[name])]):
                 break

@@ -15,7 +15,7 @@ ROUND_TRIP_MS = 100
 
 def join_ms(weeks: int) -> tuple[float, int]:
     """Return how long a fourth node takes to join a cluster with one point per week, and how many files it gets."""
-    with Trial(1) as trial:
+    with Trial(1, shared_shards_min=0) as trial:
         rows = [InsertRow("root.history.d", week * WEEK_MS, {"s": 1.0}) for week in range(weeks)]
         trial.run(trial.client(1, 60_000).insert_tablets([rows]))
         trial.execute("FLUSH")
