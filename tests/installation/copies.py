@@ -38,6 +38,7 @@ class CopyModel:
         self._at_center = _cells(at_center)
         self._recent_values: defaultdict[Cell, set[Value]] = defaultdict(set)
         self._is_broken = False
+        self._has_overwrites = False
         self._is_center_lost = False
 
     @property
@@ -56,8 +57,9 @@ class CopyModel:
                 self._recent_values[row.key, column].add(value)
                 self._all_values[row.key, column].add(value)
 
-    def record_break(self, now_ms: int) -> None:
-        """Record that the center has learned of a loss at the edge."""
+    def record_break(self, now_ms: int, *, with_overwrites: bool = False) -> None:
+        """Record that the center has learned of a loss at the edge, in a round that may have overwritten old rows."""
+        self._has_overwrites |= with_overwrites
         self._breaks += 1
         self._is_broken = True
         self.horizon = now_ms
@@ -98,7 +100,13 @@ class CopyModel:
         if self._is_center_lost:
             return self._all_values[cell]
         # History adds only missing values. From the second break on, a restored edge may also have unsent overwrites.
-        if self._is_broken and self._breaks == 1 and seen is not None and time < self._start_ms:
+        if (
+            self._is_broken
+            and self._breaks == 1
+            and not self._has_overwrites
+            and seen is not None
+            and time < self._start_ms
+        ):
             return {seen}
         return {seen, *self._recent_values[cell]} - {None}
 

@@ -63,7 +63,7 @@ async def _undoing(installation: Installation, rng: Random, beginning: str) -> A
 
 async def _record_break(installation: Installation, table: str) -> None:
     await installation.edge.execute("FLUSH LINK up")
-    installation.at_center.copies[table].record_break(installation.now_ms())
+    installation.at_center.copies[table].record_break(installation.now_ms(), with_overwrites=True)
 
 
 def _draw_row_mistake(installation: Installation, rng: Random) -> tuple[str, Condition, Slip]:
