@@ -501,7 +501,7 @@ class TableCatalog:
                 self._check_new_database(database)
         for table in tables:
             if (existing := self.get(database, table.name)) is not None:
-                text = f"'{existing.full_name}' already exists: use --merge, or another database with --as"
+                text = f"'{existing.full_name}' already exists: restore into another database with --as"
                 raise table_error(TableStatus.TABLE_ALREADY_EXISTS, text)
         self._check_table_count(len(tables))
         self._check_view_count(sum(table.rollup is not None for table in tables))

@@ -112,7 +112,7 @@ def test_a_merge_without_a_target_says_what_to_do() -> None:
         plant.write([0])
         plant.tree("INSERT INTO root.a.d (time, x) VALUES (1, 1)")
         plant.job("backup")
-        assert "--merge" in plant.failure("restore", database="plant", table="m")
+        assert "--merge" in plant.failure("restore", database="root.a")
         assert "needs --database" in plant.failure("restore", merge=True)
         assert "no table" in plant.failure("restore", database="plant", table="typo", merge=True)
         plant.sql("DROP TABLE m")
