@@ -419,6 +419,7 @@ class Listener:
 
     def __init__(self, group: RaftGroup) -> None:
         self.groups = {group.id: group}
+        self.ignored_nodes: frozenset[int] = frozenset()
         self.taken: list[Message] = []
 
     def step(self, _: RaftGroup, message: Message) -> None:

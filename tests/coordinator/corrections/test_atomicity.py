@@ -77,8 +77,10 @@ def write(trial: Trial, interface: str, table: str) -> None:
 
 
 def open_statements(trial: Trial) -> list[OpenStatement]:
+    """Return the unfinished statements, except those of dropped tables, which wait for an undo."""
     groups = [machine.data for node in trial.numbers for machine in trial.machines(node).values()]
-    return [item for data in groups for table in data.tables_with_statements() for item in data.statements(table)]
+    tables = [(data, table) for data in groups for table in data.tables_with_statements()]
+    return [item for data, table in tables if not data.is_set_aside(table) for item in data.statements(table)]
 
 
 @pytest.mark.parametrize("interface", ["lines", "tablet", "sql"])
