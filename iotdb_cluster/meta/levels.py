@@ -58,6 +58,7 @@ class Features(NamedTuple):
     backup_sections: bool  # a backup reads pinned groups section by section, and divides their indexes likewise
     backup_schedule: bool  # the meta state has a backup schedule, and knows whether a backup is on the data's disk
     undo: bool  # drops, deletes and corrections keep what they remove
+    alerts: bool  # the meta state has alerts, receivers, screens and a record of the cluster's outages
 
 
 FEATURE_LEVELS: Final = {
@@ -85,6 +86,7 @@ FEATURE_LEVELS: Final = {
     "backup_sections": 11,
     "backup_schedule": 11,
     "undo": 11,
+    "alerts": 11,
 }
 
 

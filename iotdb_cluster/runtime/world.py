@@ -36,6 +36,7 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime import names
 from iotdb_cluster.runtime.cancellation import InlineWork, SharedWork, Work, WorkSlots
 from iotdb_cluster.runtime.channels import Channel, Endpoint, no_channel
+from iotdb_cluster.runtime.messengers import Messenger, NoMessenger
 from iotdb_cluster.runtime.origins import Origin, find_origin
 from iotdb_cluster.runtime.sockets import check_outgoing, unacknowledged_bytes
 from iotdb_cluster.runtime.threads import Threads
@@ -216,6 +217,8 @@ class World:
     """Free all unreachable reference cycles. No other thread runs meanwhile."""
     open_channel: Callable[[Endpoint], Channel] = no_channel
     """Return a channel from a link to its center. Raises ChannelError."""
+    messenger: Messenger = field(default_factory=NoMessenger)
+    """Sends messages to the receivers of alerts."""
     time_zone: str = "UTC"
     """The name or offset of the machine's time zone. A simulation does not depend on the machine that runs it."""
     cpu_seconds: Callable[[], float] = lambda: 0.0
