@@ -35,6 +35,7 @@ from iotdb_cluster.server.http.machine_routes import MachineRoutes
 from iotdb_cluster.server.launch import run_in_home
 from iotdb_cluster.server.local_zone import machine_zone
 from iotdb_cluster.server.memory import machine_stats, process_usage, usable_bytes
+from iotdb_cluster.server.messages.messenger import NetworkMessenger
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import PortThread
 from iotdb_cluster.server.ports import HeldPorts
@@ -158,6 +159,7 @@ async def _serve(configuration: _Configuration) -> str:
         world,
         time_zone=machine_zone(),
         open_channel=lambda endpoint: HttpChannel(node.settings, world.workers, endpoint),
+        messenger=NetworkMessenger(world.workers),
     )
     facts = ProcessFacts(os.getpid(), iotdb_cluster.__version__)
     own_addresses = [(host, port) for _, host, port in own_ports(settings)]
