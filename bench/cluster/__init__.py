@@ -1,1 +1,1 @@
-"""Benchmarks of recovery and of scaling with the number of nodes."""
+"""Benchmarks of catching up, joining, and scaling with the number of nodes."""

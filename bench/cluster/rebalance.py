@@ -54,7 +54,7 @@ def load(server: Server, data: Meters) -> None:
         for name in FIELDS:
             rows = rows.append_column(name, pa.array(rng.normal(size=len(rows))))
         client.write({"meters": rows})
-    client.finish_load([])
+    client.execute("FLUSH")
     settle(server.pids, 4)
 
 
@@ -149,7 +149,7 @@ def measure(server: Server, data: Meters) -> Figures:
     before = latencies[(times > baseline_end - BASELINE_S) & (times < baseline_end)]
     during = latencies[times >= began]
     with closing(TabletClient(server, data.database)) as client:
-        client.finish_load([])
+        client.execute("FLUSH")
         log_mb = idle_log_mb(cluster, LOG_SHRINK_S_MAX)
         ((rows,),) = client.columns(client.query("SELECT count(kw) FROM meters"))
     received_mb = megabytes(cluster, "data")[-1]
@@ -204,7 +204,7 @@ def main() -> int:
     parser.add_argument("--weeks", type=int, default=53)
     parser.add_argument("--seed", type=int, default=1)
     options, began = parser.parse_args(), time.monotonic()
-    data = Meters(options.meters, options.weeks, options.seed, by_meter=True)
+    data = Meters(options.meters, options.weeks, options.seed)
     with tempfile.TemporaryDirectory(prefix="iotdb-bench-") as scratch:
         previous = options.previous or export(PREVIOUS_RELEASE, scratch)
         home = prepare(options.data or Path(scratch), data, options.replication, previous)

@@ -193,15 +193,16 @@ def hourly_figures(size: ScaleSize) -> Iterator[Figure]:
 def request_figures(size: ScaleSize, base: Path, rows: Sequence[str]) -> Iterator[Figure]:
     with this_server(3) as now, this_server(3, checkout=base) as before:
         clusters = {"now": now, "base": before}
-        parts = ["writes"] if "writes" in rows else []
-        for kind, spent in asyncio.run(request_cost.measure(clusters, 2_000, size.rounds, parts)).items():
+        asyncio.run(request_cost.fill(clusters, 2_000))
+        costs = asyncio.run(request_cost.measure(clusters, size.rounds)) if "writes" in rows else {}
+        for kind, spent in costs.items():
             detail = f"{spent['now']:.2f} ms; base: {spent['base']:.2f} ms"
             yield Figure(f"3 nodes: CPU of {kind} / base", spent["now"] / spent["base"], WRITE_TARGETS[kind], detail)
         if "latency" in rows:
             latencies = defaultdict(list)
             for turn in range(size.rounds):
                 for name, server in clusters.items():
-                    cost = asyncio.run(request_cost.cost(server, "insertRecord", 0, 50 + turn, clients=1))
+                    cost = asyncio.run(request_cost.cost(server, "insertRecord", 50 + turn, clients=1))
                     latencies[name].append(1_000 / cost.per_second)
             ours, theirs = (statistics.median(latencies[name]) for name in clusters)
             detail = f"{ours:.2f} ms; base: {theirs:.2f} ms"

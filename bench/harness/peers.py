@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from bench.harness.launcher import Server
@@ -51,27 +51,6 @@ def running_process(command: Sequence[str], variables: dict[str, str], directory
 def _listens(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
-@contextmanager
-def victoria_metrics(*flags: str) -> Iterator[Server]:
-    with tempfile.TemporaryDirectory(prefix="victoria-") as directory:
-        port = free_port()
-        command = ["victoria-metrics", f"-storageDataPath={directory}", f"-httpListenAddr=127.0.0.1:{port}"]
-        command += ["-retentionPeriod=100y", "-search.latencyOffset=0s", *flags]
-        with running_process(command, {}, directory, port) as pid:
-            yield Server([port], [pid], [Path(directory, "data"), Path(directory, "indexdb")])
-
-
-@contextmanager
-def questdb(jar: str, kept: Path | None = None) -> Iterator[Server]:
-    with nullcontext(str(kept)) if kept else tempfile.TemporaryDirectory(prefix="questdb-") as directory:
-        port = free_port()
-        variables = {f"QDB_{name}_ENABLED": "false" for name in ("HTTP_MIN", "PG", "LINE_TCP", "TELEMETRY")}
-        variables["QDB_HTTP_BIND_TO"] = f"127.0.0.1:{port}"
-        command = ["java", "-p", str(Path(jar).resolve()), "-m", "io.questdb/io.questdb.ServerMain", "-d", directory]
-        with running_process(command, variables, directory, port) as pid:
-            yield Server([port], [pid], [])  # its open files are preallocated, so their size says little
 
 
 @contextmanager
@@ -130,18 +109,3 @@ def etcd(members: int) -> Iterator[Server]:
             command += [f"--{flag}-peer-urls={urls[members + number]}" for flag in ("listen", "initial-advertise")]
             pids.append(stack.enter_context(running_process(command, {}, directory, ports[number])))
         yield Server(ports[:members], pids, [])
-
-
-@contextmanager
-def influxdb() -> Iterator[Server]:
-    with tempfile.TemporaryDirectory(prefix="influxdb-") as directory:
-        port, configuration = free_port(), Path(directory, "influxdb.conf")
-        configuration.write_text(
-            f'reporting-enabled = false\nreporting-disabled = true\nbind-address = "127.0.0.1:{free_port()}"\n'
-            f'[meta]\ndir = "{directory}/meta"\n'
-            f'[data]\ndir = "{directory}/data"\nwal-dir = "{directory}/wal"\nquery-log-enabled = false\n'
-            "[monitor]\nstore-enabled = false\n"
-            f'[http]\nbind-address = "127.0.0.1:{port}"\nlog-enabled = false\n'
-        )
-        with running_process(["influxd", "-config", str(configuration)], {}, directory, port) as pid:
-            yield Server([port], [pid], [])

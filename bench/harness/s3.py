@@ -85,3 +85,22 @@ def _wait_until_writable(client: Any, server: subprocess.Popen[bytes], log: Path
             if server.poll() is not None or time.monotonic() > deadline:
                 raise RuntimeError(f"the S3 server did not start:\n{log.read_text()[-3_000:]}") from error
             time.sleep(0.2)
+
+
+class BucketFiles:
+    """The objects of a backup repository, accessed without the server's code."""
+
+    location = f"s3://{BUCKET}/some/prefix"
+
+    def __init__(self, client: Any) -> None:
+        self._client = client
+
+    def sizes(self) -> dict[str, int]:
+        pages = self._client.get_paginator("list_objects_v2").paginate(Bucket=BUCKET)
+        return {item["Key"]: item["Size"] for page in pages for item in page.get("Contents", ())}
+
+    def take(self, key: str) -> bytes:
+        """Delete an object and return its content."""
+        data = self._client.get_object(Bucket=BUCKET, Key=key)["Body"].read()
+        self._client.delete_object(Bucket=BUCKET, Key=key)
+        return data

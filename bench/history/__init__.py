@@ -1,1 +1,1 @@
-"""The benchmark of queries over long histories and of analytic queries."""
+"""The benchmark of HOLD over a long history."""

@@ -112,7 +112,7 @@ def main() -> int:
             (pid,) = server.pids
             for rows in days_of_rows(*size):
                 client.write({"signals": rows})
-            client.finish_load(())
+            client.execute("FLUSH")
             settle(server.pids, 2)
             last_day = last_day_ms(client, pid, options.signals, options.days)
             means, means_ms = daily_means(client, pid, options.days)

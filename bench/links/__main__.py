@@ -32,7 +32,7 @@ def parse_options() -> argparse.Namespace:
     add("--devices", type=int, help=f"a multiple of {live.GATEWAYS}")
     add("--sites", type=int)
     add("--seconds", type=int, help="the duration of a measurement in real time")
-    add("--scale", type=float, help="the rows of `backfill` and `shapes`; at 1, those of the shapes benchmark")
+    add("--scale", type=float, help="the rows of `backfill` and `shapes`, as a multiple of those in shapes.py")
     add("--seed", type=int, default=1)
     add("--profile", metavar="COMMAND", help="run this during each measurement, with {pid} and {phase} replaced")
     parser.set_defaults(**SIZES)

@@ -18,12 +18,12 @@ from bench.history.encoding import tags_and_fields
 from bench.history.run import WrongResult, settle
 from bench.links.ends import FIELDS, Figure, Meters, Network, Node, lines, now_ms, seconds
 from bench.links.live import LAG_S_MAX, POLL_S, ROUND_TRIP_MS
-from bench.shapes.__main__ import LINES_PER_REQUEST
 from bench.shapes.data import DAY, DataSet
 from iotdb_cluster.data.checkpoints import load_newest
 from iotdb_cluster.runtime.world import RealFileSystem
 
 ROWS_PER_WRITE = 300_000
+LINES_PER_REQUEST = 5_000
 OUTAGE_MS = 21 * DAY
 OUTAGE_STEP_MS = 30 * 60_000  # between the rows of a device, so that the trackers have as many ranges as they can hold
 OUTAGE_DELETES = 300

@@ -1,1 +1,1 @@
-"""Benchmarks of individual request types, and a load generator."""
+"""Benchmarks of individual request types."""

@@ -1,1 +1,1 @@
-"""The benchmark of small writes from many connections."""
+"""The benchmark of devices that publish one row at a time."""

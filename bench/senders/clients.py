@@ -47,7 +47,6 @@ class Workload:
     tables: int
     fields: int
     times: str
-    target: float  # the highest ratio to InfluxDB's CPU time
 
     def request(self, rng: random.Random, sender: int, tick: int) -> list[Row]:
         rows = []
@@ -59,25 +58,12 @@ class Workload:
         return rows
 
 
-WORKLOADS = {
-    "device": Workload(1, 1, 4, "whole", 2),
-    "device_ns": Workload(1, 1, 4, "fine", 3),
-    "device_no_time": Workload(1, 1, 4, "none", 3),
-    "agent": Workload(30, 10, 8, "whole", 0.7),
-    "gateway_ns": Workload(100, 1, 4, "fine", 0.7),
-}
-
-
 def _post(port: int, path: str, document: object = None) -> Any:
     headers = {"Authorization": AUTHORIZATION, "Content-Type": "application/json"}
     body = b"" if document is None else json.dumps(document).encode()
     request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", body, headers)
     with urllib.request.urlopen(request, timeout=TIMEOUT_S) as response:
         return json.load(response)
-
-
-def influxql(port: int, database: str, statement: str) -> Any:
-    return _post(port, "/query?" + urllib.parse.urlencode({"db": database, "q": statement}))["results"][0]
 
 
 def _values(response: Any) -> Any:
@@ -89,11 +75,6 @@ def _values(response: Any) -> Any:
 def execute(port: int, statement: str, api: str = "table/v1") -> None:
     if (response := _post(port, f"/rest/{api}/nonQuery", {"sql": statement}))["code"] != 200:
         raise RequestFailed(str(response))
-
-
-def influx_totals(port: int, database: str, table: str) -> Totals:
-    ((_, count, total),) = influxql(port, database, f"SELECT count(f0), sum(f0) FROM {table}")["series"][0]["values"]
-    return count, total
 
 
 def table_totals(port: int, database: str, table: str) -> Totals:
@@ -136,23 +117,6 @@ class Sender:
         if head.split()[1] not in (b"200", b"204"):
             raise RequestFailed(f"{head.splitlines()[0]!r}: {response[:300]!r}")
         return response
-
-
-class RestSender(Sender):
-    writes_tree = True
-
-    async def send(self, rows: list[Row]) -> None:
-        records = {
-            "devices": [row.path(self.database) for row in rows],
-            "timestamps": [row.time_ms for row in rows],
-            "measurements_list": [list(row.fields) for row in rows],
-            "data_types_list": [["DOUBLE"] * len(row.fields) for row in rows],
-            "values_list": [list(row.fields.values()) for row in rows],
-            "is_aligned": False,
-        }
-        response = await self._post("/rest/v2/insertRecords", "application/json", json.dumps(records))
-        if json.loads(response)["code"] != 200:
-            raise RequestFailed(response.decode())
 
 
 def _strings(*strings: str) -> bytes:

@@ -43,7 +43,7 @@ OVERLOADED_MS = 100  # with this median latency, etcd lacks CPU time and combine
 CONCURRENT_SENDERS = 100  # while they connect and send their first message
 DEVICES_PER_REQUEST = 500  # while accounts and series are created
 TARGETS = {100: 0.8, 900: 0.55}  # the highest ratio to etcd, by messages per second
-READING = Workload(1, 1, 10, "whole", math.inf)
+READING = Workload(1, 1, 10, "whole")
 FORMATS = {  # by the name of their database
     "by_rule": (MqttRuleSender, clients.rule_totals),
     "lines": (MqttLineSender, clients.table_totals),

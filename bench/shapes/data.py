@@ -1,4 +1,4 @@
-"""The data sets of the shapes benchmark. Each is generated in chunks, in the order in which its rows arrive."""
+"""Sparse, wide, text and short-lived tables. Each is generated in chunks, in the order in which its rows arrive."""
 
 from __future__ import annotations
 
@@ -164,10 +164,6 @@ class DataSet:
 
     def chunks(self) -> Iterator[pa.Table]:
         return self._chunks(0, self.row_count)
-
-    def later_chunks(self, count: int) -> Iterator[pa.Table]:
-        """Yield the `count` rows that arrive after those of `chunks`."""
-        return self._chunks(self.row_count, self.row_count + count)
 
     def _chunks(self, begin: int, end: int) -> Iterator[pa.Table]:
         generate = GENERATORS[self.name][0]

@@ -17,7 +17,6 @@ from typing import Any
 
 import numpy as np
 
-from bench.fleet.clients import TreeClient
 from bench.fleet.data import KINDS, MODELS, START_MS, Fleet
 from bench.fleet.run import FleetRun
 from bench.harness.http import metrics
@@ -52,7 +51,7 @@ class FleetSoak(FleetRun):
     """Writes round after round of a fleet at a fixed pace, and samples the nodes after every tick."""
 
     def __init__(self, server: Server, options: argparse.Namespace) -> None:
-        super().__init__(server, TreeClient, self._round_data(options, 0), options)
+        super().__init__(server, self._round_data(options, 0), options)
         self.samples: list[dict[str, float]] = []
         self.outcome.points = 0
         self._kinds = itertools.cycle(KINDS)
@@ -73,9 +72,6 @@ class FleetSoak(FleetRun):
                 print(f"{(time.monotonic() - began) / 60:5.1f} min  {cells}", flush=True)
         self.outcome.failed += self.server.processes.complaints()[:5]
 
-    def _wait_until_idle(self) -> None:
-        """Do not wait: flushes and compaction have to keep up with the pace."""
-
     def _round(self, number: int, began: float) -> None:
         with ExitStack() as stack:
             control = stack.enter_context(self._connect(number))
@@ -87,7 +83,7 @@ class FleetSoak(FleetRun):
                 self._write_ticks("ingest" if number or tick else "create", range(tick, tick + 1), control, writers)
                 self.samples.append(self._sample() | {"lag_s": lag_s})
                 query = self.fleet.query(next(self._kinds))
-                with self._measuring(query.kind):
+                with self._probing(query.kind):
                     result = control.run(query)
                 self._check(control, query, result, f"round {number}")
             self._count_everything(control)
@@ -95,7 +91,7 @@ class FleetSoak(FleetRun):
     def _count_everything(self, client: Any) -> None:
         self.outcome.points += int(np.count_nonzero(self.fleet.stored))
         query = replace(self.fleet.query("count"), begin=START_MS)
-        with self._measuring("count of all rounds"):
+        with self._probing("count of all rounds"):
             result = client.run(query)
         (counted,) = client.decode(query, result)["value"]
         self.outcome.checked += 1
@@ -131,7 +127,7 @@ def main() -> int:
     add("--fleet", choices=("tidy", "untidy"), default="tidy")
     add("--nodes", type=int, default=1)
     add("--seed", type=int, default=1)
-    parser.set_defaults(batch=1_000, clients=4, timeout=60, queries=KINDS, profile=None)
+    parser.set_defaults(batch=1_000, clients=4, timeout=60)
     options, began = parser.parse_args(), time.monotonic()
     if options.devices < 2 * MODELS or options.tick_seconds <= 0:
         parser.error(f"a fleet needs at least {2 * MODELS} devices, and a positive time between ticks")

@@ -16,8 +16,7 @@ from unittest.mock import patch
 import pytest
 from botocore import handlers
 
-from bench.backup.repositories import BucketFiles
-from bench.harness.s3 import BUCKET, INSTALL_HINT, s3_server, weed_program
+from bench.harness.s3 import BUCKET, INSTALL_HINT, BucketFiles, s3_server, weed_program
 from iotdb_cluster.backup.repository.stores import OUTAGE_S_MAX, RetryPolicy, open_store
 from iotdb_cluster.cli.client.admin_client import send_admin_request
 from iotdb_cluster.runtime import s3

@@ -1,7 +1,6 @@
-"""The fleet benchmark runs at a tiny size, and its comparison notices wrong results. Speed is not checked."""
+"""The fleet soak test runs at a tiny size, and its comparison notices wrong results. Speed is not checked."""
 
 import json
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -14,21 +13,19 @@ ROOT = Path(__file__).parents[2]
 
 
 @pytest.mark.slow
-def test_fleet_benchmark_verifies_results_before_and_after_flush_and_restart() -> None:
-    options = ["--small", "--devices", "60", "--ticks", "9", "--seconds", "0", "--only", "here", "--fleets", "untidy"]
-    command, environment = (
-        [sys.executable, "-m", "bench.fleet", *options],
-        os.environ | {"PYTHONPATH": str(ROOT)},
-    )
-    run = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-    assert run.returncode == 0, run.stdout + run.stderr
-    measured = json.loads(run.stdout.splitlines()[-1])["runs"]["untidy"]["here"]
-    assert measured["checked"] >= 5 * 7 + 6
-    assert min(measured[name] for name in ("create", "write", "bytes", "last", "unflushed last", "restart")) > 0
+def test_fleet_soak_verifies_the_results_of_an_untidy_fleet() -> None:
+    options = ["--devices=60", "--fleet=untidy", "--tick-seconds=0.1", "--minutes=0.02"]
+    command = [sys.executable, "-m", "bench.soak.fleet", *options]
+    run = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert run.stdout, run.stderr
+    result = json.loads(run.stdout.splitlines()[-1])  # `ok` also judges growth, which needs a run of minutes
+    assert not result["wrong"]
+    assert not result["failed"]
+    assert result["checked"] >= 2 * (6 + 1)
 
 
 @pytest.mark.parametrize("kind", ["last", "count", "threshold", "hourly", "history", "max8"])
-def test_fleet_benchmark_detects_a_changed_cell_or_missing_row(kind: str) -> None:
+def test_fleet_comparison_detects_a_changed_cell_or_missing_row(kind: str) -> None:
     fleet = Fleet(400, 12, seed=1, untidy=True)
     fleet.stored[:] = fleet.sent
     query = fleet.query(kind)

@@ -1,1 +1,0 @@
-"""Checks backup repositories and restores on real processes, and measures their cost."""

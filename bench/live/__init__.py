@@ -1,1 +1,0 @@
-"""The dashboard benchmark: small concurrent queries of the newest data, while collectors write."""
