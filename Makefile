@@ -295,7 +295,7 @@ bench-rebalance: env ## a join of 2 GB under writes, compared with the previous 
 		$(if $(PREVIOUS),--previous $(PREVIOUS)) $(if $(REPLICATION),--replication $(REPLICATION)) $(ARGS)
 
 bench-requests: env ## cost of each kind of request compared with BASE=d08a80a, on one node and three; NODES=1, PARTS="reads writes thin", SMALL=1
-	$(PY) -m bench.requests.cost $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
+	$(PY) -m bench.cluster.request_cost $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
 		$(if $(PARTS),--parts $(PARTS))
 
 bench-storage: env ## storage engine only: ingest, size, reads, late data, startup, schema; SMALL=1 for a one-minute run (fetches pyarrow)
@@ -306,7 +306,7 @@ bench-sparse: env ## storage engine only: aggregate and flush series with a poin
 	$(PY) -m bench.storage.sparse $(if $(SMALL),--small)
 
 bench-load: env  ## send inserts or queries to a running cluster: ARGS="--mode tablet --ports 56560,56561"
-	$(PY) -m bench.requests.load $(or $(ARGS),--help)
+	$(PY) -m bench.harness.load $(or $(ARGS),--help)
 
 storage-model: env ## compare the store with a dict model: N=20000 random histories from FIRST=0, JOBS processes
 	$(PY) -m tests.storage.histories --n $(N) --first $(or $(FIRST),0) --seed $(SEED) --jobs $(JOBS)

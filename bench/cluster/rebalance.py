@@ -26,15 +26,15 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
+from bench.cluster.meters import FIELDS, START_MS, STEP_MS, TICKS_PER_WEEK, Meters
+from bench.harness.encoding import table_tablets
 from bench.harness.launcher import Server, export, this_server
+from bench.harness.measuring import settle
 from bench.harness.processes import Processes
 from bench.harness.report import print_heading, print_result, print_row
 from bench.harness.resources import cpu_ms
+from bench.harness.tablet_clients import TabletClient
 from bench.harness.thrift import Session, encode
-from bench.history.clients import TabletClient
-from bench.history.encoding import table_tablets
-from bench.history.meters import FIELDS, START_MS, STEP_MS, TICKS_PER_WEEK, Meters
-from bench.history.run import settle
 from iotdb_cluster.cli.client.admin_client import send_admin_request
 
 PREVIOUS_RELEASE = "742e3cc2"

@@ -33,14 +33,14 @@ from typing import NamedTuple
 
 import numpy as np
 
-from bench.fleet.clients import TreeClient
-from bench.fleet.data import Batch, Fleet
+from bench.cluster import request_cost
+from bench.harness.fleet import Batch, Fleet
+from bench.harness.fleet_client import TreeClient
 from bench.harness.launcher import Server, export, this_server
 from bench.harness.processes import ROOT
 from bench.harness.report import print_heading, print_result, print_row
 from bench.harness.resources import cpu_ms, memory_mb
 from bench.harness.thrift import ResultSet
-from bench.requests import cost as request_cost
 
 ROWS = ("share", "ingest", "hourly", "writes", "latency", "ten")
 TIMEOUT_S = 120

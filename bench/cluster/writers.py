@@ -8,8 +8,8 @@ from typing import Any
 
 import numpy as np
 
+from bench.harness.load import tablet, walk
 from bench.harness.thrift import SUCCESS_CODES_0_12, AsyncSession, decode
-from bench.requests.load import tablet, walk
 
 ROWS, SENSORS, DEVICES_PER_CLIENT, CLIENTS = 1_000, 10, 5, 6
 TABLET_BYTES = ROWS * (SENSORS + 1) * 8

@@ -17,12 +17,12 @@ import duckdb
 import numpy as np
 import pyarrow as pa
 
+from bench.harness.encoding import tag_column
 from bench.harness.launcher import this_server
+from bench.harness.measuring import settle
 from bench.harness.report import print_heading, print_result, print_row
 from bench.harness.resources import cpu_ms, memory_mb
-from bench.history.clients import TabletClient
-from bench.history.encoding import tag_column
-from bench.history.run import settle
+from bench.harness.tablet_clients import TabletClient
 
 SIGNALS = 10_000
 DAYS = 365

@@ -16,8 +16,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from bench.harness.launcher import FAILURES
+from bench.harness.measuring import Figures, WrongResult
 from bench.harness.report import print_heading, print_result, print_row
-from bench.history.run import Figures, WrongResult
 from bench.large import targets
 from bench.large.data import DAY_MS, TABLES
 from bench.large.operations import STEPS

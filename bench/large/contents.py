@@ -8,10 +8,10 @@ from dataclasses import replace
 import numpy as np
 import pyarrow as pa
 
+from bench.harness.comparison import difference
 from bench.harness.launcher import Server
-from bench.history.clients import TabletClient
-from bench.history.reference import difference
-from bench.history.run import WrongResult
+from bench.harness.measuring import WrongResult
+from bench.harness.tablet_clients import TabletClient
 from bench.large.data import DAY_MS, REQUEST_ROWS, START_MS, UPDATED_DEVICE, Table, device_name, generate
 
 

@@ -11,15 +11,8 @@ from statistics import median
 from typing import Any
 
 from bench.harness.launcher import Server
-from bench.harness.processes import Processes
-from bench.harness.report import print_heading, print_row
-from bench.harness.resources import MIB, cpu_ms, io_bytes, profiling
-from bench.harness.thrift import execute_as_0_12
-from bench.history.clients import TabletClient
-from bench.history.run import Figures
-from bench.large.contents import ExpectedContents
-from bench.large.data import REQUEST_ROWS, TABLES
-from bench.large.nodes import (
+from bench.harness.measuring import Figures
+from bench.harness.nodes import (
     POLL_S,
     SETTLE_S_MAX,
     chunk_sizes,
@@ -29,6 +22,13 @@ from bench.large.nodes import (
     replicate,
     started,
 )
+from bench.harness.processes import Processes
+from bench.harness.report import print_heading, print_row
+from bench.harness.resources import MIB, cpu_ms, io_bytes, profiling
+from bench.harness.tablet_clients import TabletClient
+from bench.harness.thrift import execute_as_0_12
+from bench.large.contents import ExpectedContents
+from bench.large.data import REQUEST_ROWS, TABLES
 from bench.large.run import Run
 from bench.large.writers import TableWriter
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE

@@ -12,14 +12,14 @@ from itertools import pairwise
 import numpy as np
 import pyarrow as pa
 
+from bench.harness.comparison import difference
 from bench.harness.http import metrics
+from bench.harness.measuring import Figures, WrongResult, settle
+from bench.harness.nodes import chunk_sizes, copied, evict_page_cache, finish_background_work, peak_mb, started
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import cpu_ms, io_bytes, profiling
-from bench.history.clients import TabletClient
-from bench.history.reference import difference
-from bench.history.run import Figures, WrongResult, settle
+from bench.harness.tablet_clients import TabletClient
 from bench.large.data import HOUR_MS, WEEK_MS, Table, device_name, generate
-from bench.large.nodes import chunk_sizes, copied, evict_page_cache, finish_background_work, peak_mb, started
 from bench.large.operations import operations
 from bench.large.queries import Query, local_day_queries, standard_queries
 from bench.large.run import LoadRecord, Run

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+from bench.harness.comparison import difference
+from bench.harness.tablet_clients import Columns
 from bench.harness.thrift import RequestFailed
-from bench.history.clients import Columns
-from bench.history.reference import difference
 from bench.large.clickhouse import ClickHouse
 
 SITE_LEVEL = 2

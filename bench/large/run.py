@@ -13,13 +13,13 @@ from statistics import mean
 import msgspec
 
 from bench.harness.launcher import FAILURES, Server
+from bench.harness.measuring import ACCOUNTING_DELAY_S, Figures, WrongResult, settle
+from bench.harness.nodes import peak_mb
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import cpu_ms, io_bytes, profiling
-from bench.history.clients import TabletClient, TreeModelClient
-from bench.history.run import ACCOUNTING_DELAY_S, Figures, WrongResult, settle
+from bench.harness.tablet_clients import TabletClient, TreeModelClient
 from bench.large.clickhouse import ClickHouse
 from bench.large.data import Table
-from bench.large.nodes import peak_mb
 from bench.large.queries import Query
 from bench.large.results import difference_from_peer, tree_columns
 

@@ -9,9 +9,9 @@ import argparse
 from contextlib import closing
 from itertools import chain, pairwise
 
-from bench.history.run import Figures
+from bench.harness.measuring import Figures
+from bench.harness.nodes import finish_background_work, started
 from bench.large.data import DAY_MS, MINUTE_MS, Table
-from bench.large.nodes import finish_background_work, started
 from bench.large.queries import standard_queries
 from bench.large.run import LoadRecord, Run
 from bench.large.writers import TableWriter

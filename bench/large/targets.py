@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from statistics import geometric_mean
 
-from bench.history.run import Figures
-from bench.large.nodes import NODE_MEMORY_MB
+from bench.harness.measuring import Figures
+from bench.harness.nodes import NODE_MEMORY_MB
 
 Target = tuple[str, float, float]  # name, measured figure, limit
 QUERY_MEAN_MAX = 0.5  # times ClickHouse

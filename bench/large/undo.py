@@ -7,13 +7,13 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager
 
+from bench.harness.measuring import ACCOUNTING_DELAY_S, Figures, settle
+from bench.harness.nodes import copied, finish_background_work, peak_mb, started
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import cpu_ms, profiling
-from bench.history.clients import TabletClient
-from bench.history.run import ACCOUNTING_DELAY_S, Figures, settle
+from bench.harness.tablet_clients import TabletClient
 from bench.large.contents import ExpectedContents
 from bench.large.data import DAY_MS, START_MS, device_name
-from bench.large.nodes import copied, finish_background_work, peak_mb, started
 from bench.large.run import LoadRecord, Run
 
 DELETED_DAYS = 7

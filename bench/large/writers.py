@@ -5,9 +5,9 @@ from __future__ import annotations
 import numpy as np
 import pyarrow as pa
 
+from bench.harness.encoding import tag_column, tree_tablets
 from bench.harness.launcher import Server
 from bench.harness.thrift import DOUBLE, FIELD, STRING, TAG, THRIFT, Session
-from bench.history.encoding import tag_column, tree_tablets
 from bench.large import data
 from bench.large.data import Rows, Table, device_name
 

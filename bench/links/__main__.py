@@ -11,11 +11,11 @@ import sys
 import time
 
 from bench.harness.launcher import FAILURES
+from bench.harness.measuring import WrongResult
 from bench.harness.report import print_heading, print_result, print_row
-from bench.history.run import WrongResult
 from bench.links import bulk, live
 from bench.links.poor_lines import poor_lines
-from bench.shapes.data import GENERATORS
+from bench.links.shapes import GENERATORS
 
 PARTS = {
     part.__name__: part

@@ -12,13 +12,13 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from bench.harness.encoding import tags_and_fields
 from bench.harness.http import metrics
+from bench.harness.link_ends import FIELDS, Figure, Meters, Network, Node, lines, now_ms, seconds
+from bench.harness.measuring import WrongResult, settle
 from bench.harness.resources import profiling
-from bench.history.encoding import tags_and_fields
-from bench.history.run import WrongResult, settle
-from bench.links.ends import FIELDS, Figure, Meters, Network, Node, lines, now_ms, seconds
 from bench.links.live import LAG_S_MAX, POLL_S, ROUND_TRIP_MS
-from bench.shapes.data import DAY, DataSet
+from bench.links.shapes import DAY, DataSet
 from iotdb_cluster.data.checkpoints import load_newest
 from iotdb_cluster.runtime.world import RealFileSystem
 

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
 
+from bench.harness.link_ends import FIELDS, Figure, Meters, Network, Node, lines, seconds, sleep_until
+from bench.harness.measuring import WrongResult
 from bench.harness.resources import profiling
-from bench.history.run import WrongResult
-from bench.links.ends import FIELDS, Figure, Meters, Network, Node, lines, seconds, sleep_until
 from iotdb_cluster.meta.links import LINKS_MAX
 
 ROUND_TRIP_MS = 100

@@ -16,12 +16,12 @@ from typing import NamedTuple
 import numpy as np
 import pyarrow as pa
 
+from bench.harness.encoding import tag_column
+from bench.harness.link_ends import PASSWORD, Figure, Network, Node, lines, now_ms, seconds
+from bench.harness.measuring import WrongResult
+from bench.harness.tablet_clients import TIMEOUT_S
 from bench.harness.thrift import Session
-from bench.history.clients import TIMEOUT_S
-from bench.history.encoding import tag_column
-from bench.history.run import WrongResult
-from bench.links.ends import PASSWORD, Figure, Network, Node, lines, now_ms, seconds
-from bench.shapes.data import DAY
+from bench.links.shapes import DAY
 from iotdb_cluster.common.limits import MIB
 
 ROUND_TRIP_MS = 600

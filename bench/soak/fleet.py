@@ -17,13 +17,13 @@ from typing import Any
 
 import numpy as np
 
-from bench.fleet.data import KINDS, MODELS, START_MS, Fleet
-from bench.fleet.run import FleetRun
+from bench.harness.fleet import KINDS, MODELS, START_MS, Fleet
 from bench.harness.http import metrics
 from bench.harness.launcher import Server, this_server
 from bench.harness.report import print_result
 from bench.harness.resources import MIB, cpu_ms, memory_mb, open_files
 from bench.soak import growth
+from bench.soak.fleet_run import FleetRun
 
 ROUND_TICKS = 6  # the expected data is only kept for the current round
 DEVICE_BYTES = 330  # what docs/sizing.md adds to the memory of a node

@@ -14,8 +14,8 @@ import time
 from pathlib import Path
 
 from bench.harness.launcher import FAILURES
+from bench.harness.measuring import WrongResult
 from bench.harness.report import print_heading, print_result, print_row
-from bench.history.run import WrongResult
 from bench.stream import parts
 from bench.stream.backups import backups
 from bench.stream.installation import installation

@@ -8,10 +8,10 @@ import time
 from contextlib import ExitStack, closing
 
 from bench.harness.launcher import this_server
+from bench.harness.measuring import Figures, WrongResult
+from bench.harness.nodes import NODE_MEMORY_MB, nodetool, peak_mb
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import cpu_ms, profiling
-from bench.history.run import Figures, WrongResult
-from bench.large.nodes import NODE_MEMORY_MB, nodetool, peak_mb
 from bench.stream.clients import TableSession
 from bench.stream.parts import fed_cluster, fleet_since, wait_for_merges
 

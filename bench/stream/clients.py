@@ -12,8 +12,8 @@ from typing import TypeVar
 import numpy as np
 
 from bench.harness.launcher import FAILURES, Server
+from bench.harness.measuring import WrongResult
 from bench.harness.thrift import DOUBLE, FIELD, STRING, TAG, THRIFT, ResultSet, Session
-from bench.history.run import WrongResult
 from bench.stream.fleet import Fleet, Rows
 
 T = TypeVar("T")

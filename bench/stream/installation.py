@@ -11,11 +11,11 @@ from itertools import count
 from statistics import median
 
 from bench.harness.http import metrics
+from bench.harness.measuring import Figures
+from bench.harness.nodes import chunk_sizes, nodetool, replicate
 from bench.harness.processes import Processes
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import cpu_ms, memory_mb
-from bench.history.run import Figures
-from bench.large.nodes import chunk_sizes, nodetool, replicate
 from bench.stream.clients import Gateway, TableSession, means_query, repeating
 from bench.stream.parts import FIELDS, LAG_POLL_S, fed_cluster, fleet_since, wait_for_merges
 from bench.stream.queries import PANELS, query_text

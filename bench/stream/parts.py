@@ -10,10 +10,10 @@ from contextlib import closing, contextmanager
 from unittest.mock import patch
 
 from bench.harness.launcher import Server, this_server
+from bench.harness.measuring import Figures
+from bench.harness.nodes import NODE_MEMORY_MB, chunk_sizes, finish_background_work, peak_mb
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import cpu_ms, profiling
-from bench.history.run import Figures
-from bench.large.nodes import NODE_MEMORY_MB, chunk_sizes, finish_background_work, peak_mb
 from bench.stream.clients import Gateway, TableSession, means_query, repeating
 from bench.stream.fleet import DAY_MS, HOUR_MS, MINUTE_MS, Fleet
 from bench.stream.queries import measure_queries

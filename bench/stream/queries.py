@@ -13,12 +13,12 @@ from typing import Any
 
 import pyarrow as pa
 
+from bench.harness.comparison import difference
 from bench.harness.launcher import Server
+from bench.harness.measuring import Figures, WrongResult
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import cpu_ms, profiling
-from bench.history.clients import TabletClient
-from bench.history.reference import difference
-from bench.history.run import Figures, WrongResult
+from bench.harness.tablet_clients import TabletClient
 from bench.stream.clients import DATABASE
 from bench.stream.fleet import MINUTE_MS, Fleet
 

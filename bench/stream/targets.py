@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from statistics import geometric_mean
 
-from bench.history.run import Figures
+from bench.harness.measuring import Figures
 
 LAG_S_MAX = 60
 GROWTH_MAX = 1.1

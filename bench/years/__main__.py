@@ -14,8 +14,8 @@ import time
 from pathlib import Path
 
 from bench.harness.launcher import FAILURES, export
+from bench.harness.measuring import Figures, WrongResult
 from bench.harness.report import print_heading, print_result, print_row
-from bench.history.run import Figures, WrongResult
 from bench.years import backups, erasure
 from bench.years.builder import Builder
 from bench.years.installation import TIMEOUT_S, NodeExited

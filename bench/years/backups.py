@@ -6,7 +6,7 @@ from argparse import Namespace
 from collections.abc import Callable
 from statistics import median
 
-from bench.history.run import Figures
+from bench.harness.measuring import Figures
 from bench.years.builder import Builder
 from bench.years.installation import Installation
 from bench.years.stalls import longest_stall

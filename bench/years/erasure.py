@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from argparse import Namespace
 
-from bench.history.run import Figures
+from bench.harness.measuring import Figures
 from bench.years.builder import Builder
 from bench.years.history import DATABASE, line, meter_name, table_name
 from bench.years.installation import Installation, expect, now_ms

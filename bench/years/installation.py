@@ -12,10 +12,10 @@ import msgspec
 
 from bench.harness.http import AUTHORIZATION, HttpClient, metrics
 from bench.harness.launcher import FAILURES
+from bench.harness.measuring import ACCOUNTING_DELAY_S, IDLE_WINDOW_S, WrongResult, settle
 from bench.harness.processes import Processes
 from bench.harness.resources import MIB_PER_MB, cpu_ms, memory_mb
 from bench.harness.thrift import RequestFailed
-from bench.history.run import ACCOUNTING_DELAY_S, IDLE_WINDOW_S, WrongResult, settle
 from bench.years.history import DATABASE, History, line, meter_name, table_name
 from iotdb_cluster.cli.client.admin_client import AdminUnreachable, NodetoolClient
 from iotdb_cluster.common import nodetool

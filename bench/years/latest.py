@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from statistics import median
 
-from bench.history.run import Figures
+from bench.harness.measuring import Figures
 from bench.years.builder import Builder
 from bench.years.history import DATABASE, line, table_name
 from bench.years.installation import Installation, expect

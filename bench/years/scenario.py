@@ -10,7 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from bench.history.run import Figures
+from bench.harness.measuring import Figures
 from bench.years.builder import Builder
 from bench.years.history import DATABASE, line, meter_name, table_name
 from bench.years.installation import RETRY_S, TIMEOUT_S, Installation, expect, now_ms, retry

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from bench.history.run import Figures
+from bench.harness.measuring import Figures
 from bench.years.builder import NODE_MEMORY_MIB
 
 # The name, the figure and its limit. A figure without a limit is only reported.

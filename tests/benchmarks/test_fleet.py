@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bench.fleet.data import Fleet
+from bench.harness.fleet import Fleet
 
 ROOT = Path(__file__).parents[2]
 

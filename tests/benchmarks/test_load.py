@@ -23,7 +23,7 @@ def test_load_generator_verifies_the_rows_it_wrote(cluster: Processes, clients: 
             [
                 sys.executable,
                 "-m",
-                "bench.requests.load",
+                "bench.harness.load",
                 "--mode",
                 mode,
                 "--ports",

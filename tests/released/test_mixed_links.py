@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from bench.harness.link_ends import Meters, Network, Node, now_ms
 from bench.harness.thrift import RequestFailed
-from bench.links.ends import Meters, Network, Node, now_ms
 from tests.released.test_rolling_upgrade import extract
 
 pytestmark = pytest.mark.slow

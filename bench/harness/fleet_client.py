@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from bench.fleet.data import (
+from bench.harness.fleet import (
     LEVEL_MAX,
     SLOTS,
     STATES,

@@ -8,10 +8,10 @@ from typing import Any, ClassVar
 
 import msgspec
 
+from bench.harness.encoding import Chunk, table_tablets, tree_tablets
 from bench.harness.http import AUTHORIZATION, HttpClient
 from bench.harness.launcher import Server
 from bench.harness.thrift import RequestFailed, Session
-from bench.history.encoding import Chunk, table_tablets, tree_tablets
 
 TIMEOUT_S, ROW_LIMIT = 300, 100_000_000
 Columns = list[Sequence[Any]]

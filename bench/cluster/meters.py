@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 import pyarrow as pa
 
-from bench.history.encoding import Chunk, tag_column
+from bench.harness.encoding import Chunk, tag_column
 
 START_MS, STEP_MS, DAY_MS = 1_735_776_000_000, 900_000, 86_400_000
 TICKS_PER_WEEK, SITES = 7 * DAY_MS // STEP_MS, 20

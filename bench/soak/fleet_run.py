@@ -14,8 +14,8 @@ from typing import Any
 
 import numpy as np
 
-from bench.fleet.clients import TreeClient
-from bench.fleet.data import GAP_MS, LATE_TICKS_MAX, Batch, Fleet, Query
+from bench.harness.fleet import GAP_MS, LATE_TICKS_MAX, Batch, Fleet, Query
+from bench.harness.fleet_client import TreeClient
 from bench.harness.launcher import FAILURES, Server
 
 PROBE_PAUSE_S = 0.1

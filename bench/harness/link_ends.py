@@ -13,13 +13,13 @@ import numpy as np
 import pyarrow as pa
 
 from bench.harness.certificates import make_certificate
+from bench.harness.encoding import line_bodies, tag_column
 from bench.harness.launcher import this_server
+from bench.harness.measuring import WrongResult
 from bench.harness.relay import Relay
 from bench.harness.resources import cpu_ms
+from bench.harness.tablet_clients import TIMEOUT_S, TabletClient
 from bench.harness.thrift import Session
-from bench.history.clients import TIMEOUT_S, TabletClient
-from bench.history.encoding import line_bodies, tag_column
-from bench.history.run import WrongResult
 
 PASSWORD = "the-password"
 FIELDS = 5

@@ -10,9 +10,9 @@ from functools import partial
 from typing import NamedTuple, TypeAlias
 
 from bench.harness.launcher import Server
+from bench.harness.load import LoadOptions, create, payloads, write
 from bench.harness.resources import cpu_ms
 from bench.harness.thrift import AsyncSession
-from bench.requests.load import LoadOptions, create, payloads, write
 
 CLIENTS, DEVICES, SENSORS = 10, 50, 10
 # Calls per round, over all connections. There are enough tablets for every round to include flushes.

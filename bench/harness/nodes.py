@@ -12,10 +12,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from bench.harness.launcher import Server, this_server
+from bench.harness.measuring import IDLE_CORES
 from bench.harness.processes import Processes
 from bench.harness.resources import MIB, cpu_ms, memory_mb
 from bench.harness.thrift import RequestFailed
-from bench.history.run import IDLE_CORES
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster
 
 NODE_MEMORY_MB = 1_024

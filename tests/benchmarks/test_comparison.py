@@ -2,7 +2,7 @@
 
 import pyarrow as pa
 
-from bench.history.reference import difference
+from bench.harness.comparison import difference
 
 
 def test_comparison_detects_wrong_cells_rows_and_order() -> None:

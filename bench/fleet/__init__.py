@@ -1,1 +1,0 @@
-"""Benchmarks of many devices that each send one row at a time."""
