@@ -1,1 +1,1 @@
-"""The clients, launcher, process measurements and report format that all benchmarks share."""
+"""The clients, generated data, launcher, measurements and report format that benchmarks and tests share."""

@@ -1,4 +1,4 @@
-"""The nodes at both ends of the benchmark's links, and the rows that they carry."""
+"""The real nodes at both ends of a link, and the rows that they carry."""
 
 from __future__ import annotations
 

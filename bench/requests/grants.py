@@ -27,12 +27,12 @@ from statistics import median
 import numpy as np
 
 from bench.harness.launcher import export, this_server
+from bench.harness.mqtt import CONNACK, RECONNECT_S, RESPONSE_S_MAX, packet, string
 from bench.harness.peers import free_port
 from bench.harness.processes import Processes
 from bench.harness.report import print_heading, print_result, print_row
 from bench.harness.resources import cpu_ms, memory_mb
 from bench.harness.thrift import THRIFT, Session
-from bench.soak.mqtt import CONNACK, RECONNECT_S, RESPONSE_S_MAX, packet, string
 
 QUERY_RATIO_MAX = 1.2
 WRITE_RATIO_MAX = 1.1

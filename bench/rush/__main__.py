@@ -26,12 +26,12 @@ from typing import NamedTuple
 import uvloop
 
 from bench.harness.launcher import SHIPPED_SETTINGS
+from bench.harness.mqtt import configure_mqtt_port
 from bench.harness.processes import Processes
 from bench.harness.report import finish_run, print_heading, print_row
 from bench.harness.resources import profiling
 from bench.rush.clients import WebClient
 from bench.rush.traffic import CHEAP_SQL, COSTLY_SQL, Traffic
-from bench.soak.mqtt import configure_mqtt_port
 
 PARTS = ("wall", "backlog", "reconnect")
 SAME_WORK_PARTS = ("wall", "backlog")  # the heavy load of `reconnect` also logs in and creates far more devices

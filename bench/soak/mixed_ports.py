@@ -17,9 +17,9 @@ import numpy as np
 import psycopg
 
 from bench.harness.http import AUTHORIZATION
+from bench.harness.mqtt import CONNACK, packet, string
 from bench.harness.thrift import DOUBLE, THRIFT, RequestFailed, Session
 from bench.soak.mixed_clients import DATABASE, TIMEOUT_S, WRITE_PATH, Client, Web, expect, now_ms
-from bench.soak.mqtt import CONNACK, packet, string
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from iotdb_cluster.common.limits import GIB, KIB, MIB
 

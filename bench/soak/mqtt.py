@@ -25,11 +25,11 @@ import numpy as np
 import uvloop
 
 from bench.harness.launcher import SHIPPED_SETTINGS
+from bench.harness.mqtt import CONNACK, RECONNECT_S, RESPONSE_S_MAX, configure_mqtt_port, packet, string
 from bench.harness.processes import Processes
 from bench.harness.report import finish_run
 from bench.harness.resources import MIB_PER_MB, cpu_ms, memory_mb
 from iotdb_cluster.cli.client.connection import LoginOptions, RemoteResultSet
-from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from iotdb_cluster.dialects import CURRENT_DIALECT
 
 NODES = 3
@@ -39,22 +39,9 @@ SETTINGS: dict[str, Any] = {
     "enable_mqtt_service": "true",
 }
 P99_MS_MAX, RECOVERY_S_MAX = 250, 30
-RECONNECT_S = 1  # without jitter, as in the Paho clients, so that the devices of a dead node return together
-RESPONSE_S_MAX = 60
-CONNACK = b"\x20\x02\x00\x00"
 JSON = b'{"device":"root.soak.d%d","timestamp":%d,"measurements":["v","a","b","c"],"values":[%d,1.5,20.25,0.5]}'
 LINE = b"probe,id=d%d v=%d,a=1.5,b=20.25,c=0.5 %d000000"
 QUERIES = {False: "SELECT v FROM root.soak.* ALIGN BY DEVICE", True: "SELECT time, id, v FROM soak.probe"}
-
-
-def packet(first_byte: int, body: bytes) -> bytes:
-    """Encode a packet of less than 16 KiB."""
-    high, low = divmod(len(body), 128)
-    return bytes([first_byte, low | 128, high] if high else [first_byte, low]) + body
-
-
-def string(text: str) -> bytes:
-    return len(text).to_bytes(2) + text.encode()
 
 
 class MqttSoak:
@@ -202,16 +189,6 @@ class MqttSoak:
             "cores": round(self._cores, 2),
             "errors": errors[:5],
         }
-
-
-def configure_mqtt_port(member: LoopbackNode, holder: socket.socket) -> int:
-    """Give a node a free MQTT port. `holder` keeps outgoing connections from taking it while the node is down."""
-    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    holder.bind(("127.0.0.1", 0))
-    port: int = holder.getsockname()[1]
-    member.conf.mkdir(parents=True)
-    (member.conf / "iotdb-engine.properties").write_text(f"mqtt_port={port}\n")
-    return port
 
 
 def main() -> int:

@@ -9,6 +9,13 @@ import pytest
 ROOT = Path(__file__).parents[2]
 PACKAGES = ("bench", "tests")
 SOURCES = sorted(path for package in PACKAGES for path in (ROOT / package).rglob("*.py"))
+BENCH_IMPORT = re.compile(r"^ *(?:from|import) (bench\b[\w.]*)", re.MULTILINE)
+# Tests outside tests/benchmarks that run a benchmark, or the code of one, as their subject
+BENCHMARK_RUNNERS = {
+    "tests/cluster/replicas/test_catch_up.py": "bench.cluster",
+    "tests/repo/test_figures.py": "bench.figures",
+    "tests/server/http/test_link_processes.py": "bench.soak",
+}
 PATH_FUNCTIONS = {"SourceFileLoader", "addsitedir", "run_path", "spec_from_file_location", "syspath_prepend"}
 # Parsing all files takes seconds. Each form that `imports_by_path` detects has one of these.
 SUSPECT_WORDS = re.compile("|".join([r"\bsys\W+(path|import)\b", *sorted(PATH_FUNCTIONS)]))
@@ -54,3 +61,15 @@ def test_every_directory_with_modules_is_a_package() -> None:
     directories = {directory for path in SOURCES for directory in path.relative_to(ROOT).parents[:-1]}
     offenders = sorted(str(directory) for directory in directories if not (ROOT / directory / "__init__.py").exists())
     assert not offenders, "add an __init__.py to:\n" + "\n".join(offenders)
+
+
+def test_tests_and_benchmarks_share_code_only_through_the_harness() -> None:
+    offenders = []
+    for path in SOURCES:
+        name = path.relative_to(ROOT)
+        if name.is_relative_to("tests/benchmarks"):
+            continue
+        allowed = {"bench.harness", ".".join(name.parts[:2]), BENCHMARK_RUNNERS.get(str(name))}
+        modules = BENCH_IMPORT.findall(path.read_text())
+        offenders += [f"{name}: {module}" for module in modules if ".".join(module.split(".")[:2]) not in allowed]
+    assert not offenders, "move what these import to bench/harness:\n" + "\n".join(offenders)
