@@ -4,6 +4,8 @@ PY := .venv/bin/python
 CLIENT_VENV := .venv-client
 DOCS_VENV := .venv-docs
 PYTEST := $(PY) -m pytest --dist loadfile --no-loadscope-reorder --fork-nodes
+INSTALL_CLICKHOUSE := $(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps \
+	--requirement requirements/shapes.txt
 NAME :=
 SEED ?= 1
 TRIALS ?= 100
@@ -13,7 +15,6 @@ JOBS ?= 1
 CALLS ?= 2000
 STEP ?= 1
 FLIPS ?= 2000
-MB ?= 2048
 START ?= 1
 PRECISION ?= ms
 FRESH_SEED := $(shell date +%s)
@@ -29,8 +30,8 @@ SIMULATED_CHECKS := fresh-seeds,SEEDS=30 sim-installation,SEEDS=20 sim-outages,S
 GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUERIES=500 agree-rules,QUERIES=200 \
 	agree-statements,STATEMENTS=500 agree-types,CASES=3000 fuzz fuzz-sql,N=2000 fuzz-postgres,N=2000
 COMPATIBILITY_CHECKS := conformance upgrade compare-releases test-clients test-newest-clients
-LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership soak-steady,MINUTES=7 soak-fleet,MINUTES=9 \
-	soak-mixed,MINUTES=15 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
+LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership,MINUTES=1 soak-steady,MINUTES=7 \
+	soak-fleet,MINUTES=9 soak-mixed,MINUTES=15 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
 RELEASE_CHECKS := check-figures mutants $(SIMULATED_CHECKS) $(GENERATED_CHECKS) $(COMPATIBILITY_CHECKS) \
 	$(LATENCY_CHECKS)
 .PHONY: $(TARGETS)
@@ -39,13 +40,14 @@ comma := ,
 check_named = $(filter $(1) $(1)$(comma)%,$(RELEASE_CHECKS))
 UNKNOWN_CHECKS = $(strip $(foreach name,$(CHECKS),$(if $(call check_named,$(name)),,$(name))))
 
-help:            ## this list; NAME=history shows the options of one target
+help:            ## this list; NAME=large shows the options of one target
 	@for target in $(if $(NAME),$(NAME) bench-$(NAME) soak-$(NAME),$(EVERYDAY)); do \
-		sed -nE "s/^($$target):.*## /\1 \t/p" Makefile; done | expand -t 11 | fold -s
+		sed -nE -e "s/^($$target): RUN = [^ ]+ (.*)## (.*)/\1 \t\3. Variables: \2ARGS/p" \
+			-e "s/^($$target):.*## /\1 \t/p" Makefile; done | expand -t 11 | fold -s
 	@$(if $(NAME),true,printf '%s\n' 'Benchmarks: $(call names,bench)' 'Soak tests: $(call names,soak)' \
 		'Other targets: $(sort $(filter-out $(EVERYDAY) bench-% soak-% catch-up,$(TARGETS)))' | fold -s)
 
-bench: bench-$(or $(NAME),requests) ## run the benchmark NAME=requests; see bench/README.md
+bench: $(if $(NAME),bench-$(NAME),help) ## run the benchmark NAME; see bench/README.md
 
 soak: soak-$(or $(NAME),steady) ## run the soak test NAME=steady
 
@@ -96,7 +98,7 @@ release-checks: env ## the checks that release adds to test-full; CHECKS="agree 
 	done; printf '%s\n' "$${report[@]}"; exit $$status
 
 figures: env     ## measure the manual's figures that this release lacks, or PARTS="queries views meters installation occasional plant versus hold"; FROM=file records a saved output
-	@$(if $(FROM),true,$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt)
+	@$(if $(FROM),true,$(INSTALL_CLICKHOUSE))
 	$(PY) -m bench.figures $(if $(FROM),record "$(FROM)",measure $(PARTS))
 
 check-figures: env ## fail unless all benchmark results in the manual are of this release
@@ -144,25 +146,6 @@ format: env      ## format the code
 	$(PY) -m ruff format .
 	$(PY) -m ruff check --fix .
 
-soak-steady: env ## three nodes for MINUTES=30 at 70% of peak throughput: reports latencies, checks that memory, files and tasks do not grow
-	$(PY) -m bench.soak.steady --minutes $(or $(MINUTES),30)
-
-soak-fleet: env  ## DEVICES=100000 send a row every 10 s for MINUTES=30: checks query results, and that memory and backlogs do not grow; FLEET=untidy
-	$(PY) -m bench.soak.fleet --minutes $(or $(MINUTES),30) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) \
-		$(if $(FLEET),--fleet $(FLEET)) $(if $(NODES),--nodes $(NODES))
-
-soak-mixed: env  ## three nodes of 1 GiB under collectors, queries and misbehaving clients for MINUTES=20: nothing valid fails, memory levels off
-	$(PY) -m bench.soak.mixed --minutes $(or $(MINUTES),20) --seed $(SEED)
-
-soak-gray: env   ## one of NODES="3 5" gets a slow disk, CPU or network: clients of the others must not notice; FAULTS="hung:0 cpu:400"; needs root
-	$(PY) -m bench.soak.gray $(if $(NODES),--nodes $(NODES)) $(if $(FAULTS),--faults $(FAULTS))
-
-soak-links: env  ## a link between two clusters is cut and their nodes are killed for MINUTES=10: the exports of both ends must be equal
-	$(PY) -m bench.soak.links --minutes $(or $(MINUTES),10) --seed $(SEED)
-
-soak-mqtt: env   ## DEVICES=10000 publish by MQTT to three nodes for MINUTES=10, and one is killed: checks latency, recovery and every row
-	$(PY) -m bench.soak.mqtt --minutes $(or $(MINUTES),10) --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES))
-
 raft-oracle: env ## N random directives through our Raft core and etcd's, comparing the output (needs Go); JOBS=n processes
 	$(PY) -m tests.raft.oracle --n $(N) --seed $(SEED) $(if $(JOBS),--jobs $(JOBS))
 
@@ -191,9 +174,6 @@ sim-restores: env   ## restores with deletes, expiry, slot moves and faults, sim
 sim-zones: env   ## NODES=48 simulated nodes in three zones form a cluster, grow, and lose a zone; SEED=n
 	$(PY) -m iotdb_cluster.simulation --zones $(or $(NODES),48) --precision $(PRECISION) --seeds 1 --seed $(SEED)
 
-soak-membership: env ## nodes join, leave and die under load: MINUTES=1 at random, SCRIPT=1 the release's script
-	$(PY) -m tests.cluster.membership.soak --minutes $(or $(MINUTES),1) --seed $(SEED) $(if $(SCRIPT),--script)
-
 failover: env    ## write downtime when a node is killed or paused: TRIALS=100 kills, PAUSE=60 seconds; HOSTS=1: whole hosts
 	$(PY) -m tests.cluster.failover --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
 
@@ -209,104 +189,6 @@ mutants: env     ## mutation tests: each patch must fail the suite that it names
 mutations: env   ## how many of COUNT=100 generated one-line bugs the tests of ci find; SEED=n, JOBS=n, ONLY="id ..."; ARGS=--help
 	.ci/with-tools ci $(PY) -m tests.mutations $(ARGS) --seed $(SEED) --jobs $(JOBS) $(if $(COUNT),--count $(COUNT)) \
 		$(if $(ONLY),--only $(ONLY))
-
-bench-catch-up: env ## a follower that was down while MB=2048 MiB were written catches up by snapshots: memory, digests
-	$(PY) -m bench.cluster.catch_up --mb $(MB) --seed $(SEED)
-
-bench-occasional: env ## MQTT devices that publish every ten seconds, on three nodes, compared with etcd: SEED=1; ARGS=--help
-	$(PY) -m bench.senders.occasional --seed $(SEED) $(ARGS)
-
-bench-senders: env ## small writes of many senders, compared with InfluxDB: SENDERS=200 SEED=1; ONLY="lines rest"; PREVIOUS=<checkout> for the lone sender
-	$(PY) -m bench.senders --seed $(SEED) $(if $(SENDERS),--senders $(SENDERS)) $(if $(ONLY),--only $(ONLY)) $(if $(PREVIOUS),--previous $(PREVIOUS))
-
-bench-versus: env ## the stock Java client's writes and queries, compared with Apache IoTDB: DEVICES=800 SERIES=48; SMALL=1; ONLY=here; ARGS=--help
-	$(PY) -m bench.versus --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(SERIES),--series $(SERIES)) \
-		$(if $(SMALL),--rows 800 --scale 0.05) $(if $(ONLY),--only $(ONLY)) $(ARGS)
-
-bench-fleet: env ## device fleets, compared with VictoriaMetrics: DEVICES=10000 TICKS=30 SEED=1; SMALL=1; SCALE="devices ticks nodes" or all; ONLY=here
-	$(PY) -m bench.fleet --seed $(SEED) $(if $(DEVICES),--devices $(DEVICES)) $(if $(TICKS),--ticks $(TICKS)) \
-		$(if $(SMALL),--small) $(if $(SCALE),--scale $(SCALE)) $(if $(ONLY),--only $(ONLY)) $(if $(FLEET),--fleets $(FLEET))
-
-bench-live: env ## dashboards while meters write, compared with QuestDB: QUESTDB_JAR=file; PARTS="rest questdb postgres nodes history unflushed"; ARGS=--help
-	$(PY) -m bench.live --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
-
-bench-rush: env ## more requests than three nodes can serve: throughput, cheap panels and elections; PARTS="wall backlog reconnect"; ARGS=--help
-	$(PY) -m bench.rush --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
-
-bench-shapes: env ## sparse, wide, text and short-lived data, compared with ClickHouse and QuestDB: QUESTDB_JAR=file; SHAPES="wide trips"; ARGS=--help
-	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
-	$(PY) -m bench.shapes --seed $(SEED) $(if $(SHAPES),--shapes $(SHAPES)) $(ARGS)
-
-bench-large: env ## billions of points, compared with ClickHouse: DATA=dir; TABLES="plant vehicles utility"; PARTS="load queries cold zones fields writing view operations undo tree_load tree sweep"; ARGS=--help
-	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
-	$(PY) -m bench.large --seed $(SEED) $(if $(DATA),--data $(DATA)) $(if $(TABLES),--tables $(TABLES)) \
-		$(if $(PARTS),--parts $(PARTS)) $(ARGS)
-
-bench-links: env ## replication from sites to a center: lag, CPU time and bytes; PARTS="live clocks idle sites backfill outage shapes poor_lines"; ARGS=--help
-	$(PY) -m bench.links --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
-
-bench-files: env ## the CPU time of importing and exporting CSV and Parquet: ROWS=4000000; PREVIOUS=checkout; ARGS=--help
-	$(PY) -m bench.shapes.files --seed $(SEED) $(if $(ROWS),--rows $(ROWS)) $(if $(PREVIOUS),--previous $(PREVIOUS)) $(ARGS)
-
-bench-hold: env ## HOLD over a year of 10,000 signals, against DuckDB and a plain avg: ARGS="--days 28"
-	$(PY) -m bench.history.hold $(ARGS)
-
-bench-time-groups: env ## Grafana's and Superset's time groups cost at most 1.2 times date_bin: METERS=100
-	$(PY) -m bench.history.time_groups $(if $(METERS),--meters $(METERS))
-
-bench-stream: env ## 100,000 devices that keep sending, with their views: PARTS="queries views meters backups installation"; ARGS=--help
-	@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps --requirement requirements/shapes.txt
-	$(PY) -m bench.stream --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
-
-bench-years: env ## years of history against a young installation: DATA=dir; PARTS="delete drop_column stalls increment memory restart latest scenario"; ARGS=--help
-	$(PY) -m bench.years --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(DATA),--data $(DATA)) $(ARGS)
-
-bench-rollup: env ## the CPU time that an hourly materialized view adds to a load: WEEKS=52; ARGS=--help
-	$(PY) -m bench.history.rollup --seed $(SEED) $(if $(WEEKS),--weeks $(WEEKS)) $(ARGS)
-
-bench-history: env ## years of data and analytic queries, compared with DuckDB: PARTS="history tree nodes short untidy analytics corrections billion"; QUERIES; DATA=dir; SMALL=1; ARGS=--help
-	$(PY) -m bench.history --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(QUERIES),--queries $(QUERIES)) \
-		$(if $(METERS),--meters $(METERS)) $(if $(WEEKS),--weeks $(WEEKS)) $(if $(DATA),--data $(DATA)) $(if $(SMALL),--small) $(ARGS)
-
-bench-postgres: env ## ROWS=10000000 into pandas through ADBC, compared with a real PostgreSQL; DATA=dir keeps the data
-	$(PY) -m bench.requests.postgres_export $(if $(ROWS),--rows $(ROWS)) $(if $(DATA),--data $(DATA))
-
-bench-copy: env ## ROWS=10000000 through COPY in three formats, compared with line protocol, on a node of 1 GiB
-	$(PY) -m bench.requests.postgres_copy $(if $(ROWS),--rows $(ROWS))
-
-bench-grants: env ## the cost of grants by tag, and a restart under ACCOUNTS=10000 devices with their own users; PARTS="cost restart secrets passwords previous"; SAMPLE=1000
-	$(PY) -m bench.requests.grants $(if $(ACCOUNTS),--accounts $(ACCOUNTS)) $(if $(PARTS),--parts $(PARTS)) \
-		$(if $(SAMPLE),--sample $(SAMPLE))
-
-bench-parameters: env ## an INSERT with parameters costs at most twice the same literals, on each interface
-	$(PY) -m bench.requests.parameters
-
-bench-join: env  ## a join over POINTS=100000000 of two tables: the result is right, and the node stays within 1 GiB
-	$(PY) -m bench.fleet.join --seed $(SEED) $(if $(POINTS),--points $(POINTS))
-
-bench-scale: env ## one database on 1 to 12 nodes against its targets; ROWS="share ingest hourly writes latency ten"; BASE=51cbfc0; SMALL=1
-	$(PY) -m bench.cluster.scale $(if $(ROWS),--rows $(ROWS)) $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small)
-
-bench-restart: env ## restart a killed node with MB=1024 MiB of log to replay: recovery time, CPU, memory
-	$(PY) -m bench.cluster.restart --mb $(if $(filter file,$(origin MB)),1024,$(MB)) --seed $(SEED)
-
-bench-rebalance: env ## a join of 2 GB under writes, compared with the previous release; the idle log's size; SIDES="previous here"; DATA=dir; REPLICATION=1
-	$(PY) -m bench.cluster.rebalance --seed $(SEED) $(if $(SIDES),--sides $(SIDES)) $(if $(DATA),--data $(DATA)) \
-		$(if $(PREVIOUS),--previous $(PREVIOUS)) $(if $(REPLICATION),--replication $(REPLICATION)) $(ARGS)
-
-bench-requests: env ## cost of each kind of request compared with BASE=d08a80a, on one node and three; NODES=1, PARTS="reads writes thin", SMALL=1
-	$(PY) -m bench.cluster.request_cost $(if $(BASE),--base $(BASE)) $(if $(SMALL),--small) $(if $(NODES),--nodes $(NODES)) \
-		$(if $(PARTS),--parts $(PARTS))
-
-bench-storage: env ## storage engine only: ingest, size, reads, late data, startup, schema; SMALL=1 for a one-minute run (fetches pyarrow)
-	-@$(PY) -m pip install --quiet --disable-pip-version-check --no-input --requirement requirements/bench.txt
-	$(PY) -m bench.storage $(if $(SMALL),--small)
-
-bench-sparse: env ## storage engine only: aggregate and flush series with a point per week or day; SMALL=1
-	$(PY) -m bench.storage.sparse $(if $(SMALL),--small)
-
-bench-load: env  ## send inserts or queries to a running cluster: ARGS="--mode tablet --ports 56560,56561"
-	$(PY) -m bench.harness.load $(or $(ARGS),--help)
 
 storage-model: env ## compare the store with a dict model: N=20000 random histories from FIRST=0, JOBS processes
 	$(PY) -m tests.storage.histories --n $(N) --first $(or $(FIRST),0) --seed $(SEED) --jobs $(JOBS)
@@ -330,10 +212,6 @@ agree: env       ## N random queries: a naive model, one node and two sharded cl
 	$(PY) -m tests.query.agree --queries $(N) --seed $(SEED) --precision $(PRECISION) $(if $(FLEETS),--fleets)
 	$(if $(FLEETS),,$(PY) -m tests.table_sql.agree --queries $$(($(N) / 10)) --seed $(SEED))
 
-bench-backup: env ## backup repositories and restores on four nodes: WEEKS=52; PARTS="snapshots restores cost"; DATA=dir; PREVIOUS=checkout; ARGS=--help
-	$(PY) -m bench.backup --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(if $(WEEKS),--weeks $(WEEKS)) \
-		$(if $(DATA),--data $(DATA)) $(if $(PREVIOUS),--previous $(PREVIOUS)) $(ARGS)
-
 agree-postgres: env ## QUERIES=10000 random queries must return the same results on the PostgreSQL port and on PostgreSQL 15; ALL_ZONES=1: each in all three zones
 	$(PY) -m tests.table_sql.postgres.agree --queries $(or $(QUERIES),10000) --seed $(SEED) --precision $(PRECISION) $(if $(ALL_ZONES),--all-zones)
 
@@ -355,3 +233,34 @@ migration-check: env ## fill the empty IoTDB 2.0 at SOURCE=HOST:PORT with POINTS
 conformance: env ## replay the transcripts of Apache IoTDB 0.12.5 on every node, with and without flushes; PRECISION=us, ns
 	$(PY) -m tests.conformance.run --long --precision $(PRECISION)
 	TABLE_NODES=3 $(PY) -m pytest -q tests/conformance/test_newest_client.py::test_table_model_responses_match_iotdb_transcripts
+
+# Benchmarks and soak tests. RUN is a module, followed by the variables that it takes: PARTS="a b" becomes --parts a b,
+# and SMALL=1 becomes --small. ARGS has any other options.
+bench-catch-up: RUN = bench.cluster.catch_up SEED MB ## a follower that missed MB=2048 MiB catches up by snapshots
+bench-grants: RUN = bench.requests.grants ACCOUNTS PARTS SAMPLE ## the cost of grants by tag, and of ACCOUNTS=10000
+bench-hold: RUN = bench.history.hold ## HOLD over a year of 10,000 signals, compared with DuckDB
+bench-large: RUN = bench.large SEED DATA TABLES PARTS ## billions of points, compared with ClickHouse
+bench-links: RUN = bench.links SEED PARTS ## replication from sites to a center: lag, CPU time and bytes
+bench-load: RUN = bench.harness.load ## send inserts or queries to a running cluster
+bench-occasional: RUN = bench.senders.occasional SEED ## MQTT devices that publish every ten seconds, compared with etcd
+bench-parameters: RUN = bench.requests.parameters ## an INSERT with parameters costs at most twice the same literals
+bench-rebalance: RUN = bench.cluster.rebalance SEED SIDES DATA PREVIOUS REPLICATION ## a join of 2 GB under writes
+bench-rush: RUN = bench.rush SEED PARTS ## more requests than three nodes can serve
+bench-scale: RUN = bench.cluster.scale ROWS BASE SMALL ## one database on 1 to 12 nodes
+bench-stream: RUN = bench.stream SEED PARTS ## 100,000 devices that keep sending, with their views
+bench-versus: RUN = bench.versus SEED DEVICES SERIES ONLY SMALL ## the stock Java client, compared with Apache IoTDB
+bench-years: RUN = bench.years SEED PARTS DATA ## years of history, compared with a young installation
+soak-fleet: RUN = bench.soak.fleet MINUTES SEED DEVICES FLEET NODES ## 100,000 devices send a row every 10 s
+soak-gray: RUN = bench.soak.gray NODES FAULTS ## one node gets a slow disk, CPU or network; needs root
+soak-links: RUN = bench.soak.links MINUTES SEED ## a link between two clusters is cut, and their nodes are killed
+soak-membership: RUN = tests.cluster.membership.soak MINUTES SEED SCRIPT ## nodes join, leave and die under load
+soak-mixed: RUN = bench.soak.mixed MINUTES SEED ## collectors, queries and misbehaving clients on three nodes of 1 GiB
+soak-mqtt: RUN = bench.soak.mqtt MINUTES SEED DEVICES ## 10,000 MQTT devices publish to three nodes, and one is killed
+soak-steady: RUN = bench.soak.steady MINUTES ## three nodes at 70 % of their peak throughput
+
+option = --$(shell echo $(1) | tr A-Z a-z) $(if $(filter SMALL SCRIPT,$(1)),,$($(1)))
+options = $(foreach name,$(wordlist 2,$(words $(RUN)),$(RUN)),$(if $($(name)),$(call option,$(name))))
+
+$(filter bench-% soak-%,$(TARGETS)): %: env
+	$(if $(filter bench-large bench-stream,$@),@$(INSTALL_CLICKHOUSE))
+	$(PY) -m $(strip $(firstword $(RUN)) $(options)) $(ARGS)

@@ -1,4 +1,4 @@
-"""The data of the fleet benchmark, its queries, and their expected results, computed with numpy.
+"""A generated fleet of devices, its queries, and their expected results, computed with numpy.
 
 Every device has ten measurements, in slots 0 to 9, and sends one row per tick. A cell is stored here as a level from
 1,000 to 10,000, which `numbers` maps to a value of the measurement's type.

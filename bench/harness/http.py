@@ -12,7 +12,6 @@ from bench.harness.thrift import RequestFailed
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 
 AUTHORIZATION = "Basic " + base64.b64encode(b"root:root").decode()
-POLL_S = 0.2  # between requests that wait for written rows to become visible
 
 
 class HttpClient:

@@ -247,7 +247,7 @@ def main() -> int:
     for name, default in vars(LoadOptions()).items():
         if name != "mode":
             parser.add_argument(f"--{name}", type=int, default=default)
-    arguments, began = vars(parser.parse_args()), time.monotonic()
+    arguments, began = vars(parser.parse_args(sys.argv[1:] or ["--help"])), time.monotonic()
     ports = [int(port) for port in arguments.pop("ports").split(",")]
     return print_result("load", began, asyncio.run(run_load(LoadOptions(**arguments), ports)))
 

@@ -1,4 +1,4 @@
-"""The workloads of the senders benchmark, and a minimal client for each protocol."""
+"""The messages of small senders, and a minimal client for each protocol."""
 
 from __future__ import annotations
 

@@ -112,6 +112,7 @@ def parse_options() -> argparse.Namespace:
     add("--series", type=int, default=48, help="of each device")
     add("--rows", type=int, default=3_000, help="of each device that is queried")
     add("--scale", type=float, default=1, help="a factor on the number of calls; below 1, no target is enforced")
+    add("--small", action="store_true", help="short for --rows 800 --scale 0.05")
     add("--seed", type=int, default=1)
     add("--calls", nargs="+", choices=[LOAD, *QUERIES, *WRITES], default=[LOAD, *QUERIES, *WRITES])
     add("--only", choices=(HERE, APACHE), help="measure one server")
@@ -119,6 +120,8 @@ def parse_options() -> argparse.Namespace:
     add("--checkout", type=Path, metavar="DIRECTORY", help="another source tree of this server")
     add("--profile", metavar="COMMAND", help="run this during each measurement; {pid} and {phase} are replaced")
     options = parser.parse_args()
+    if options.small:
+        options.rows, options.scale = 800, 0.05
     if options.devices < SESSIONS or options.devices % SESSIONS:
         parser.error(f"--devices must be a positive multiple of {SESSIONS}")
     if options.series < SERIES_MIN or options.rows < ROWS_MIN or options.scale <= 0:
