@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import logging
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -20,7 +19,6 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.simulation.growth import run_sequence
 from iotdb_cluster.simulation.runs import SeedOutcome, current_commit, run_seeds
 from iotdb_cluster.simulation.swarm import run_seed
-from iotdb_cluster.simulation.thresholds import PACKAGE
 from iotdb_cluster.simulation.zone_loss import run_zone_loss
 
 MINUTES_MAX = 240.0
@@ -45,9 +43,6 @@ def _seeds(seed: int, seeds: int | None, deadline: float) -> Iterator[int]:
 @click.option("--rollups", "focus", flag_value="rollups", help="Run the workloads of materialized views in every seed.")
 @click.option("--corrections", "focus", flag_value="corrections", help="Run those of UPDATE and DELETE in every seed.")
 @click.option("--signals", "focus", flag_value="signals", help="Run that of a wide, sparse table in every seed.")
-@click.option("--mistakes", is_flag=True, help="The installation test, with mistyped TTLs and wrong clocks.")
-@click.option("--outages", is_flag=True, help="The installation test, with nodes that catch up by snapshots.")
-@click.option("--links", is_flag=True, help="The installation test, with faults of its link.")
 @click.option("--zones", type=click.IntRange(6), help="Form a cluster of this many nodes and lose a zone.")
 @click.option("--precision", type=click.Choice(list(PER_MS)), default="ms", show_default=True, help="Timestamp unit.")
 @click.option("--log", "level", default="", help="Log level of the nodes; by default they log nothing.")
@@ -60,21 +55,11 @@ def main(
     growth: bool,
     tables: bool,
     focus: str | None,
-    mistakes: bool,
-    outages: bool,
-    links: bool,
     zones: int | None,
     precision: str,
     level: str,
 ) -> None:
     """Run simulated clusters. If a seed fails, print its last events and how to repeat it, and exit with 1."""
-    if preset := "links" if links else "outages" if outages else "mistakes" if mistakes else "":
-        if not (PACKAGE.parent / "tests" / "installation").is_dir():
-            raise click.UsageError(f"--{preset} needs the project's tests: run it in a clone of the source")
-        values = {"preset": preset, "seed": seed, "seeds": seeds or 1, "jobs": jobs, "minutes": minutes}
-        values |= {"precision": precision, "log": level or "CRITICAL"}
-        options = [f"--{name}={value}" for name, value in values.items()] + ["--keep-going"] * keep_going
-        sys.exit(subprocess.call([sys.executable, "-m", "tests.installation", *options], cwd=PACKAGE.parent))
     if level:
         logging.basicConfig(level=level.upper(), format="%(levelname)s %(name)s: %(message)s")
     else:
