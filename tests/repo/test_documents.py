@@ -133,7 +133,7 @@ def test_documented_make_targets_exist() -> None:
 
 
 def test_every_make_target_is_documented() -> None:
-    documented = set(MAKE.findall((ROOT / "docs" / "testing.md").read_text())) | {"help", "env", "format"}
+    documented = set(MAKE.findall((ROOT / "tests/README.md").read_text())) | {"help", "env", "format"}
     documented |= {name.replace(" NAME=", "-") for name in NAMED_TARGET.findall((ROOT / "bench/README.md").read_text())}
     assert set(TARGET.findall((ROOT / "Makefile").read_text())) <= documented
 
