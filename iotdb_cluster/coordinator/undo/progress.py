@@ -9,6 +9,7 @@ from typing import TypeVar
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
@@ -23,8 +24,8 @@ from iotdb_cluster.tables.catalog import Table
 T = TypeVar("T")
 
 PATIENCE_MS = 60_000  # for one call that keeps failing
-RETRY_MS = 250
 SENTENCES_MAX = 8
+_BACKOFF = Backoff(first_ms=100, longest_ms=1_000)  # short, because the writers of an interim table wait meanwhile
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +85,7 @@ class Progress:
         """Repeat an idempotent call while it fails for a reason that may pass, such as an election."""
         node = self.services.node
         limit = node.deadline(PATIENCE_MS)
+        failures = 0
         while True:
             self.check()
             try:
@@ -91,4 +93,5 @@ class Progress:
             except CallerError as error:
                 if outcome_of(error).is_final or error.code == Status.INTERNAL_SERVER_ERROR or limit.passed:
                     raise
-            await asyncio.sleep(RETRY_MS / 1000)
+            failures += 1
+            await asyncio.sleep(_BACKOFF.pause_ms(failures, node.world.random) / 1000)
