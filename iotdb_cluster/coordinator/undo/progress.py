@@ -19,7 +19,7 @@ from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.sql.names import display_path
-from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.catalog import Table, TableColumn
 
 T = TypeVar("T")
 
@@ -42,6 +42,10 @@ class UndoServices:
     def table_at(self, path: str) -> Table | None:
         """Return the table whose hidden database has this path, unless it has been dropped."""
         return next(iter(self.node.meta.state.tables.stored_at(path)), None) if is_table_path(path) else None
+
+    def restorable_columns(self, table: Table) -> dict[int, TableColumn]:
+        """Return, by id, the columns that a table has and the dropped ones that an undo could bring back."""
+        return {column.id: column for column in (*table.columns, *self.node.meta.state.undo.dropped_columns(table.id))}
 
     def name_of(self, path: str) -> str:
         """Return how users know a database of the tree, or the hidden one of a table."""

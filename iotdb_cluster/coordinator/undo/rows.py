@@ -104,7 +104,7 @@ class RowRestorer:
         services = self._progress.services
         if (table := services.table_at(self._database.path)) is None:  # the write then fails
             return list(range(len(tablet.shape)))
-        ids = {None, *table.column_ids, *(item.id for item in services.node.meta.state.undo.dropped_columns(table.id))}
+        ids = {None, *services.restorable_columns(table)}
         columns = [index for index, name in enumerate(tablet.shape.measurements) if field_id(name) in ids]
         if len(columns) < len(tablet.shape):
             self._progress.notes.add(f"Columns that have since been dropped from {table.full_name} were left out.")

@@ -50,9 +50,14 @@ async def list_steps(progress: Progress, database: DatabaseRef, undo: int) -> Un
         return UndoListing([], {}, {})
 
 
-async def _pull(progress: Progress, cursor: SourceCursor) -> SourcePage:
-    progress.check()
-    return await progress.services.node.send(cursor.node, PULL_SOURCE, cursor.number, PULL_MS)
+async def _pull_pages(progress: Progress, cursor: SourceCursor) -> AsyncIterator[SourcePage]:
+    """Yield the pages of an open source. Raises CallerError if its node fails."""
+    while True:
+        progress.check()
+        page = await progress.services.node.send(cursor.node, PULL_SOURCE, cursor.number, PULL_MS)
+        if page.is_end:
+            return
+        yield page
 
 
 async def stored_pages(
@@ -73,7 +78,7 @@ async def stored_pages(
     for restarts_left in reversed(range(RESTARTS_MAX + 1)):
         cursor = await progress.patiently(open_source)
         try:
-            while not (page := await _pull(progress, cursor)).is_end:
+            async for page in _pull_pages(progress, cursor):
                 yield page
             return
         except CallerError:
@@ -113,7 +118,7 @@ class CopyHolders:
         for holder in [member for member, keys in self._by_node.items() if key in keys]:
             try:
                 cursor = await node.send(holder, OPEN_COPY, key, LISTING_MS)
-                while not (page := await _pull(self._progress, cursor)).is_end:
+                async for page in _pull_pages(self._progress, cursor):
                     yield page
                 return
             except CallerError as error:

@@ -37,7 +37,7 @@ class TableRowWriter:
         services = self._progress.services
         if (table := services.table_at(self._target.path)) is None:
             raise semantic_error(f"the table '{self._source.full_name}' has been dropped: undo that first")
-        by_id = {item.id: item for item in (*table.columns, *services.node.meta.state.undo.dropped_columns(table.id))}
+        by_id = services.restorable_columns(table)
         columns = {source: by_id[target] for source, target in self._column_ids.items() if target in by_id}
         return MergeMapping(self._source, table, columns)
 
