@@ -26,7 +26,7 @@ def split_convertible(column: Column, kind: DataType) -> tuple[Column, Column]:
         if kind not in _INTEGERS and column.type not in _INTEGERS:
             fits = np.isfinite(converted) == np.isfinite(values)
         else:
-            # The result of an overflow depends on the processor, and can convert back to the original.
+            # The result of an overflow depends on the processor, and can convert back to the input value.
             floats, integer_type = (values, kind) if column.type not in _INTEGERS else (converted, column.type)
             is_in_range = True if floats.dtype.kind != "f" else floats < 2.0 ** (8 * integer_type.width - 1)
             fits = (converted.astype(values.dtype) == values) & is_in_range
