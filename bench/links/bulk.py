@@ -131,7 +131,7 @@ def outage(options: argparse.Namespace) -> Iterator[Figure]:
 
 
 def shapes(options: argparse.Namespace) -> Iterator[Figure]:
-    """Load the data of the shapes benchmark into an edge with a link and into one without, request by request."""
+    """Load each table of `shapes.py` into an edge with a link and into one without, request by request."""
     with Network() as network:
         edges = linked, _ = network.edge(), network.edge()
         relay = network.relay()
