@@ -13,8 +13,8 @@ from iotdb_cluster.cli.client.admin_client import AdminTlsRefused, AdminUnreacha
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.wording import count_of, format_size, rounded_duration
+from iotdb_cluster.operations.findings import findings
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
-from iotdb_cluster.server.findings import findings
 
 TIMEOUT_S = 30.0
 LAST_SECOND = 253_402_300_799  # of the year 9999; an edge may report any time

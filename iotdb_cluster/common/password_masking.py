@@ -19,6 +19,7 @@ _BEFORE_PASSWORD = re.compile(
     r"(?<![\w.])password\b(?!\s*+(?:[,.)]|from\b))"  # unless it evidently names a column
     rf"|\b(?:create|alter|replace){_GAP}(?:link\b|user{_GAP}{_USER_NAME})"
     rf"|\buser{_GAP}(?!(?:as|from|like)\b){_USER_NAME}(?=\s*+(?>\w++\s*+){{0,2}}['\"])"  # with misspelled keywords
+    rf"|\b(?:create|alter|replace){_GAP}rec[ei]{{2}}ver\b|\b(?:url|notify)(?=\s*+['\"]\w++://)"  # a receiver's URL
     r"|://(?=[^\s/:]{0,200}+:[^\s@]{0,200}+@)",  # the login of a proxy
     re.IGNORECASE | re.DOTALL,
 )
@@ -32,7 +33,7 @@ def without_secrets(text: str) -> str:
 def _public_length(text: str) -> int:
     """Return the number of characters before the first that may belong to a password."""
     lowered = text.lower()
-    if "password" not in lowered and "user" not in lowered and "link" not in lowered and "://" not in lowered:
+    if not any(word in lowered for word in ("password", "user", "link", "receiver", "://")):
         return len(text)
     match = _BEFORE_PASSWORD.search(text)
     return len(text) if match is None else match.end()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 
 _UNITS_MS = (("days", DAY_MS), ("h", HOUR_MS), ("min", 60_000), ("s", 1_000))
@@ -15,6 +16,15 @@ def rounded_duration(duration_ms: float) -> str:
     """Format a duration in the largest unit of which it has at least two, such as `24 h` or `365 ms`."""
     unit, length_ms = next((item for item in _UNITS_MS if duration_ms >= 2 * item[1]), ("ms", 1))
     return f"{round(duration_ms / length_ms)} {unit}"
+
+
+def duration_literal(duration: int, precision: str) -> str:
+    """Return a duration in the unit of timestamps as an exact SQL literal, such as `90m`."""
+    for unit, length_ms in (("d", DAY_MS), ("h", HOUR_MS), ("m", 60_000), ("s", 1_000)):
+        count, rest = divmod(duration, from_ms(length_ms, precision))
+        if count and not rest:
+            return f"{count}{unit}"
+    return f"{duration}{precision}"
 
 
 def format_utc(time_ms: int) -> str:

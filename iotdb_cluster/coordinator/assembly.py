@@ -21,6 +21,7 @@ from iotdb_cluster.coordinator.admin.administration import Administration
 from iotdb_cluster.coordinator.admin.backends import PostgresBackends
 from iotdb_cluster.coordinator.admin.cluster_wide import ClusterMaintenance
 from iotdb_cluster.coordinator.admin.reloading import ConfigReloader
+from iotdb_cluster.coordinator.alerts.assembly import AlertComponents
 from iotdb_cluster.coordinator.client_handler import CoordinatorHandler
 from iotdb_cluster.coordinator.client_port import ClientPort
 from iotdb_cluster.coordinator.corrections.device_statements import DeviceStatements
@@ -93,6 +94,7 @@ class Coordinator:
         reconfigured: Callable[[], None],
     ) -> None:
         self._node = node
+        self._free_bytes = maintenance.gossip.free_bytes
         catalog = SchemaCatalog(node)
         checkpointer = maintenance.checkpointer
         self.privileges = privileges = PrivilegeChecker(node.meta)
@@ -207,6 +209,7 @@ class Coordinator:
             node, scheduler, self.queries, queries, services.catalog, self.changes, writes, self._next_query_id
         )
         self.rollup_jobs = RollupJobs(refreshing)
+        self.alerts = AlertComponents(refreshing, self.rollup_jobs, self._free_bytes)
         saved_queries = SavedQueryStatements(node, queries)
         definitions = DefinitionStatements(
             services,
@@ -237,6 +240,8 @@ class Coordinator:
                 RollupStatements(refreshing, saved_queries),
                 saved_queries,
                 HistoryStatements(refreshing),
+                self.alerts.statements,
+                self.alerts.receiver_statements,
                 self.mqtt.rule_statements,
                 self.mqtt.kept_statements,
                 LinkStatements(node, self.queries),

@@ -13,6 +13,8 @@ from iotdb_cluster.tables.errors import semantic_error, unknown_column
 
 def with_column_type(table: Table, name: str, kind: ClientType) -> Table:
     """Return the table as ALTER COLUMN leaves it. Raises CallerError unless the type is the same or wider."""
+    if table.alert:
+        raise semantic_error(f"'{table.full_name}' is an alert, whose types cannot be changed")
     if table.rollup is not None:
         advice = "widen the column of its source, or use CREATE OR REPLACE MATERIALIZED VIEW"
         raise semantic_error(f"'{table.full_name}' is a materialized view, whose query determines its types: {advice}")

@@ -26,6 +26,7 @@ from iotdb_cluster.common.link_records import (
     TableVersions,
 )
 from iotdb_cluster.common.mqtt_rules import MqttRule
+from iotdb_cluster.common.receiver_records import Receiver, ReceiverOptions
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.meta.backup_schedule import BackupSchedule, ScheduledRun
 from iotdb_cluster.meta.backups import CompletedBackup
@@ -867,6 +868,65 @@ class ChangeTagGrants(_Command, tag="change_tag_grants"):
     condition: TagCondition
 
 
+# --- receivers of alerts, since level 11 ------------------------------------------------------------------------------
+
+
+class CreateReceiver(_Command, tag="create_receiver"):
+    receiver: Receiver
+    if_not_exists: bool
+
+
+class SetReceiverUrl(_Command, tag="set_receiver_url"):
+    name: str
+    url: str
+    address: str
+
+    def __repr__(self) -> str:
+        return f"SetReceiverUrl({self.name!r})"  # without the secret
+
+
+class SetReceiverOptions(_Command, tag="set_receiver_options"):
+    name: str
+    options: ReceiverOptions
+
+
+class PauseReceiver(_Command, tag="pause_receiver"):
+    """Pause or resume a receiver."""
+
+    name: str
+    is_paused: bool
+
+
+class DropReceiver(_Command, tag="drop_receiver"):
+    """Drop a receiver. It fails if an alert notifies it."""
+
+    name: str
+    if_exists: bool
+
+
+class RecordReceiverError(_Command, tag="record_receiver_error"):
+    """Record since when a receiver's messages fail, or with 0 that they succeed again."""
+
+    name: str
+    since_ms: int
+    error: str
+
+
+class RecordToldProblems(_Command, tag="record_told_problems"):
+    """Record which problems of the cluster a receiver knows of, and when it was told."""
+
+    name: str
+    problems: Sequence[str]
+    told_ms: int
+
+
+class RecordUptime(_Command, tag="record_uptime"):
+    """Record that the cluster accepts rows, and whether it may not have since the last record. 0 clears the record."""
+
+    now_ms: int
+    was_interrupted: bool
+
+
 # --- undo, since level 11 ---------------------------------------------------------------------------------------------
 
 UndoableDrop: TypeAlias = ChangeTables | DropDatabases | DropUser | DropRole
@@ -977,8 +1037,17 @@ SenderCommand: TypeAlias = (
 ReceiverCommand: TypeAlias = (
     AcceptConnection | RecordSiteSource | BindSiteColumns | ChargeDeletes | RecordSiteContact | RecordTableVersions
 )
+ReceiverChange: TypeAlias = (
+    CreateReceiver
+    | SetReceiverUrl
+    | SetReceiverOptions
+    | PauseReceiver
+    | DropReceiver
+    | RecordReceiverError
+    | RecordToldProblems
+)
 # These are frequent, and in no cache.
-ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand | RecordChangedRows
+ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand | RecordChangedRows | RecordUptime
 BackupCommand: TypeAlias = RecordBackup | SetBackupSchedule | EndBackupSchedule | RecordScheduledRun
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
@@ -1001,6 +1070,8 @@ Command: TypeAlias = (
     | ChangeMqttRecords
     | LinkCommand
     | SiteCommand
+    | ReceiverChange
+    | RecordUptime
     | BackupCommand
     | FullRestoreCommand
     | PartialRestoreCommand

@@ -1,4 +1,4 @@
-"""The part of a registry that links and sites share: records by name, and their form in a snapshot."""
+"""The part of a registry that links, sites and receivers share: records by name, and their form in a snapshot."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from typing import Any, ClassVar, Generic, TypeVar
 import msgspec
 
 from iotdb_cluster.common.link_records import Link, Site
+from iotdb_cluster.common.receiver_records import Receiver
 from iotdb_cluster.tables.errors import semantic_error
 
-Record = TypeVar("Record", Link, Site)
+Record = TypeVar("Record", Link, Site, Receiver)
 
 
 class NamedRecords(Generic[Record]):
@@ -37,7 +38,7 @@ class NamedRecords(Generic[Record]):
         return self._by_name[name]
 
     def dump(self) -> list[dict[str, Any]]:
-        """Return the records as JSON values, ordered by name. Those of links include the passwords."""
+        """Return the records as JSON values, ordered by name. Those of links and receivers have secrets."""
         return list(msgspec.json.decode(msgspec.json.encode(self.all())))
 
     def _store(self, record: Record) -> None:

@@ -179,6 +179,8 @@ def _relocate(table: Table, new_id: int, database: str, stored_ids: dict[int, in
     if (rollup := table.rollup) is not None:
         source_id = stored_ids.get(rollup.source_id, NO_SOURCE)
         rollup = structs.replace(rollup, source_database=database, source_id=source_id)
+        if rollup.alert:  # the alert that it is a copy of may still be running
+            rollup = structs.replace(rollup, alert=structs.replace(rollup.alert, is_paused=True))
     if database != table.database:
         table = structs.replace(table, line_source=None, imported_from="")
     return structs.replace(table, id=new_id, database=database, rollup=rollup)

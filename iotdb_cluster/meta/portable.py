@@ -11,22 +11,37 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any, TypeAlias
 
+import msgspec
+
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta.continuous import ContinuousQueries, ContinuousQuery
 from iotdb_cluster.meta.links import Links
 from iotdb_cluster.meta.mqtt_rules import MqttRules
+from iotdb_cluster.meta.receivers import Receivers
 from iotdb_cluster.meta.sites import Sites
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import TemplateRegistry
 from iotdb_cluster.meta.ttls import TtlRules
+from iotdb_cluster.meta.uptime import Uptime
 
 Items: TypeAlias = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON value
 
 # Sections in the order of installation: an item refers only to earlier sections.
 ACCOUNTS = ("administrator", "role", "user")
 TABLES = ("table privileges", "table database", "table", "tag grants")  # before the rows of tables
-DEFINITIONS = ("template", "template path", "database", "TTL rule", "continuous query", "MQTT rule", "site", "link")
+DEFINITIONS = (
+    "template",
+    "template path",
+    "database",
+    "TTL rule",
+    "continuous query",
+    "MQTT rule",
+    "site",
+    "link",
+    "receiver",
+    "uptime",
+)
 
 CLUSTER_SPECIFIC = {
     "MetaState._applied": "a position in this cluster's log",
@@ -64,6 +79,11 @@ CLUSTER_SPECIFIC = {
         ("Link.identity", "Link.accepted", "Link.offered", "Link.last_older_table"),
         "a restored edge connects as a new one",
     ),
+    "Receiver.url": "a restored copy of a cluster must not start sending",
+    **dict.fromkeys(
+        ("Receiver.failing_since_ms", "Receiver.error", "Receiver.problems", "Receiver.problems_ms"),
+        "they describe this cluster's messages",
+    ),
     **dict.fromkeys(("Site.connection", "Site.history"), "a restored center may lack rows that it had acknowledged"),
 }
 
@@ -81,6 +101,8 @@ class PortableMetadata:
     mqtt_rules: MqttRules
     links: Links
     sites: Sites
+    receivers: Receivers
+    uptime: Uptime
 
 
 def export(parts: PortableMetadata) -> dict[str, dict[str, Any]]:
@@ -98,6 +120,8 @@ def export(parts: PortableMetadata) -> dict[str, dict[str, Any]]:
         "MQTT rule": {rule["name"]: rule for rule in parts.mqtt_rules.dump()},
         "site": {site["name"]: site for site in parts.sites.for_backup().dump()},
         "link": {link["name"]: link | {"id": 0} for link in parts.links.for_backup().dump()},
+        "receiver": {receiver["name"]: receiver for receiver in parts.receivers.for_backup().dump()},
+        "uptime": {"record": msgspec.json.decode(msgspec.json.encode(parts.uptime))} if parts.uptime.seen_ms else {},
     }
 
 
@@ -164,6 +188,10 @@ def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetada
             MqttRules(merged["MQTT rule"].values()),
             _load_links(merged["link"], parts, index),
             Sites(merged["site"].values()),
+            Receivers(
+                ({item["name"]: item for item in parts.receivers.dump()} | dict(items.get("receiver", {}))).values()
+            ),
+            msgspec.convert(merged["uptime"].get("record", {}), Uptime),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise CallerError(Status.METADATA_ERROR, f"cannot restore the backup's metadata: {error!r}") from None

@@ -9,6 +9,7 @@ from msgspec import UNSET, structs
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN, TTL_RULES_MAX
 from iotdb_cluster.common.time_ranges import coarsen, complement, subtract, unite
+from iotdb_cluster.meta import alerts
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Rollup, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
@@ -20,7 +21,9 @@ MISSED_RANGES_MAX = 256  # per view; beyond that, the closest ranges are merged
 
 def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[[Table], Table | None]) -> Table:
     """Return a materialized view with a new query, source and owner. Its stored rows must remain meaningful."""
-    if old.rollup is None:
+    if change.rollup.alert and old.alert is None:
+        raise semantic_error(f"'{old.full_name}' is not an alert")
+    if old.rollup is None or (old.alert and not change.rollup.alert):
         raise semantic_error(f"'{old.full_name}' is not a materialized view")
     layouts = [[(item.name, item.type, item.category) for item in columns] for columns in (old.columns, change.columns)]
     if layouts[0] != layouts[1] or old.rollup.windows != change.rollup.windows:
@@ -34,6 +37,8 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
         expired = Cutoffs.uniform(expired.latest)
     rollup = with_expiry(structs.replace(change.rollup, revision=old.rollup.revision + 1), expired)
     rollup = structs.replace(rollup, missed=old.rollup.missed, suspect=old.rollup.suspect, stalled=old.rollup.stalled)
+    if old.alert and rollup.alert:
+        rollup = structs.replace(rollup, alert=alerts.replace_rule(old.alert, rollup.alert))
     ttl_ms = old.ttl_ms if change.ttl_ms == changes.DEFAULT_TTL else change.ttl_ms
     new = structs.replace(old, rollup=rollup, ttl_ms=ttl_ms, comment=change.comment or old.comment)
     source = source_of(new)
@@ -69,6 +74,9 @@ def with_latest_names(rollup: Rollup, source: Table) -> Rollup:
 
 
 def record_state(rollup: Rollup, change: changes.RollupStateChange) -> Rollup:
+    if isinstance(change, changes.AlertStateChange):
+        rule = rollup.alert and alerts.record_state(rollup.alert, rollup.revision, change)
+        return structs.replace(rollup, alert=rule)
     if isinstance(change, changes.RecordExpiry):
         return with_expiry(rollup, Cutoffs(dict(change.cutoffs)))
     if isinstance(change, changes.RecordMissed):

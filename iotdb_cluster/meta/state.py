@@ -40,6 +40,7 @@ from iotdb_cluster.meta.links import Links
 from iotdb_cluster.meta.mqtt_records import MqttRecords
 from iotdb_cluster.meta.mqtt_rules import MqttRules
 from iotdb_cluster.meta.partial_restores import PartialRestores
+from iotdb_cluster.meta.receivers import Receivers
 from iotdb_cluster.meta.records import (
     META_GROUP,
     CommandResult,
@@ -58,6 +59,7 @@ from iotdb_cluster.meta.time_units import ACTIVE_TTL_BIT, has_legacy_time_units,
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX, TtlRules
 from iotdb_cluster.meta.undo_log import UndoLog
+from iotdb_cluster.meta.uptime import Uptime
 from iotdb_cluster.partition.slots import SlotMap
 from iotdb_cluster.partition.table import PartitionTable
 from iotdb_cluster.schema.globs import Glob
@@ -100,6 +102,8 @@ class MetaState:
         self.mqtt_records = MqttRecords()
         self.links = Links()
         self.sites = Sites()
+        self.receivers = Receivers()
+        self.uptime = Uptime()
         self.grace = ExpiryGrace()
         self.backups = BackupHistory()
         self.backup_schedule: BackupSchedule | None = None
@@ -322,7 +326,7 @@ class MetaState:
         """Adjust a backup's private copy of the state to data that was copied between it and `newer`.
 
         Staged databases and those dropped meanwhile are incomplete, so they are left out. Columns added meanwhile are
-        included, because a restored table would otherwise reuse their ids. Links lose their passwords.
+        included, because a restored table would otherwise reuse their ids. Links and receivers lose their secrets.
         """
         undo_commands.end_records(self, self._applied, self.undo.all())
         self.undo = UndoLog()
@@ -338,6 +342,7 @@ class MetaState:
         self.backups, self.partial_restores = BackupHistory(), PartialRestores()
         self.backup_schedule = self.backup_schedule and self.backup_schedule.for_backup()
         self.links = self.links.for_backup()
+        self.receivers = self.receivers.for_backup()
         self.sites = self.sites.for_backup()
         self.sites.forget_dropped_tables(self.tables)
 
@@ -357,6 +362,8 @@ class MetaState:
             self.mqtt_rules,
             self.links,
             self.sites,
+            self.receivers,
+            self.uptime,
         )
 
     def _has_user_databases(self) -> bool:
@@ -484,6 +491,11 @@ class MetaState:
             apply_grace_command(self, index, command)
         elif isinstance(command, commands.ChangeMqttRecords):
             self.mqtt_records.apply(command.changes, self.auth)
+        elif isinstance(command, commands.ReceiverChange):
+            self.receivers.apply(command, self.tables)
+        elif isinstance(command, commands.RecordUptime):
+            if not self.restoring:  # the restore compares it with the backup's
+                self.uptime = self.uptime.seen_at(command.now_ms, command.was_interrupted)
         elif isinstance(command, commands.BackupCommand):
             self._change_backups(index, command)
         elif isinstance(command, commands.SetSystemMode):
@@ -761,6 +773,8 @@ class MetaState:
         self.mqtt_rules = after.mqtt_rules
         self.links = after.links
         self.sites = after.sites
+        self.receivers = after.receivers
+        self.uptime = after.uptime
         for path, ttl_ms in after.database_ttls.items():
             if ttl_ms != before.database_ttls[path]:
                 self._databases.set_ttl(path, self._stored_ttl(ttl_ms), index, hidden=True)
@@ -822,6 +836,8 @@ class MetaState:
                 **({"mqtt_rules": self.mqtt_rules.dump()} if self.mqtt_rules else {}),
                 **({"links": self.links.dump()} if self.links else {}),
                 **({"sites": self.sites.dump()} if self.sites else {}),
+                **({"receivers": self.receivers.dump()} if self.receivers else {}),
+                **({"uptime": msgspec.to_builtins(self.uptime)} if self.uptime.seen_ms else {}),
                 **({"mqtt_records": record_counts} if record_counts else {}),
                 **({"grace": self.grace.dump()} if self.grace else {}),
                 **({"backups": self.backups.dump()} if self.backups.last else {}),
@@ -862,6 +878,8 @@ class MetaState:
         state.mqtt_rules = MqttRules(dumped.get("mqtt_rules", ()))
         state.links = Links(dumped.get("links", ()))
         state.sites = Sites(dumped.get("sites", ()))
+        state.receivers = Receivers(dumped.get("receivers", ()))
+        state.uptime = msgspec.convert(dumped.get("uptime", {}), Uptime)
         state.mqtt_records = MqttRecords.load(dumped.get("mqtt_records", ()), buffers)
         state.grace = ExpiryGrace.load(dumped.get("grace"))
         state.backups = BackupHistory(*dumped.get("backups", ()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
@@ -115,9 +116,13 @@ class TableCatalog:
         return [table for table in self.all_tables() if table.storage_path == storage_path]
 
     def materialized_views(self) -> list[Table]:
-        """Return the materialized views of all databases, oldest first."""
+        """Return the materialized views and the alerts of all databases, oldest first."""
         views = [table for tables in self._tables.values() for table in tables.values() if table.rollup is not None]
         return sorted(views, key=lambda view: view.id)
+
+    def alerts(self) -> list[Table]:
+        """Return the alerts of all databases, oldest first."""
+        return [table for table in self.materialized_views() if table.alert]
 
     def saved_queries(self) -> list[Table]:
         """Return the saved queries of all databases."""
@@ -142,7 +147,7 @@ class TableCatalog:
         return None if table.rollup is None else self.by_id(table.rollup.source_database, table.rollup.source_id)
 
     def readings_of(self, view: Table) -> Table | None:
-        """Return the internal table with the last readings of a materialized view's counters, if it has one."""
+        """Return the internal table with the last readings of a view's counters or an alert's events, if any."""
         return self.get(view.database, view.name + READINGS_SUFFIX)
 
     def ttl_for(self, table: Table, ttl_ms: int | None) -> int | None:
@@ -176,6 +181,10 @@ class TableCatalog:
         if isinstance(change, changes.SetViewTypes):
             if (view := self.by_id(change.database, change.table_id)) is not None:
                 self._store(saved_queries.with_result_types(view, change))
+            return [], None
+        if isinstance(change, changes.AddAlertTags):
+            if (view := self.by_id(change.database, change.table_id)) is not None and view.alert:
+                self._store(_with_source_tags(view, change.tags))
             return [], None
         if isinstance(change, changes.RollupStateChange):
             if (view := self.by_id(change.database, change.table_id)) is not None and view.rollup is not None:
@@ -412,6 +421,8 @@ class TableCatalog:
             if change.database not in self._databases:
                 raise unknown_database(change.database)
             raise unknown_table(change.database, change.table)
+        if change.only_view and old.alert:
+            raise semantic_error(f"'{old.full_name}' is an alert: write ALERT instead of VIEW")
         if change.only_view and old.rollup is not None:
             raise semantic_error(f"'{old.full_name}' is a materialized view: write MATERIALIZED VIEW instead of VIEW")
         if change.only_view and old.has_storage:
@@ -450,6 +461,8 @@ class TableCatalog:
         """Return a table's definition after a change, without storing it. Raises CallerError if it is refused."""
         match change:
             # The refusals for views come first, because the general cases below match the same changes.
+            case changes.AddColumns() | changes.DropColumn() if table.alert:
+                raise semantic_error(f"'{table.full_name}' is an alert: its source determines its columns")
             case changes.AddColumns() | changes.DropColumn() if table.rollup is not None:
                 raise semantic_error(f"'{table.full_name}' is a materialized view: its query determines its columns")
             case changes.AddColumns() | changes.DropColumn() | changes.SetTableTtl() if table.query is not None:
@@ -586,8 +599,7 @@ def _trim(fields: list[Any], defaults: list[Any]) -> None:
 
 
 def _table_exists_error(table: Table) -> Exception:
-    kind = "materialized view" if table.rollup else "table" if table.has_storage else "view"
-    return table_error(TableStatus.TABLE_ALREADY_EXISTS, f"{kind} '{table.full_name}' already exists")
+    return table_error(TableStatus.TABLE_ALREADY_EXISTS, f"{table.noun} '{table.full_name}' already exists")
 
 
 def _column_exists_error(name: str) -> Exception:
@@ -649,6 +661,14 @@ def with_columns(table: Table, added: Sequence[TableColumn]) -> Table:
     if len(new.columns) > TABLE_COLUMNS_MAX or len(new.tags) > TABLE_TAGS_MAX:
         raise semantic_error(f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags")
     return new
+
+
+def _with_source_tags(alert: Table, tags: Sequence[str]) -> Table:
+    """Return an alert with the tags that its source has gained. A name that is taken gets underscores."""
+    for name in tags[len(alert.tags) :]:
+        free = next(name + "_" * count for count in itertools.count() if name + "_" * count not in alert.by_name)
+        alert = with_columns(alert, [TableColumn(free, ClientType.STRING, Category.TAG)])
+    return alert
 
 
 def _with_query_fields(view: Table, results: Sequence[TableColumn]) -> Table:

@@ -96,7 +96,9 @@ class Operations:
             maintenance,
             clients,
             future_devices,
+            coordinator.alerts.messages.warnings,
         )
         services = (status, membership, backup_commands, load, checkup, pending_expiry, clients)
         commands = [command for service in services for command in service.commands]
         self.dispatcher = Dispatcher(node, peers, coordinator, port, serving, commands)
+        coordinator.alerts.messages.problems.checkup = self.dispatcher.findings

@@ -65,6 +65,7 @@ class Checkup:
     _maintenance: Maintenance
     _clients: ClientListing
     _future_devices: FutureDevices
+    _message_findings: Callable[[], Iterator[Finding]]
 
     def __post_init__(self) -> None:
         self._measurement: asyncio.Task[list[float]] | None = None
@@ -137,6 +138,7 @@ class Checkup:
                 *_new_device_findings(node),
                 *correction_findings(node),
                 *undo_findings(node),
+                *self._message_findings(),
                 *self._maintenance.comparison.findings(),
                 *(finding for machine in node.machines.values() for finding in machine.damage.findings()),
                 *node.copy_failures.findings(),

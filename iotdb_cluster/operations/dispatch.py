@@ -13,8 +13,10 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status, check
+from iotdb_cluster.common.findings import LocatedFinding
 from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.operations.admin_port import AdminPort, Arguments
+from iotdb_cluster.operations.findings import CHECKUP_REQUESTS, findings_of
 from iotdb_cluster.rpc.handler import Session
 
 AUDITED_REQUESTS = (
@@ -104,6 +106,10 @@ class Dispatcher:
         deadline = self._node.patient_deadline(PRIVILEGE_TIMEOUT_MS)
         await self._coordinator.privileges.require(session, "SHOW_NODES", deadline=deadline)
         return await asyncio.gather(*map(self._run_for_console, requests))
+
+    async def findings(self) -> list[LocatedFinding]:
+        """Return the findings that `iotdb doctor` would print. Raises CallerError."""
+        return findings_of(await asyncio.gather(*map(self._run_for_console, CHECKUP_REQUESTS)))
 
     async def _run_for_console(self, request: nodetool.Request[Any]) -> nodetool.Response:
         if not self._can_serve(request):

@@ -86,6 +86,7 @@ class MetricsCollector:
             self._maintenance_metrics,
             self._metadata_metrics,
             self._rollup_metrics,
+            self._alert_metrics,
             self._link_metrics,
             self._site_metrics,
             self._memory_metrics,
@@ -167,7 +168,9 @@ class MetricsCollector:
 
     def _rollup_metrics(self) -> Iterator[Metric]:
         jobs, labels = self._coordinator.rollup_jobs, ("view",)
-        views = [((progress.view.full_name,), progress) for progress in jobs.progress.values()]
+        views = [
+            ((progress.view.full_name,), progress) for progress in jobs.progress.values() if not progress.view.alert
+        ]
         statuses = [(name, jobs.status(progress)) for name, progress in views]
         lags = [(name, status.lag_ms / 1000) for name, status in statuses]
         yield Metric("rollup_lag_seconds", "Age of the oldest change that a materialized view may lack", lags, labels)
@@ -180,6 +183,19 @@ class MetricsCollector:
         for step in ("computed", "written"):
             rows = [(name, float(progress.counters[step])) for name, progress in views]
             yield Metric(f"rollup_{step}_rows_total", f"Rows of a materialized view {step} by refreshes", rows, labels)
+
+    def _alert_metrics(self) -> Iterator[Metric]:
+        jobs = self._coordinator.rollup_jobs
+        alerts = [((progress.view.full_name,), progress) for progress in jobs.progress.values() if progress.view.alert]
+        lags = [(name, jobs.status(progress).lag_ms / 1000) for name, progress in alerts]
+        yield Metric(
+            "alert_lag_seconds", "Age of the oldest change that an alert may not have evaluated", lags, ("alert",)
+        )
+        failing = [(name, float(progress.failure is not None)) for name, progress in alerts]
+        yield Metric("alert_failing", "1 if the last evaluation of an alert failed, else 0", failing, ("alert",))
+        receivers = self._node.meta.state.receivers.all() if self._node.meta.leads else []
+        failing = [((receiver.name,), float(receiver.failing_since_ms > 0)) for receiver in receivers]
+        yield Metric("receiver_failing", "1 if messages to a receiver fail, else 0", failing, ("receiver",))
 
     def _link_metrics(self) -> Iterator[Metric]:
         reports = link_reports(self._node, self._coordinator.link_jobs.statuses(), ())

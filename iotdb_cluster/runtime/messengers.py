@@ -52,7 +52,7 @@ class NoMessenger:
     """The `Messenger` of a process that cannot connect to receivers."""
 
     async def check(self, url: str) -> str:
-        raise DeliveryError("this process cannot send messages")
+        raise DeliveryError(f"this process cannot send messages to a {ReceiverKind.of(url)}")
 
     async def send(self, url: str, message: Message) -> None:
-        raise DeliveryError("this process cannot send messages")
+        raise DeliveryError(f"this process cannot send '{message.title}' to a {ReceiverKind.of(url)}")

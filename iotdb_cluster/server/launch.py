@@ -12,11 +12,11 @@ from pathlib import Path
 import iotdb_cluster
 from iotdb_cluster.cluster.config import LoadedSettings
 from iotdb_cluster.cluster.log.reserved_space import release_reserved_space
+from iotdb_cluster.operations.findings import BACKLOG_RECOMMENDED
 from iotdb_cluster.runtime.world import RealFileSystem
 from iotdb_cluster.server import signals
 from iotdb_cluster.server.arguments import NodeArguments
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DATA_UNUSABLE, REFUSED
-from iotdb_cluster.server.findings import BACKLOG_RECOMMENDED
 from iotdb_cluster.server.homes import lock_pid_file, log_directory, pid_path, running_node
 from iotdb_cluster.server.logs import start_logging
 from iotdb_cluster.server.open_files import raise_file_limit

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable
 
 from iotdb_cluster.cluster.config import Settings
-from iotdb_cluster.server.findings import OPEN_FILES_RECOMMENDED
+from iotdb_cluster.operations.findings import OPEN_FILES_RECOMMENDED
 
 logger = logging.getLogger(__name__)
 

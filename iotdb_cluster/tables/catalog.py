@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 from functools import cached_property
+from typing import TypeAlias
 
 import msgspec
 
@@ -95,8 +96,56 @@ class TreeSource(msgspec.Struct, frozen=True, array_like=True):
     restrict: bool = False
 
 
+DeviceTests: TypeAlias = tuple[tuple[int, tuple[str, ...]], ...]
+"""Selects the devices that have, for each listed position of a tag, one of its sorted values."""
+
+
+class Exemption(msgspec.Struct, frozen=True, array_like=True):
+    """A mute or a retirement of some devices of an alert, from `start` until before `end`.
+
+    A mute only holds back messages. A retirement ends the open episodes, and hides the readings from the alert.
+    """
+
+    devices: DeviceTests
+    start: int
+    end: int
+    is_retirement: bool
+
+
+class Delivery(msgspec.Struct, frozen=True, array_like=True):
+    """The `number` of an alert's last event that a receiver has got, and whether it knows that the alert fails."""
+
+    receiver: str
+    number: int = 0
+    knows_failure: bool = False
+
+
+class AlertRule(msgspec.Struct, frozen=True):
+    """What an alert has in addition to its `Rollup`, whose `query` is the condition after WHEN.
+
+    `source_name` is the name that the source had when the alert was `defined_at`. `delay` is the duration after FOR.
+    It `is_filled` once the rows from before that definition have been evaluated. A copy that was restored into a
+    running cluster `is_paused`, and sends nothing.
+    """
+
+    source_name: str
+    delay: int
+    until: str
+    is_silence: bool
+    charted_column: int | None
+    defined_at: int = 0
+    deliveries: tuple[Delivery, ...] = ()
+    exemptions: tuple[Exemption, ...] = ()
+    is_filled: bool = False
+    is_paused: bool = False
+
+    @property
+    def receivers(self) -> tuple[str, ...]:
+        return tuple(delivery.receiver for delivery in self.deliveries)
+
+
 class Rollup(msgspec.Struct, frozen=True):
-    """The definition of a materialized view, whose columns are the results of `query` in order.
+    """The definition of a materialized view, whose columns are the results of `query` in order, or of an alert.
 
     * `zone` is the time zone in which the query runs, and `windows` identifies the time windows that it groups by.
     * `owner` is the user whose privileges it runs with, or None for the administrator.
@@ -114,6 +163,7 @@ class Rollup(msgspec.Struct, frozen=True):
       unset if there are none. Since level 11.
     * `renamed_columns` are the `source_columns` with their latest names, if the source has renamed any while the view
       kept readings. They identify a restored source. Since level 11.
+    * `alert` is set if its rows are the episodes of an alert. Since level 11.
     """
 
     query: str
@@ -132,6 +182,7 @@ class Rollup(msgspec.Struct, frozen=True):
     max_age: int | msgspec.UnsetType = msgspec.UNSET
     stalled: Intervals | msgspec.UnsetType = msgspec.UNSET
     renamed_columns: tuple[tuple[str, int], ...] | msgspec.UnsetType = msgspec.UNSET
+    alert: AlertRule | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def lookback(self) -> int:
@@ -183,7 +234,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     * `keeps_backslashes` is set for tables created from cluster level 6 on. In older ones, line protocol may have
       stored two backslashes as one.
     * `imported_from` is the database of the InfluxDB export that was imported into the table.
-    * `rollup` is set for a materialized view, which is stored like a table.
+    * `rollup` is set for a materialized view and for an alert, which are stored like tables.
     * `earlier_labels` are recorded from cluster level 10 on, oldest first.
     """
 
@@ -218,8 +269,19 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @property
     def is_internal(self) -> bool:
-        """Whether it holds the last readings of a materialized view's counters. Users never see such a table."""
+        """Whether it holds the last readings of a view's counters or an alert's events. Users never see it."""
         return self.name.endswith(READINGS_SUFFIX)
+
+    @property
+    def alert(self) -> AlertRule | None:
+        return None if self.rollup is None else self.rollup.alert or None
+
+    @property
+    def noun(self) -> str:
+        """What messages call it."""
+        if self.rollup is not None:
+            return "alert" if self.alert else "materialized view"
+        return "table" if self.has_storage else "view"
 
     @property
     def has_storage(self) -> bool:

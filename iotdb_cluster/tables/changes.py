@@ -9,7 +9,17 @@ import msgspec
 from iotdb_cluster.common.cutoffs import TagPath
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.tables.catalog import DefaultPolicy, LineSource, Rollup, SavedQuery, TableColumn, TreeSource
+from iotdb_cluster.tables.catalog import (
+    DefaultPolicy,
+    Delivery,
+    DeviceTests,
+    Exemption,
+    LineSource,
+    Rollup,
+    SavedQuery,
+    TableColumn,
+    TreeSource,
+)
 
 DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
 
@@ -258,8 +268,48 @@ class UnfreezeWindows(CatalogChange, frozen=True):
     targets: tuple[tuple[TagPath, int], ...]
 
 
+class AddAlertTags(CatalogChange, frozen=True):
+    """Give an alert the `tags` of its source that it lacks. Since level 11, as are the next five changes."""
+
+    table_id: int
+    tags: tuple[str, ...]
+
+
+class RecordFill(CatalogChange, frozen=True):
+    """Record that an alert with this `revision` has evaluated the rows that preceded it."""
+
+    table_id: int
+    revision: int
+
+
+class RecordDelivery(CatalogChange, frozen=True):
+    table_id: int
+    delivery: Delivery
+
+
+class ExemptDevices(CatalogChange, frozen=True):
+    """Mute or retire devices of an alert. A mute replaces an earlier one of the same devices."""
+
+    table_id: int
+    exemption: Exemption
+
+
+class ResumeDevices(CatalogChange, frozen=True):
+    """End the mutes and retirements of some devices at a `time`. Without tests, end all mutes and a pause."""
+
+    table_id: int
+    devices: DeviceTests
+    time: int
+
+
+class ForgetExemptions(CatalogChange, frozen=True):
+    table_id: int
+    exemptions: tuple[Exemption, ...]
+
+
+AlertStateChange: TypeAlias = RecordFill | RecordDelivery | ExemptDevices | ResumeDevices | ForgetExemptions
 RollupStateChange: TypeAlias = (
-    RecordRefresh | RecordExpiry | RecordMissed | RecordStalled | ClearSuspects | UnfreezeWindows
+    RecordRefresh | RecordExpiry | RecordMissed | RecordStalled | ClearSuspects | UnfreezeWindows | AlertStateChange
 )
 AnyChange: TypeAlias = (
     CreateDatabase
@@ -281,6 +331,7 @@ AnyChange: TypeAlias = (
     | DeclareLines
     | DefineRollup
     | DefineReadings
+    | AddAlertTags
     | DefineView
     | SetViewTypes
     | RollupStateChange

@@ -8,12 +8,15 @@ from typing import Any, TypeAlias
 from iotdb_cluster.common.postgres.quoting import quote_name, quote_string
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import display_path
+from iotdb_cluster.tables.alert_statements import condition_text, definition_of
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Database, Table, TableColumn
 
 Row: TypeAlias = tuple[Any, ...]
 STATUS = "USING"  # definitions change atomically, so there is no other
 
 _COLUMNS = {
+    "alerts": "database table_name | source_database source_table field condition is_silence:BOOLEAN receivers muted "
+    "owner state lag_seconds:DOUBLE last_error",
     "columns": "database table_name column_name | datatype category status comment",
     "connections": "datanode_id user_id session_id | user_name last_active_time:TIMESTAMP client_ip",
     "data_nodes": "node_id:INT32 | data_region_num:INT32 schema_region_num:INT32 rpc_address rpc_port:INT32 "
@@ -59,7 +62,7 @@ def table_type(table: Table) -> str:
     if table.query is not None:
         return "VIEW"
     if table.rollup is not None:
-        return "MATERIALIZED VIEW"
+        return table.noun.upper()
     return "SYSTEM VIEW" if table.is_system else "BASE TABLE" if table.view is None else "VIEW FROM TREE"
 
 
@@ -90,6 +93,15 @@ def _comment(text: str | None) -> str:
 def ttl_clause(ttl_ms: int | None, *other_properties: str) -> str:
     ttl = "ttl='INF'" if ttl_ms is None else f"ttl={ttl_ms}"
     return f"WITH ({', '.join([ttl, *other_properties])})"
+
+
+def alert_definition(alert: Table, precision: str) -> str:
+    """Return the statement that creates an alert."""
+    source = ".".join(map(quote_name, definition_of(alert).source))
+    receivers = ", ".join(map(quote_name, alert.alert.receivers if alert.alert else ()))
+    properties = ttl_clause(alert.ttl_ms, f"time_zone='{alert.rollup and alert.rollup.zone}'")
+    clauses = f"ON {source} WHEN {condition_text(alert, precision)}", receivers and f"NOTIFY {receivers}", properties
+    return f"CREATE ALERT {quote_name(alert.name)}{_comment(alert.comment)} {' '.join(filter(None, clauses))}"
 
 
 def definition(table: Table) -> str:

@@ -11,6 +11,9 @@ a letter for that one's type. Writes go to the newest series, and a row's value 
 A row of a materialized view with `counter_diff` has the time of the earliest reading that it was computed from in
 `EARLIEST_READING`, and whether any of its readings had no previous one in `HAS_FIRST_READING`. Since
 cluster level 11, `ARE_READINGS_KEPT` says whether the view's table of last readings has those that the row needs.
+
+An episode of an alert has the time of its worst value in `WORST_TIME`, and in `WORST_MARGIN` how far that is beyond the
+limit. `NOTICE` says what its receivers were told, and `EPISODE_KEY` identifies it for them.
 """
 
 from __future__ import annotations
@@ -45,7 +48,23 @@ ALL_EXACT = 1 << 21  # a further flag: no time of that statement was truncated
 EARLIEST_READING = "p"
 HAS_FIRST_READING = "q"
 ARE_READINGS_KEPT = "k"
-INTERNAL_SERIES = frozenset((ROW_MARKER, REMAINDER, EARLIEST_READING, HAS_FIRST_READING, ARE_READINGS_KEPT))
+WORST_TIME = "t"
+WORST_MARGIN = "m"
+NOTICE = "o"
+EPISODE_KEY = "e"
+INTERNAL_SERIES = frozenset(
+    (
+        ROW_MARKER,
+        REMAINDER,
+        EARLIEST_READING,
+        HAS_FIRST_READING,
+        ARE_READINGS_KEPT,
+        WORST_TIME,
+        WORST_MARGIN,
+        NOTICE,
+        EPISODE_KEY,
+    )
+)
 NULL_NODE = "n"
 STORAGE_NODES = 2  # levels in the hidden database's path
 DEVICE_CHARS_MAX = PATH_CHARS_MAX - 100  # leaves space for the measurement

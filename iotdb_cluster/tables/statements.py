@@ -114,10 +114,15 @@ class RelationKind(Enum):
     TABLE = "TABLE"
     VIEW = "VIEW"
     MATERIALIZED_VIEW = "MATERIALIZED VIEW"
+    ALERT = "ALERT"
 
 
 def check_kind(table: Table, kind: RelationKind | None) -> None:
-    """Raise CallerError unless `kind` is None or fits the table. TABLE fits all but materialized views."""
+    """Raise CallerError unless `kind` is None or fits the table. TABLE also fits the views that store no rows."""
+    if kind is RelationKind.ALERT and not table.alert:
+        raise semantic_error(f"'{table.full_name}' is not an alert")
+    if kind not in (None, RelationKind.ALERT) and table.alert:
+        raise semantic_error(f"'{table.full_name}' is an alert: write ALERT instead of {kind and kind.value}")
     if kind is RelationKind.MATERIALIZED_VIEW and table.rollup is None:
         raise semantic_error(f"'{table.full_name}' is not a materialized view")
     if kind is RelationKind.VIEW and table.is_base_table:
@@ -143,7 +148,7 @@ class Define(TableStatement, frozen=True):
         return type(self.change).__name__
 
 
-def _authorize_view(caller: Caller, view: ObjectName, replace: bool) -> None:
+def authorize_view(caller: Caller, view: ObjectName, replace: bool) -> None:
     """Require the privileges on a new view. Those on its sources are checked when its query is analyzed."""
     caller.require_on_table(TablePrivilege.CREATE, view)
     if replace:
@@ -162,7 +167,7 @@ class CreateView(TableStatement, frozen=True):
     zone: str | None  # None for that of the session
 
     def authorize(self, caller: Caller) -> None:
-        _authorize_view(caller, self.table, self.replace)
+        authorize_view(caller, self.table, self.replace)
 
 
 class CreateMaterializedView(TableStatement, frozen=True):
@@ -175,7 +180,7 @@ class CreateMaterializedView(TableStatement, frozen=True):
     zone: str | None = None  # None for that of the session
 
     def authorize(self, caller: Caller) -> None:
-        _authorize_view(caller, self.table, self.replace)
+        authorize_view(caller, self.table, self.replace)
 
 
 class RefreshMaterializedView(_CatalogLookup, frozen=True):
@@ -183,6 +188,7 @@ class RefreshMaterializedView(_CatalogLookup, frozen=True):
 
     is_query: ClassVar = False
     table: ObjectName
+    kind: RelationKind = RelationKind.MATERIALIZED_VIEW
 
 
 class RecomputeMaterializedView(StatementOnTable, frozen=True):

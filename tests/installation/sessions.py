@@ -14,7 +14,7 @@ from msgspec import convert
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import LocatedFinding
-from iotdb_cluster.server.findings import findings
+from iotdb_cluster.operations.findings import findings
 from iotdb_cluster.simulation.client import send_admin_request
 from tests.installation.clients import (
     execute_in,

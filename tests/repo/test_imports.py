@@ -19,7 +19,7 @@ DEFINITIONS = {
 TABLES = {"tables", *DEFINITIONS}
 BELOW_CLUSTER = {
     *("compat", "rpc", "raft", "meta", "data", "partition", "schema", "sql", "query", "auth", "storage", WORLD),
-    *("table_sql", "links", *TABLES),
+    *("table_sql", "links", "alerts", *TABLES),
 }
 SHARED = {"common", "dialects", "runtime"}  # any layer may import these; `runtime.world` is a layer of its own
 # What each layer may import besides itself and SHARED. A module belongs to the layer with the longest matching name.
@@ -44,6 +44,7 @@ LAYERS: dict[str, set[str]] = {
     "tables": {*DEFINITIONS, "storage", "schema", "sql", "query", "auth"},
     "table_sql": {*TABLES, "storage", "schema", "sql", "query", "auth"},
     "links": {*TABLES, "storage", "schema", "query"},
+    "alerts": {*TABLES, "table_sql", "sql"},
     "meta": {"partition", "schema", "auth", *DEFINITIONS},
     "compat.schema_digests": {"schema"},
     "data": {"compat.schema_digests", "storage", "schema", "query", WORLD},
@@ -112,7 +113,8 @@ SUBPACKAGES = {
     "storage": "codecs disk rows statistics chunk memory shared shards read latest maintenance",
     "rpc": "codec ingest peers clients",
     "query": "aggregation devices expressions functions operators metadata planner shard_reads",
-    "coordinator": "access schema read write jobs admin tables table_queries views corrections undo lines mqtt links",
+    "coordinator": "access schema read write jobs admin tables table_queries views alerts corrections undo lines "
+    "mqtt links",
     "tables": "scans line_protocol mqtt parsing writes pg_catalog",
 }
 # The parts of `table_sql`, with those that each may import besides `errors` and `expressions`.

@@ -6,7 +6,7 @@ from msgspec import convert
 
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.findings import LocatedFinding
-from iotdb_cluster.server import findings as rules
+from iotdb_cluster.operations import findings as rules
 
 
 def findings(checkup: dict[str, Any], groups: dict[str, Any]) -> list[LocatedFinding]:

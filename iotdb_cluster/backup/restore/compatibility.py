@@ -21,4 +21,6 @@ def check_supported(tables: Iterable[Table], features: Features) -> None:
 
 def _lacks_feature(table: Table, features: Features) -> bool:
     has_stalled = table.rollup is not None and bool(table.rollup.stalled)
+    if table.alert and not features.alerts:
+        return True
     return (table.is_internal or has_stalled) and not features.kept_readings

@@ -31,6 +31,7 @@ INCOMPLETE = Finding.problem(
     "expired points are not deleted and continuous queries are paused",
     "to resume it, run the restore again; to abandon it, drop all databases",
 )
+_SILENT_RECEIVERS = "alerts send nothing until their receivers have URLs again: run ALTER RECEIVER ... URL '...'"
 _SCHEDULE_LEFT_OUT = "the backup schedule was not restored: upgrade all nodes, and run `iotdb nodetool set-schedule`"
 
 
@@ -92,6 +93,9 @@ class MetadataRestore:
                 f"{administrator} is the administrator here but an ordinary user in the backup: "
                 "create the new cluster with another admin_name",
             )
+        if (self._items["receiver"] or self._items["uptime"]) and not target.features.alerts:
+            text = "the previous release cannot restore alerts and receivers: upgrade all nodes of this cluster first"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         if (target.links or target.sites) and not target.restoring:
             text = "this cluster has links or sites, which would act on incomplete data: drop them first"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)
@@ -112,6 +116,8 @@ class MetadataRestore:
         await self._install(portable.DEFINITIONS)
         await self._install_mqtt_records()
         await self._install_backup_schedule()
+        if self._items["receiver"]:
+            self._warnings.append(_SILENT_RECEIVERS)
 
     async def _install_backup_schedule(self) -> None:
         if (schedule := self._backup.backup_schedule) is None:

@@ -51,6 +51,8 @@ def salvaged_table(backup: MetaState, table: Table, missing: Sequence[MissingDat
     source, incomplete_paths = backup.tables.source_of(table), {item.path for item in missing}
     if source is not None and any(item.path in incomplete_paths for item in source_databases(backup, source)):
         rollup = structs.replace(rollup, source_id=NO_SOURCE)
+    if rollup.alert:  # it has no windows, and a restored alert evaluates all rows again
+        return structs.replace(table, rollup=rollup)
     own = [item for item in missing if item.path == table.storage_path and not item.is_schema]
     lost = unite([((item.first_time, item.last_time),) for item in own])
     rollup = record_state(rollup, RecordMissed(table.database, table.id, lost, ()))

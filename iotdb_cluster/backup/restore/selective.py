@@ -111,6 +111,8 @@ class SelectiveRestore:
             raise self._selection.not_found(self._backup)
         await self._node.meta.settle(self._node.deadline(COMMAND_MS))
         result = await self._data.summary()
+        if any(alert.full_name in restored for alert in self._node.meta.state.tables.alerts()):
+            self._warnings.append("the restored alerts send no messages until you run ALTER ALERT ... RESUME")
         result = structs.replace(result, warnings=[*(result.warnings or ()), *self._warnings] or UNSET)
         stopped, broken = self._stopped_views(restored), self._broken_views(restored)
         return structs.replace(result, restored=restored, stopped_views=stopped, broken_views=broken or UNSET)

@@ -138,7 +138,7 @@ def rebalance(client: NodetoolClient, dry_run: bool, by: str) -> None:
 @click.pass_obj
 def placement(client: NodetoolClient) -> None:
     """Print each node's host, zone and replicas, and quorums at risk"""
-    from iotdb_cluster.server.findings import placement_findings  # slow to load
+    from iotdb_cluster.operations.findings import placement_findings  # slow to load
 
     response = client(nodetool.GetPlacement())
     lines = [f"{'Id':<6}{'Node':<36} {'Host':<20} {'Zone':<16} {'Replicas':>8}  Meta group"]

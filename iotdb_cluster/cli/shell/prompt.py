@@ -37,7 +37,7 @@ SEMICOLON_HINT = "end with ; to run, Ctrl-C to discard"
 _PATH = re.compile(r"root(?:\.[^\s.,;()='\"]*)*\Z", re.IGNORECASE)
 _WORD = re.compile(r"[A-Za-z_]+\Z")
 _SECRET = re.compile(
-    r"\b(?:create\s+user|password|(?:create|alter)\s+link\b.*['\"])|://\S*@", re.IGNORECASE | re.DOTALL
+    r"\b(?:create\s+user|password|(?:create|alter)\s+(?:link|receiver)\b.*['\"])|://\S*@", re.IGNORECASE | re.DOTALL
 )
 
 

@@ -269,7 +269,8 @@ class DeviceStatements:
             ranges = await self._ranges(deletable, statement.where, context)
         except CallerError as error:  # patterns cannot express the condition; evaluating it reports an invalid one
             if table.rollup is not None:
-                text = f"{error.message} ('{table.full_name}' is a materialized view; its source accepts any condition)"
+                kind = "an alert" if table.alert else "a materialized view"
+                text = f"{error.message} ('{table.full_name}' is {kind}; its source accepts any condition)"
                 raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
         else:
             return await self._delete_ranges(call, deletable, statement.where, ranges, context, undo)
@@ -285,6 +286,9 @@ class DeviceStatements:
         undo: UndoableStatement | None,
     ) -> Completion | None:
         if table.rollup and ranges and max(high for _, high in ranges) >= frozen_before(self._node, table):
+            if table.alert:
+                text = "delete from its source, or limit the time to episodes whose readings have expired"
+                raise semantic_error(f"'{table.full_name}' is an alert: {text}")
             raise semantic_error(
                 f"'{table.full_name}' is a materialized view: delete from its source, or limit the time to windows "
                 "before its frozen_before (see SHOW MATERIALIZED VIEWS)"

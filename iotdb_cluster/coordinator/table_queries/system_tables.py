@@ -10,7 +10,7 @@ from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.access.privileges import global_denial
 from iotdb_cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.coordinator.tables.view_listing import rollup_rows
+from iotdb_cluster.coordinator.tables.view_listing import alert_rows, rollup_rows
 from iotdb_cluster.query import requests
 from iotdb_cluster.query.metadata.show import member_rows
 from iotdb_cluster.query.requests import ClusterInfo, RunningQuery, Steps
@@ -43,6 +43,8 @@ class SystemTables:
                 return [self._connection_row(*item) for item in (yield request)]
             case "materialized_views":
                 return (yield from rollup_rows(self._node, self._access))
+            case "alerts":
+                return (yield from alert_rows(self._node, self._access))
             case "databases":
                 return self._access.database_rows()
             case "functions":

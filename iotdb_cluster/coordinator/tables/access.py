@@ -249,6 +249,8 @@ class TableAccess:
             )
         if table.query is not None:
             raise semantic_error(f"'{table.full_name}' is a view and can only be queried: change its source")
+        if table.alert:
+            raise semantic_error(f"'{table.full_name}' is an alert and cannot be written: change its source")
         if table.rollup is not None:
             raise semantic_error(f"'{table.full_name}' is a materialized view and cannot be written: change its source")
         return table

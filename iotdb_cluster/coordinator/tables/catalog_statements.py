@@ -45,7 +45,9 @@ class CatalogStatements:
     async def _show(
         self, call: StatementCall, statement: st.ShowDatabases | st.ShowTables | st.Describe | st.ShowCreate
     ) -> ResultSet:
-        return results.catalog_result(TableAccess(self._node, call.session), statement)
+        return results.catalog_result(
+            TableAccess(self._node, call.session), statement, self._node.settings.timestamp_precision
+        )
 
     async def _list_privileges(self, call: StatementCall, statement: st.ListPrivileges) -> ResultSet:
         return results.privileges_result(self._node.meta.state, call.session, statement)

@@ -94,7 +94,7 @@ class DefinitionStatements:
             st.check_kind(before, statement.kind)
             if isinstance(change, changes.AddColumns) and not statement.columns:
                 return None
-            if before.rollup is not None and isinstance(change, changes.AddColumns):
+            if before.rollup is not None and not before.alert and isinstance(change, changes.AddColumns):
                 advice = "add the column to its query with CREATE OR REPLACE MATERIALIZED VIEW"
                 raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
             warning = await self._before_change(call, before, change) or warning

@@ -47,7 +47,7 @@ def rows_result(titles: str | Sequence[str], rows: Sequence[system.Row]) -> Buff
 
 
 def catalog_result(
-    access: TableAccess, statement: st.ShowDatabases | st.ShowTables | st.Describe | st.ShowCreate
+    access: TableAccess, statement: st.ShowDatabases | st.ShowTables | st.Describe | st.ShowCreate, precision: str
 ) -> BufferedResult:
     if isinstance(statement, st.ShowDatabases):
         return rows_result(_DATABASES[0] + _DATABASES[1] * statement.details, access.database_rows())
@@ -67,6 +67,8 @@ def catalog_result(
     if table.is_system:
         raise semantic_error(f"'{table.full_name}' is built in")
     st.check_kind(table, statement.kind)
+    if table.alert:
+        return rows_result(("Alert", "Create Alert"), [(table.name, system.alert_definition(table, precision))])
     kind = "Table" if table.is_base_table else "View"
     return rows_result((kind, f"Create {kind}"), [(table.name, system.definition(table))])
 

@@ -21,6 +21,7 @@ from iotdb_cluster.tables.catalog import UNNAMED_PREFIX, Rollup, Table, TableCol
 from iotdb_cluster.tables.errors import TableStatus, table_error
 
 _REPLACE_ADVICE = "the view keeps its rows; CREATE OR REPLACE MATERIALIZED VIEW recomputes those that are not frozen"
+_REPLACE_ALERT_ADVICE = "undo that, or run CREATE OR REPLACE ALERT"
 
 
 class RollupStopped(CallerError):
@@ -71,17 +72,18 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
     """Resolve the newest definition of a view. Raises CallerError if it cannot be refreshed."""
     view, rollup = current_view(state, view.database, view.id)
     owner, source = rollup.owner or state.auth.administrator, state.tables.source_of(view)
+    advice = _REPLACE_ALERT_ADVICE if view.alert else _REPLACE_ADVICE
     if (storage := state.table_storage(view.storage_path)) is None:
-        raise RollupStopped("its restore did not complete: drop the view")
+        raise RollupStopped(f"its restore did not complete: drop the {'alert' if view.alert else 'view'}")
     if source is None:
-        raise RollupStopped(f"its source was dropped, replaced or not restored: {_REPLACE_ADVICE}")
+        raise RollupStopped(f"its source was dropped, replaced or not restored: {advice}")
     if state.auth.password_of(owner) is None:
-        raise RollupStopped(f"its owner was dropped: {_REPLACE_ADVICE}")
+        raise RollupStopped(f"its owner was dropped: {advice}")
     if not state.auth.permits_table(owner, TablePrivilege.SELECT, ObjectName(source.database, source.name)):
         raise RollupStopped(f"its owner {owner} lacks the SELECT privilege on its source: grant it again")
     ids, names = [column.id for column in source.columns], {number: name for name, number in rollup.source_columns}
     if dropped := names.keys() - set(ids):
-        raise RollupStopped(f"the column '{names[min(dropped)]}' of its source was dropped: {_REPLACE_ADVICE}")
+        raise RollupStopped(f"the column '{names[min(dropped)]}' of its source was dropped: {advice}")
     inputs: list[object] = [rollup.revision]
     # A wider type can change the results for old rows too, as in a division of integers.
     inputs += [(column.id, column.type) for column in source.fields if column.earlier_types and column.id in names]

@@ -1,22 +1,27 @@
-"""Describes materialized views to users, as the rows of `information_schema.materialized_views`."""
+"""Describes materialized views and alerts to users, as rows of information_schema."""
 
 from __future__ import annotations
 
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
+from iotdb_cluster.auth.tag_conditions import TagTest
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import RefreshFailure, RollupStatus
 from iotdb_cluster.common.limits import INT64_MIN
+from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.wording import format_utc
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
 from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.query.requests import ListRollups, Steps
-from iotdb_cluster.tables.catalog import Rollup, Table
+from iotdb_cluster.tables.alert_statements import condition_text
+from iotdb_cluster.tables.catalog import AlertRule, Rollup, Table
 from iotdb_cluster.tables.information_schema import Row
 
 
 def view_label(access: TableAccess, view: Table) -> str:
     """Return the words for a materialized view in a message, with its name only if the user may see it."""
     if access.sees(view):
-        return f"the materialized view '{view.full_name}'"
+        return f"the {view.noun} '{view.full_name}'"
     return "a materialized view on which you have no privilege"
 
 
@@ -27,26 +32,79 @@ def failure_text(access: TableAccess, rollup: Rollup, failure: RefreshFailure) -
     return failure.message
 
 
+def _with_statuses(access: TableAccess, *, are_alerts: bool) -> Steps[list[tuple[Table, Rollup, RollupStatus]]]:
+    """Return the materialized views, or the alerts, on which the user has some privilege."""
+    tables = (table for database in access.databases() for table in access.tables(database.name))
+    views = [(table, table.rollup) for table in tables if table.rollup and bool(table.alert) is are_alerts]
+    statuses: list[RollupStatus] = (yield ListRollups()) if views else []
+    by_id = {status.table: status for status in statuses}
+    return [(view, rollup, by_id[view.id]) for view, rollup in views if view.id in by_id]  # others were just dropped
+
+
+def _owner(node: NodeContext, rollup: Rollup) -> str | None:
+    return None if rollup.owner == NO_OWNER else rollup.owner or node.meta.state.auth.administrator
+
+
+def _exemptions_text(node: NodeContext, alert: Table, rule: AlertRule) -> str | None:
+    """Describe the mutes and retirements that are in force."""
+    per_ms = PER_MS[node.settings.timestamp_precision]
+    texts = ["all devices, until the restored alert is resumed"] * rule.is_paused
+    for exemption in rule.exemptions:
+        if exemption.end // per_ms > node.world.clock.wall_ms():
+            tests = (
+                TagTest(alert.tags[tag].name, values) for tag, values in exemption.devices if tag < len(alert.tags)
+            )
+            devices = " AND ".join(map(str, tests)) or "all devices"
+            until = "retired" if exemption.is_retirement else f"until {format_utc(exemption.end // per_ms)}"
+            texts.append(f"{devices} ({until})")
+    return "; ".join(texts) or None
+
+
+def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
+    """Return a row for each alert on which the user has some privilege. Mutes can name any customer's devices."""
+    rows = list[Row]()
+    for alert, rollup, status in (yield from _with_statuses(access, are_alerts=True)):
+        if (rule := alert.alert) is None:
+            continue
+        source, scope = node.meta.state.tables.source_of(alert), ObjectName(alert.database, alert.name)
+        fields = [field.name for field in source.fields if field.id == rule.charted_column] if source else []
+        sees_all = access.permits(TablePrivilege.SELECT, scope) or access.permits(TablePrivilege.ALTER, scope)
+        rows.append(
+            (
+                alert.database,
+                alert.name,
+                source and source.database,
+                source and source.name,
+                next(iter(fields), None),
+                condition_text(alert, node.settings.timestamp_precision),
+                rule.is_silence,
+                ", ".join(rule.receivers) or None,
+                _exemptions_text(node, alert, rule) if sees_all else None,
+                _owner(node, rollup),
+                status.state,
+                status.lag_ms / 1000,
+                None if status.failure is None else failure_text(access, rollup, status.failure),
+            )
+        )
+    return rows
+
+
 def rollup_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
     """Return a row for each materialized view on which the user has some privilege."""
-    views = [table for database in access.databases() for table in access.tables(database.name) if table.rollup]
-    statuses: list[RollupStatus] = (yield ListRollups()) if views else []
-    by_id, state, rows = {status.table: status for status in statuses}, node.meta.state, list[Row]()
-    for view in views:
-        if view.rollup is None or (status := by_id.get(view.id)) is None:  # it was dropped meanwhile
-            continue
+    state, rows = node.meta.state, list[Row]()
+    for view, rollup, status in (yield from _with_statuses(access, are_alerts=False)):
         source, frozen = state.tables.source_of(view), frozen_before(node, view)
         rows.append(
             (
                 view.database,
                 view.name,
                 None if source is None else source.full_name,
-                None if view.rollup.owner == NO_OWNER else view.rollup.owner or state.auth.administrator,
+                _owner(node, rollup),
                 status.state,
                 status.lag_ms / 1000,
-                None if status.failure is None else failure_text(access, view.rollup, status.failure),
+                None if status.failure is None else failure_text(access, rollup, status.failure),
                 None if frozen == INT64_MIN else frozen,
-                view.rollup.query,
+                rollup.query,
             )
         )
     return rows

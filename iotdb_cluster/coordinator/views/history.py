@@ -78,7 +78,8 @@ class HistoryStatements:
 
     async def _refresh(self, call: StatementCall, statement: st.RefreshMaterializedView) -> Completion | None:
         """Wait until a view reflects all earlier changes, including those of the views that it is computed from."""
-        view = self._view(call, statement.table, None)
+        view = TableAccess(self._node, call.session).table(statement.table, None)
+        st.check_kind(view, statement.kind)
         chain = refresh_order(self._node, view)
         await self._wait(call, chain)
         warning = await self._defect_warning(view)

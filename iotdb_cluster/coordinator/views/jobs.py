@@ -1,4 +1,4 @@
-"""Schedules the refreshes of all materialized views on the leader of the meta group, and reports their state."""
+"""Schedules the refreshes of all materialized views and alerts on the meta leader, and reports their state."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ import asyncio
 import logging
 import math
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 from iotdb_cluster.cluster.transport import (
     AWAIT_REFRESH,
@@ -27,7 +27,7 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob, is_permanent
 from iotdb_cluster.coordinator.jobs.time_shares import fair_share
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup, current_view
+from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, RollupStopped, bind_rollup, current_view
 from iotdb_cluster.coordinator.views.gaps import Interruption
 from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, frozen_suspects, gaps_of
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
@@ -39,18 +39,38 @@ from iotdb_cluster.tables.changes import RecordRefresh
 
 if TYPE_CHECKING:
     from iotdb_cluster.coordinator.views.ranges import RefreshResult
-    from iotdb_cluster.coordinator.views.refresher import ViewRefresher
+    from iotdb_cluster.table_sql.views.windows import RollupWindows
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.rollups.jobs")
 
 PAUSE_MS_MIN, LAG_TARGET_MS = 5_000, 50_000
 PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one rewrites the current window
 TIME_SHARE = 1 / 3  # for the work of all views together, unless a client waits or windows would freeze
+ALERT_PAUSE_MS_MAX = 20_000  # so that a message follows its reading within 30 s
+ALERT_PAUSE_PER_DURATION = 200
 RETRY_MS = 1_000
 CURRENT_LAG_MS_MAX = 60_000
 ROUND_MS_MIN = 200  # between the starts of refreshes that leave work
 VIEWS_NAMED_MAX = 5  # in a warning
 AWAIT_MS = 2_000  # longest wait within one `AWAIT_REFRESH` call
+
+
+class Refresher(Protocol):
+    """Keeps a materialized view or an alert current, for as long as its binding stays the same."""
+
+    binding: RollupBinding
+
+    @property
+    def windows(self) -> RollupWindows | None:
+        """The windows of a view. An alert has none."""
+
+    @property
+    def busy_ms(self) -> float:
+        """The time that the last refresh has worked."""
+
+    async def refresh(self, interruption: Interruption, /) -> RefreshResult: ...
+
+    def close(self) -> None: ...
 
 
 @dataclass(slots=True)
@@ -77,7 +97,8 @@ class ViewProgress:
     rested_ms: float = 0  # when its last work is within its share
     is_taking_over: bool = True  # until this leader has refreshed a current window
     failure: RefreshFailure | None = None
-    refresher: ViewRefresher | None = None
+    failing_since_ms: float = 0  # on the monotonic clock
+    refresher: Refresher | None = None
     counters: Counter[str] = field(default_factory=Counter)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
 
@@ -89,7 +110,12 @@ class ViewProgress:
 
 
 class RollupJobs:
-    """Provides the scheduler with one job per materialized view. `progress` is by table id, and empty on followers."""
+    """Provides the scheduler with one job per materialized view or alert. `progress` is by table id, on the leader.
+
+    The components of alerts set `create_alert_refresher`, which is called on a worker.
+    """
+
+    create_alert_refresher: Callable[[RollupBinding, Counter[str]], Refresher]
 
     def __init__(self, services: RefreshServices) -> None:
         self._services, self._node, self._clock = services, services.node, services.node.world.clock
@@ -132,7 +158,9 @@ class RollupJobs:
             number = self._begun = self._begun + 1
             failure = await self._attempt(progress, number)
             if failure is not None and failure != progress.failure and progress.view.id in self.progress:
-                logger.warning("materialized view %s is not current: %s", progress.view.full_name, failure.message)
+                logger.warning("%s %s is not current: %s", progress.view.noun, progress.view.full_name, failure.message)
+            if progress.failure is None:
+                progress.failing_since_ms = self._clock.monotonic_ms()
             progress.failure, progress.finished = failure, number
             await self._record(progress)
             progress.ended.set()
@@ -159,7 +187,7 @@ class RollupJobs:
         except InvariantViolation:
             raise
         except Exception as error:
-            logger.exception("the refresh of materialized view %s failed", progress.view.full_name)
+            logger.exception("the refresh of %s %s failed", progress.view.noun, progress.view.full_name)
             progress.due_ms = self._clock.monotonic_ms() + LAG_TARGET_MS
             return RefreshFailure(f"internal error: {error!r}", is_lasting=True, may_quote_rows=True)
         progress.was_stopped = False
@@ -178,7 +206,7 @@ class RollupJobs:
             progress.completed, progress.current_ms = number, current_ms
         return None
 
-    async def _refresh_in_share(self, progress: ViewProgress, refresher: ViewRefresher) -> RefreshResult:
+    async def _refresh_in_share(self, progress: ViewProgress, refresher: Refresher) -> RefreshResult:
         """Run a refresh, and let the view rest until the time of that work is within its share."""
         result = None
         try:
@@ -207,14 +235,16 @@ class RollupJobs:
         """Return the progress of a view's source, if that is a materialized view too."""
         return self.progress.get(progress.view.rollup.source_id) if progress.view.rollup else None
 
-    async def _refresher(self, progress: ViewProgress) -> ViewRefresher:
+    async def _refresher(self, progress: ViewProgress) -> Refresher:
         await self._node.meta.barrier(self._node.write_deadline())
         await assess_view(self._services, progress.view)
         binding = bind_rollup(self._node.meta.state, progress.view)
 
-        def create() -> ViewRefresher:
+        def create() -> Refresher:
             from iotdb_cluster.coordinator.views.refresher import ViewRefresher
 
+            if binding.view.alert:
+                return self.create_alert_refresher(binding, progress.counters)
             return ViewRefresher(self._services, binding, progress.counters)
 
         if progress.refresher is None or progress.refresher.binding != binding:
@@ -223,12 +253,16 @@ class RollupJobs:
             progress.refresher = await self._node.world.workers.run(create, pool=Pool.LONG)
         return progress.refresher
 
-    def _pause_ms(self, refresher: ViewRefresher, duration_ms: float) -> float:
+    def _pause_ms(self, refresher: Refresher, duration_ms: float) -> float:
+        if refresher.windows is None:
+            return min(max(PAUSE_MS_MIN, ALERT_PAUSE_PER_DURATION * duration_ms), ALERT_PAUSE_MS_MAX)
         pause_ms = max(PAUSE_MS_MIN, min(PAUSE_PER_DURATION * duration_ms, LAG_TARGET_MS - 2 * duration_ms))
         return min(pause_ms, self._pause_ms_max(refresher))
 
-    def _pause_ms_max(self, refresher: ViewRefresher) -> float:
+    def _pause_ms_max(self, refresher: Refresher) -> float:
         """Return the longest pause after which each window is still refreshed before a TTL freezes it."""
+        if refresher.windows is None:
+            return ALERT_PAUSE_MS_MAX
         reach = refresher.windows.length + refresher.binding.rollup.lookback
         window_ms = reach / PER_MS[self._node.settings.timestamp_precision]
         ttls_ms = {refresher.binding.ttl_ms, *refresher.binding.source_ttls.by_path.values()}
@@ -246,7 +280,7 @@ class RollupJobs:
                 change = RecordRefresh(view.database, view.id, stale_since_ms)
                 await change_catalog(self._node, change, self._node.write_deadline())
         except CallerError as error:
-            logger.info("cannot record the state of materialized view %s: %s", progress.view.full_name, error.message)
+            logger.info("cannot record the state of %s: %s", progress.view.full_name, error.message)
 
     # --- requests of other nodes --------------------------------------------------------------------------------------
 
@@ -272,15 +306,22 @@ class RollupJobs:
 
     def warnings(self) -> Iterator[Finding]:
         """Yield warnings for the operator about views that need a user's action."""
-        count = sum(item.failure is not None and item.failure.is_lasting for item in self.progress.values())
+        views = [item for item in self.progress.values() if not item.view.alert]
+        count = sum(item.failure is not None and item.failure.is_lasting for item in views)
         advice = "see last_error in information_schema.materialized_views"
         if count:
-            yield Finding.problem(f"{count} of {len(self.progress)} materialized views cannot be refreshed", advice)
-        defects = [(item.view.full_name, defect) for item in self.progress.values() if (defect := self._defect(item))]
+            yield Finding.problem(f"{count} of {len(views)} materialized views cannot be refreshed", advice)
+        if names := [
+            item.view.full_name for item in self.progress.values() if item.view.alert and self._is_failing(item)
+        ]:
+            yield Finding.problem(
+                f"alerts cannot run ({', '.join(names[:VIEWS_NAMED_MAX])})", "see last_error in SHOW ALERTS"
+            )
+        defects = [(item.view.full_name, defect) for item in views if (defect := self._defect(item))]
         for state, problem in ((STUCK, "are stuck and ignore new rows"), (INCOMPLETE, "have gaps in their history")):
             if names := [name for name, defect in defects if defect.state == state and not defect.is_suspect]:
                 listed = ", ".join(names[:VIEWS_NAMED_MAX])
-                what = f"{len(names)} of {len(self.progress)} materialized views {problem} ({listed})"
+                what = f"{len(names)} of {len(views)} materialized views {problem} ({listed})"
                 yield Finding.problem(what, advice)
         if names := [item.view.full_name for item in self.progress.values() if self._stays_suspect(item)]:
             what = f"materialized views may have wrong values from release 0.6.0 ({', '.join(names)})"
@@ -301,7 +342,7 @@ class RollupJobs:
         """Return the defect of a view, or else that of the view from which it is computed."""
         view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
         windows = None if progress.refresher is None else progress.refresher.windows
-        if view is not None and (defect := find_defect(self._node, view, windows)):
+        if view is not None and not view.alert and (defect := find_defect(self._node, view, windows)):
             return defect
         upstream = self._upstream(progress)
         if upstream is None or (defect := self._defect(upstream)) is None:

@@ -19,11 +19,12 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, PATH_CHARS_MAX
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, covers, unite
-from iotdb_cluster.coordinator.read.queries import QueryExecutor, QueryStepRunner, StatementCall
+from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, check_result_types
 from iotdb_cluster.coordinator.views.counter_readers import CounterSourceReader, LastReadingsReader
 from iotdb_cluster.coordinator.views.health import current_time
+from iotdb_cluster.coordinator.views.job_io import FETCH_ROWS, fetch_all, run_steps
 from iotdb_cluster.coordinator.views.nan_gaps import NanGaps
 from iotdb_cluster.coordinator.views.reader import ScopedReader
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
@@ -61,9 +62,7 @@ T = TypeVar("T")
 
 SAMPLED_KEYS_MAX = 20_000  # of each table, from which the bounds of parts are chosen
 NAMED_GROUPS_MAX = 2_000  # that are looked up for the devices of one change
-FETCH_ROWS = 100_000
 SEARCHED_RANGES_MAX = 4  # of a change under HOLD; earlier ones are assumed to reach back by MAX_AGE
-COPIES = 3  # of the rows, at the peak of their comparison
 
 
 class RollupReads:
@@ -270,14 +269,7 @@ class RollupReads:
         for warning in set(result.header.warnings).difference(self.plan.warnings, self._logged):
             self._logged.add(warning)
             logger.warning("materialized view %s: %s", self.view.full_name, warning)
-        batches = []
-        try:
-            while (batch := await result.fetch(FETCH_ROWS)) is not None:
-                account.change(COPIES * batch.nbytes, "the rows of a window")
-                batches.append(batch)
-        finally:
-            await result.close()
-        return batches
+        return await fetch_all(result, account, "the rows of a window")
 
     async def next_row_time(self, low: int, high: int) -> int | None:
         """Return the time of the first row of the source or the view in [low, high], or None if they have none.
@@ -378,12 +370,4 @@ class RollupReads:
         return await self._node.world.workers.run(spaced, samples, pool=Pool.LONG)
 
     async def _run(self, steps: Callable[[int], Steps[T]]) -> T:
-        """Run the steps that a function returns for the current time, as a query at strong consistency."""
-
-        async def search(runner: QueryStepRunner) -> T:
-            runner.reads.require_latest()
-            if needed := runner.query.needed_bytes:
-                await self._executor.queue.acquire(runner.query, needed, needed)
-            return await runner.run_unbounded(steps(runner.start_ms))
-
-        return await self._executor.compute(self._call(), search)
+        return await run_steps(self._executor, self._call(), steps)

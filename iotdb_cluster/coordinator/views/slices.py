@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
 from functools import partial
-from itertools import islice
 from typing import NamedTuple
 
 import numpy as np
@@ -17,17 +16,14 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, coarsen
-from iotdb_cluster.coordinator.tables.steps import range_steps
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
 from iotdb_cluster.coordinator.views.gaps import update_stalled
+from iotdb_cluster.coordinator.views.job_io import store_differences
 from iotdb_cluster.coordinator.views.open_windows import OpenWindows
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
-from iotdb_cluster.coordinator.write.ttl import OutOfTtl
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
-from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.query.budget import MemoryAccount
-from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.differences import (
     RowDifferences,
@@ -45,7 +41,6 @@ from iotdb_cluster.tables.writes.deletes import field_patterns
 
 SLICE_BYTES, SLICE_MS = 48 * MIB, 5_000  # the targets for the rows that are computed together
 SLOW_SLICE_MS = 4 * SLICE_MS  # a slice that fails after this time is probably too large
-DELETES_RUNNING_MAX = 8  # concurrent deletes share their log syncs
 COUNTER_READS_MAX = 3  # of a slice during which the stored cutoffs advance
 
 
@@ -284,23 +279,7 @@ class SliceWriter:
         await self._store(table, differences)
 
     async def _store(self, table: Table, differences: RowDifferences) -> int:
-        services = self._services
-        stored_from = INT64_MIN
-        for tablet in differences.tablets:
-            failures = await services.writes.write_table_rows(
-                [tablet], self._node.write_deadline(), compared=False, ignores_ttl=self.binding.has_pending_ttl
-            )
-            # A row can pass the view's own TTL between its computation and this write.
-            if error := most_severe(item.error for item in failures if item.error.code is not Status.OUT_OF_TTL):
-                raise error
-            stored_from = max(
-                [stored_from, *(item.error.oldest for item in failures if isinstance(item.error, OutOfTtl))]
-            )
-            self._counters["written"] += 0 if table.is_internal else len(tablet)
-        intents = range_steps(differences.deletes, self._node.partition_interval)
-        while batch := list(islice(intents, DELETES_RUNNING_MAX)):
-            storage = services.catalog.table_storage(table.storage_path)
-            await gather_all(
-                services.schema.delete_in(storage, intent, self._node.write_deadline()) for intent in batch
-            )
+        ignores_ttl = self.binding.has_pending_ttl
+        stored_from = await store_differences(self._services, table, differences, ignores_ttl=ignores_ttl)
+        self._counters["written"] += 0 if table.is_internal else sum(map(len, differences.tablets))
         return stored_from

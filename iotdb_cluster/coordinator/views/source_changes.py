@@ -27,6 +27,9 @@ from iotdb_cluster.tables.catalog import Rollup, Table
 from iotdb_cluster.tables.changes import ViewFieldType
 from iotdb_cluster.tables.errors import semantic_error
 
+_STOPPED_VIEWS = "Materialized views depended on this. They keep their rows, but are no longer refreshed."
+_STOPPED_ALERTS = "Alerts depended on this. They and any materialized views keep their rows, but no longer run."
+
 
 class _ViewWouldFail(Exception):
     """A view could not be refreshed with the next definition of its source. The reason may quote its query."""
@@ -61,7 +64,7 @@ async def view_field_types(
 def _changed_types(source: Table, views: Sequence[Table], precision: str) -> Iterator[ViewFieldType]:
     column_ids = {column.id for column in source.columns}
     for view in views:
-        if (rollup := view.rollup) is None or rollup.source_id != source.id:
+        if (rollup := view.rollup) is None or rollup.source_id != source.id or view.alert:
             continue
         if not column_ids.issuperset(number for _, number in rollup.source_columns):  # it is already stopped
             continue
@@ -120,7 +123,7 @@ class SourceChangeGuard:
             if ttl_ms is not None and (table.ttl_ms is None or ttl_ms < table.ttl_ms):
                 warning = await self._before_shorter_ttl(call, view, view.rollup, ttl_ms) or warning
             elif _stops_view(change, table, view.rollup):
-                warning = "Materialized views depended on this. They keep their rows, but are no longer refreshed."
+                warning = _STOPPED_ALERTS if view.alert else warning or _STOPPED_VIEWS
         return warning
 
     async def before_tree_ttl(self, session: Session, statement: SetTtl | UnsetTtl) -> str:
@@ -143,6 +146,8 @@ class SourceChangeGuard:
         return warning
 
     async def _before_shorter_ttl(self, call: StatementCall, view: Table, rollup: Rollup, ttl_ms: int | None) -> str:
+        if view.alert:  # it is seconds behind, and must not keep a TTL from freeing space
+            return ""
         label = view_label(TableAccess(self._node, call.session), view)
         return await self._refresh(call, view) or short_ttl_warning(label, rollup, [ttl_ms], self._precision)
 

@@ -48,7 +48,10 @@ def _warning(node: NodeContext, session: Session, is_affected: Callable[[Table],
     views = [
         view
         for view in state.tables.materialized_views()
-        if (source := state.tables.source_of(view)) and is_affected(source) and last >= source_cutoff(node, view)
+        if not view.alert
+        and (source := state.tables.source_of(view))
+        and is_affected(source)
+        and last >= source_cutoff(node, view)
     ]
     if not views:
         return None

@@ -12,12 +12,11 @@ import msgspec
 from aiohttp import web
 
 from iotdb_cluster.common import nodetool
-from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import LocatedFinding
 from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.coordinator.table_queries.function_names import table_function_names
+from iotdb_cluster.operations.findings import CHECKUP_REQUESTS, findings_of, group_findings, placement_findings
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.server.findings import findings, group_findings, placement_findings
 from iotdb_cluster.server.http.console.pages import HEADERS, INDEX_PAGE, StaticFile, pages
 from iotdb_cluster.server.http.rest.bodies import JsonBody, RestVersion
 from iotdb_cluster.server.http.rest.calls import CallService, RestCall
@@ -90,12 +89,7 @@ def add_console(
 
     async def checkup(_: CallService, session: Session, __: None) -> dict[str, Any]:
         """Return the findings that `iotdb doctor` would print."""
-        match await node.overview(session, (nodetool.RunCheckup(), nodetool.GetGroups())):
-            case [nodetool.ClusterCheckup() as report, nodetool.Groups() as groups]:
-                return {"findings": findings(report, groups)}
-            case [nodetool.Failure(error), _] | [_, nodetool.Failure(error)]:
-                raise CallerError(Status.PARTITION_NOT_READY, error)
-        raise CallerError(Status.PARTITION_NOT_READY, "the cluster is still bootstrapping")
+        return {"findings": findings_of(await node.overview(session, CHECKUP_REQUESTS))}
 
     async def account(_: CallService, session: Session, __: None) -> dict[str, Any]:
         return {"may_maintain": node.may_maintain(session)}

@@ -103,7 +103,7 @@ class _Groupings:
         self._time_keys = workspace.time_keys
         self._keys = [key for node in nodes if isinstance(node, Aggregate) for key in node.key_sql.values()]
         self._grouped = {sql for key in self._keys for sql in self._copies(key)}
-        self._views = {scan.time: scan.table for scan in workspace.scans if scan.table.rollup is not None}
+        self._views = {scan.time: scan.table for scan in workspace.scans if scan.table.rollup and not scan.table.alert}
 
     def all(self) -> Iterator[_Grouping]:
         for key in self._keys:

@@ -93,6 +93,12 @@ def _tree_source(text: str, restrict: bool) -> TreeSource:
     return TreeSource(join_path(split_path(join_path(["root", *nodes]))), restrict)
 
 
+def view_properties(properties: Properties) -> tuple[int | None, str | None]:
+    """Return the TTL and the time zone of a materialized view or an alert."""
+    _check_properties(properties, ("ttl", _ZONE))
+    return _ttl(properties, changes.DEFAULT_TTL), properties.get(_ZONE)
+
+
 def _query_text(query: str) -> str:
     return query.strip().rstrip(";").rstrip()
 
@@ -222,10 +228,8 @@ class DefinitionRules:
     ) -> CreateMaterializedView:
         if not QUERY_START.match(query):
             raise syntax_error(f"expected SELECT after AS, not: {abbreviate(query.strip()) or 'the end'}")
-        text = _query_text(query)
-        _check_properties(properties, ("ttl", _ZONE))
-        ttl_ms = _ttl(properties, changes.DEFAULT_TTL)
-        return CreateMaterializedView(table, text, ttl_ms, comment, if_not_exists, replace, properties.get(_ZONE))
+        ttl_ms, zone = view_properties(properties)
+        return CreateMaterializedView(table, _query_text(query), ttl_ms, comment, if_not_exists, replace, zone)
 
     def add_column(self, if_not_exists: bool, column: ColumnSpec) -> Alteration:
         return partial(changes.AddColumns, columns=(), if_column_not_exists=if_not_exists), (column,)

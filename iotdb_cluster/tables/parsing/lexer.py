@@ -37,16 +37,20 @@ _SYMBOLS = {"(": "_LPAR", ")": "_RPAR", ",": "_COMMA", ".": "_DOT", ";": "_SEMIC
 _SYMBOLS |= {"=": "EQ", "+": "PLUS", "-": "MINUS"}
 _NOT_KEYWORDS = frozenset({*_SYMBOLS.values(), "_ONLY_CONDITION"})
 _AFTER_EXPRESSIONS = frozenset({",", ";", ")", "WHERE", "LIMIT", "OFFSET"})
+_AFTER_TEXTS = {
+    "EXPRESSION": _AFTER_EXPRESSIONS,
+    "CONDITION": _AFTER_EXPRESSIONS | {"FOR", "UNTIL", "NOTIFY", "SINCE", "WITH"},  # of an alert
+}
 QUERY_START = re.compile(rf"(?>{SPACE}\()*+{SPACE}(?:select|from|with(?!{SPACE}\()|table)\b", re.IGNORECASE)
 
 
-def expression_end(text: str, start: int) -> int:
+def expression_end(text: str, start: int, followers: frozenset[str] = _AFTER_EXPRESSIONS) -> int:
     """Return the end of the expression that begins here. Its parentheses are balanced, so it can be embedded in SQL."""
     end, depth = start, 0
     for _ in range(STATEMENT_TOKENS_MAX):
         match = TOKEN.match(text, end)
         token = "" if match is None else match[match.lastgroup or 0]
-        if match is None or (not depth and token.upper() in _AFTER_EXPRESSIONS):
+        if match is None or (not depth and token.upper() in followers):
             if depth or end == start:
                 raise syntax_error(text, end, "expected ')'" if depth else "expected an expression")
             return end
@@ -77,9 +81,10 @@ class TableLexer(Lexer):
             if "REST" in expected or (is_insert and "QUERY" in expected and QUERY_START.match(text, position)):
                 yield Token("REST" if "REST" in expected else "QUERY", text[position:], position)
                 return
-            if "EXPRESSION" in expected:
-                start, position = position, expression_end(text, position)
-                yield Token("EXPRESSION", text[start:position].strip(), start)
+            if "EXPRESSION" in expected or "CONDITION" in expected:
+                kind = "EXPRESSION" if "EXPRESSION" in expected else "CONDITION"
+                start, position = position, expression_end(text, position, _AFTER_TEXTS[kind])
+                yield Token(kind, text[start:position].strip(), start)
                 continue
             match = TOKEN.match(text, position)
             if match is None:

@@ -22,8 +22,8 @@ from iotdb_cluster.tables.parsing.names import fold_name, written_name
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.statements import Condition
 
-_Value: TypeAlias = int | str
-_Options: TypeAlias = Mapping[str, _Value | None]  # None stands for DEFAULT
+OptionValue: TypeAlias = int | str
+Options: TypeAlias = Mapping[str, OptionValue | None]  # None stands for DEFAULT
 _Scope: TypeAlias = tuple[str, tuple[str, ...] | None]
 
 NAME_CHARS_MAX = 64
@@ -35,14 +35,14 @@ _NAME = re.compile(rf"[\w.-]{{1,{NAME_CHARS_MAX}}}")
 _RATE = re.compile(r"([0-9]{1,9}(?:\.[0-9]{1,9})?) ?(?:([kmg])(i)?)?(?:b(?:/s)?)?", re.IGNORECASE)
 
 
-def _interval_ms(value: _Value) -> int:
+def _interval_ms(value: OptionValue) -> int:
     interval_ms = duration_of(value, "ms").total if isinstance(value, str) and is_duration(value) else value
     if isinstance(interval_ms, str) or not INTERVAL_MS_MIN <= interval_ms <= INTERVAL_MS_MAX:
         raise semantic_error("interval must be a duration from 100ms to 1h, such as 10s")
     return interval_ms
 
 
-def _rate(value: _Value) -> int:
+def _rate(value: OptionValue) -> int:
     rate = value if isinstance(value, int) else 0
     if isinstance(value, str) and (parts := _RATE.fullmatch(value)):
         number, prefix, binary = parts.groups(" ")
@@ -52,20 +52,20 @@ def _rate(value: _Value) -> int:
     return rate
 
 
-def _since(value: _Value) -> int:
+def _since(value: OptionValue) -> int:
     time = date_time(value, SOURCE.get().context) if isinstance(value, str) else value
     if not INT64_MIN <= time <= INT64_MAX:
         raise semantic_error("since is out of range: write a date such as 2026-01-01")
     return time
 
 
-def _ca_file(value: _Value) -> str:
+def _ca_file(value: OptionValue) -> str:
     if isinstance(value, int) or not (value.startswith("/") and value.isprintable()) or len(value) > ADDRESS_CHARS_MAX:
         raise semantic_error("ca_file must be the absolute path of a PEM file that every node of this cluster has")
     return value
 
 
-def _address(normalize: Callable[[str], str], value: _Value) -> str:
+def _address(normalize: Callable[[str], str], value: OptionValue) -> str:
     try:
         return normalize(str(value))
     except ValueError as error:
@@ -73,7 +73,7 @@ def _address(normalize: Callable[[str], str], value: _Value) -> str:
 
 
 # The field of `LinkOptions` and the conversion for each option.
-_LINK_OPTIONS: dict[str, tuple[str, Callable[[_Value], _Value]]] = {
+_LINK_OPTIONS: dict[str, tuple[str, Callable[[OptionValue], OptionValue]]] = {
     "interval": ("interval_ms", _interval_ms),
     "max_rate": ("max_rate", _rate),
     "since": ("since", _since),
@@ -82,14 +82,14 @@ _LINK_OPTIONS: dict[str, tuple[str, Callable[[_Value], _Value]]] = {
 }
 
 
-def _check_names(options: _Options, allowed: Collection[str]) -> None:
+def check_option_names(options: Options, allowed: Collection[str]) -> None:
     for name in options:
         if name not in allowed:
             raise semantic_error(f"unknown option '{abbreviate(name)}': use {', '.join(allowed)}")
 
 
-def _option_changes(options: _Options) -> st.OptionChanges:
-    _check_names(options, _LINK_OPTIONS)
+def _option_changes(options: Options) -> st.OptionChanges:
+    check_option_names(options, _LINK_OPTIONS)
     changes = {}
     for name, value in options.items():
         field, convert = _LINK_OPTIONS[name]
@@ -97,7 +97,8 @@ def _option_changes(options: _Options) -> st.OptionChanges:
     return changes
 
 
-def _new_name(name: Token) -> str:
+def record_name(name: Token) -> str:
+    """Return the name of a new link, site or receiver. Raises CallerError."""
     if not _NAME.fullmatch(fold_name(name)):
         raise semantic_error(
             f"the name must have up to {NAME_CHARS_MAX} letters, digits, underscores, dots and hyphens"
@@ -108,12 +109,12 @@ def _new_name(name: Token) -> str:
 class LinkRules:
     """Parser callbacks for the statements of an edge."""
 
-    def link_option(self, name: Token, _: Token, value: _Value) -> tuple[str, _Value | None]:
+    def link_option(self, name: Token, _: Token, value: OptionValue) -> tuple[str, OptionValue | None]:
         if not isinstance(value, Token):
             return fold_name(name), value
         return fold_name(name), None if value.upper() == "DEFAULT" else unquote(value)
 
-    def link_options(self, *options: tuple[str, _Value | None]) -> _Options:
+    def link_options(self, *options: tuple[str, OptionValue | None]) -> Options:
         if len(dict(options)) < len(options):
             raise semantic_error("an option is specified twice")
         return dict(options)
@@ -142,12 +143,12 @@ class LinkRules:
         url: str,
         user: Token,
         password: str,
-        options: _Options | None = None,
+        options: Options | None = None,
     ) -> st.CreateLink:
         if scope[0] == INFORMATION_SCHEMA:
             raise semantic_error(f"the database '{INFORMATION_SCHEMA}' can only be queried")
         values = st.with_changes(LinkOptions(), _option_changes(options or {}))
-        return st.CreateLink(Link(_new_name(name), *scope, url, unquote(user), password, values), if_not_exists)
+        return st.CreateLink(Link(record_name(name), *scope, url, unquote(user), password, values), if_not_exists)
 
     def set_link_password(self, name: Token, password: str) -> st.AlterLink:
         return st.AlterLink(fold_name(name), None, password, {})
@@ -155,7 +156,7 @@ class LinkRules:
     def set_link_url(self, name: Token, url: str, password: str | None = None) -> st.AlterLink:
         return st.AlterLink(fold_name(name), url, password, {})
 
-    def set_link_options(self, name: Token, options: _Options, password: str | None = None) -> st.AlterLink:
+    def set_link_options(self, name: Token, options: Options, password: str | None = None) -> st.AlterLink:
         return st.AlterLink(fold_name(name), None, password, _option_changes(options))
 
     def pause_link(self, name: Token) -> st.PauseLink:
@@ -189,9 +190,9 @@ class SiteRules:
     """Parser callbacks for the statements of a center."""
 
     def create_site(
-        self, if_not_exists: bool, name: Token, user: Token, database: Token, options: _Options | None = None
+        self, if_not_exists: bool, name: Token, user: Token, database: Token, options: Options | None = None
     ) -> st.CreateSite:
-        _check_names(options or {}, ("tag", "deletes_per_day"))
+        check_option_names(options or {}, ("tag", "deletes_per_day"))
         given = {option: value for option, value in (options or {}).items() if value is not None}
         tag = given.get("tag", "site")
         if isinstance(tag, int) or not 0 < len(tag) <= TABLE_NAME_CHARS_MAX or tag.lower() == TIME_COLUMN:
@@ -199,7 +200,7 @@ class SiteRules:
         deletes = integer_of(str(given.get("deletes_per_day", DELETES_PER_DAY)))
         if deletes is None or not 0 <= deletes <= INT64_MAX:
             raise semantic_error("deletes_per_day must be a number of rows, or 0 to hold all deletes")
-        site = Site(_new_name(name), unquote(user), fold_name(database), tag.lower(), deletes)
+        site = Site(record_name(name), unquote(user), fold_name(database), tag.lower(), deletes)
         return st.CreateSite(site, if_not_exists)
 
     def accept_deletes(self, name: Token) -> st.DecideDeletes:

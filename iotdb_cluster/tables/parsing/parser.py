@@ -14,6 +14,7 @@ from iotdb_cluster.sql.source import abbreviate, account_hint, with_hint
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
+from iotdb_cluster.tables.parsing.alerts import AlertRules, ReceiverRules
 from iotdb_cluster.tables.parsing.definitions import DefinitionRules
 from iotdb_cluster.tables.parsing.lexer import GRAMMAR, QUOTED_NAME, SPACE, STRING, TERMINALS, TableLexer
 from iotdb_cluster.tables.parsing.links import LinkRules, SiteRules
@@ -53,10 +54,12 @@ _OF_ANY_SESSION = re.compile(
     r"|(?:(?:show|purge)\s+)?undo"
     r"|create\s+(?:users|secret)|drop\s+(?:secret|password)|show\s+secrets"
     r"|(?:create(?:\s+or\s+replace)?|preview|drop|show|replay|discard)\s+mqtt"
+    r"|(?:create(?:\s+or\s+replace)?|preview|alter|refresh|drop|show\s+create)\s+alert|show\s+alerts"
+    r"|(?:create|alter|test|drop)\s+receiver|show\s+receivers"
     r"|(?:create|alter|drop|flush|verify)\s+(?:link|site)|show\s+(?:links|sites))\b",
     re.IGNORECASE,
 )
-_LINK_KEYWORDS = re.compile(r"\b(?:create|alter)\s++link\b", re.IGNORECASE)
+_KEYWORDS_BEFORE_SECRET = re.compile(r"\b(?:create|alter)\s++(link|receiver)\b", re.IGNORECASE)
 _GRANT_WITH_CONDITION = re.compile(rf"{SPACE}(?:grant|revoke)\b.*?\bwhere\b", re.IGNORECASE | re.DOTALL)
 _TAG_GRANT_HINT = (
     "A grant by tag looks like GRANT SELECT ON t WHERE site IN ('a', 'b') AND unit = current_user TO USER name; "
@@ -68,7 +71,7 @@ _TIMESCALE_HINT = (
     "every materialized view is kept current, and needs no refresh policy"
 )
 _INSERT = re.compile(rf"{SPACE}insert\b", re.IGNORECASE)
-_LONG_RUNNING = re.compile(rf"{SPACE}(?:verify|replay|discard)\b", re.IGNORECASE)
+_LONG_RUNNING = re.compile(rf"{SPACE}(?:verify|replay|discard|preview\s+alert)\b", re.IGNORECASE)
 _EXECUTE = re.compile(rf"{SPACE}(?:(?:explain|analyze|verbose)\b{SPACE}){{0,3}}execute\b", re.IGNORECASE)
 _QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
 _QUOTED_OR_COMMENT = re.compile(rf"{STRING}|{QUOTED_NAME}|--[^\n]*+|/\*(?s:.*?)(?:\*/|\Z)")
@@ -86,6 +89,8 @@ def table_parser() -> Lark:
         MqttStatementRules(),
         LinkRules(),
         SiteRules(),
+        AlertRules(),
+        ReceiverRules(),
         SecretRules(),
         UndoRules(),
         PreparedRules(),
@@ -131,14 +136,16 @@ def _to_backquotes(match: re.Match[str]) -> str:
     return "`" + unquote(match[0]).replace("`", "``") + "`" if match[0].startswith('"') else match[0]
 
 
-def _refuse_embedded_link(text: str) -> None:
-    """Raise CallerError if CREATE LINK or ALTER LINK follows other text, with which its password could be stored."""
-    if "link" not in text.lower():
+def _refuse_embedded_secret(text: str) -> None:
+    """Raise CallerError if a statement with a secret follows other text, with which the secret could be stored."""
+    lowered = text.lower()
+    if "link" not in lowered and "receiver" not in lowered:
         return
     words = _QUOTED_OR_COMMENT.sub(" ", text).lstrip()
-    match = _LINK_KEYWORDS.search(words)
+    match = _KEYWORDS_BEFORE_SECRET.search(words)
     if match is not None and match.start() > 0:
-        raise syntax_error("CREATE LINK and ALTER LINK cannot follow other text: send each statement by itself")
+        noun = match[1].upper()
+        raise syntax_error(f"CREATE {noun} and ALTER {noun} cannot follow other text: send each statement by itself")
 
 
 def parse_statement(
@@ -148,7 +155,7 @@ def parse_statement(
 
     With `find`, a quoted name with capitals denotes the table or column that a sender has spelled so.
     """
-    _refuse_embedded_link(text)
+    _refuse_embedded_secret(text)
     if is_query(text):
         return TableSelect(text)
     if _SHARED_WITH_TREE.match(text):

@@ -188,7 +188,7 @@ class RowRules:
     def forget_corrections(
         self, kind: st.RelationKind | None, if_exists: bool, table: ObjectName
     ) -> st.ForgetCorrections:
-        if if_exists or kind in (st.RelationKind.VIEW, st.RelationKind.MATERIALIZED_VIEW):
+        if if_exists or kind is not None:
             raise syntax_error("expected ALTER TABLE name FORGET CORRECTIONS")
         return st.ForgetCorrections(table)
 

@@ -68,7 +68,7 @@ class CatalogRelation(NamedTuple):
 
 def user_relation(table: Table) -> CatalogRelation:
     """Describe a table or view. Its OID comes from its id, so it is the same on all nodes and survives a rename."""
-    kind = "v" if not table.has_storage else "m" if table.rollup is not None else "r"
+    kind = "v" if not table.has_storage else "m" if table.rollup is not None and not table.alert else "r"
     return CatalogRelation(FIRST_TABLE_OID + table.id, PUBLIC, table.name, kind, table)
 
 

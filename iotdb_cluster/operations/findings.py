@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from statistics import median_high, median_low
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 from msgspec import UNSET
 
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.addresses import parse_host_ports
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import NO_INTACT_COPY, Finding, LocatedFinding
 from iotdb_cluster.common.limits import GIB, MIB
 
+CHECKUP_REQUESTS: tuple[nodetool.Request[Any], ...] = (nodetool.RunCheckup(), nodetool.GetGroups())
 OPEN_FILES_RECOMMENDED, OPEN_FILES_MIN = 65_535, 4_096
 BACKLOG_RECOMMENDED = 1_024
 CLOCK_MS_MAX = 1_000
@@ -44,6 +46,16 @@ def findings(checkup: nodetool.ClusterCheckup, groups: nodetool.Groups) -> list[
     ]
     results += [finding.at("") for finding in of_cluster]
     return sorted(results, key=lambda result: not result.wrong)
+
+
+def findings_of(responses: Sequence[nodetool.Response]) -> list[LocatedFinding]:
+    """Return the findings for the responses to `CHECKUP_REQUESTS`. Raises CallerError if one has failed."""
+    match responses:
+        case [nodetool.ClusterCheckup() as report, nodetool.Groups() as groups]:
+            return findings(report, groups)
+        case [nodetool.Failure(error), _] | [_, nodetool.Failure(error)]:
+            raise CallerError(Status.PARTITION_NOT_READY, error)
+    raise CallerError(Status.PARTITION_NOT_READY, "the cluster is still bootstrapping")
 
 
 def _clock_findings(rows: Sequence[nodetool.MemberCheckup]) -> Iterator[LocatedFinding]:

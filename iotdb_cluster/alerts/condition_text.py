@@ -1,0 +1,103 @@
+"""Finds the parts of an alert's condition in its text, so that they can be put into queries unchanged."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple, TypeAlias
+
+from iotdb_cluster.sql.names import unquote
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.parsing.lexer import TOKEN
+
+_OPENING = ("(", "CASE")
+_CLOSING = (")", "END")
+_SILENT_FORM = "write SILENT(field) or SILENT() first, optionally followed by AND and a test of tags or attributes"
+
+
+class Word(NamedTuple):
+    """A token. Its `text` includes the space before it. `name` is set if it may be the name of a column."""
+
+    text: str
+    keyword: str
+    name: str = ""
+
+
+Words: TypeAlias = Sequence[Word]
+
+
+class Comparison(NamedTuple):
+    """A test that holds if `greater` is the greater side."""
+
+    greater: Words
+    less: Words
+
+
+def words_of(text: str) -> list[Word]:
+    words: list[Word] = []
+    position = 0
+    while (match := TOKEN.match(text, position)) is not None:
+        token, position = match[match.lastgroup or 0], match.end()
+        if token == "(" and words:  # the previous word is a function
+            words[-1] = words[-1]._replace(name="")
+        words.append(
+            Word(match[0], token.upper(), unquote(token).lower() if match.lastgroup in ("WORD", "NAME") else "")
+        )
+    return words
+
+
+def text_of(words: Words, numeric: Collection[str] = ()) -> str:
+    """Return an expression in parentheses, in which the columns with these names are converted to numbers."""
+    texts = (f" TRY_CAST({word.text} AS DOUBLE)" if word.name in numeric else word.text for word in words)
+    return f"({''.join(texts)})"
+
+
+def _outermost(words: Words, keywords: Collection[str]) -> list[int]:
+    """Return the positions of these keywords outside parentheses and CASE. The AND of a BETWEEN does not count."""
+    positions = []
+    depth = 0
+    is_between = False
+    for position, word in enumerate(words):
+        depth += (word.keyword in _OPENING) - (word.keyword in _CLOSING)
+        if depth:
+            continue
+        if word.keyword == "AND" and is_between:
+            is_between = False
+        elif word.keyword in keywords:
+            positions.append(position)
+        is_between |= word.keyword == "BETWEEN"
+    return positions
+
+
+def comparisons(words: Words, *, is_negated: bool = False) -> Iterator[Comparison]:
+    """Yield the comparisons by size that AND, OR and NOT combine in a condition, in their order."""
+    if cuts := _outermost(words, ("AND", "OR")):
+        for first, stop in zip([-1, *cuts], [*cuts, len(words)], strict=True):
+            yield from comparisons(words[first + 1 : stop], is_negated=is_negated)
+    elif words and words[0].keyword == "NOT":
+        yield from comparisons(words[1:], is_negated=not is_negated)
+    elif words and words[0].keyword == "(" and _outermost(words, (")",))[:1] == [len(words) - 1]:
+        yield from comparisons(words[1:-1], is_negated=is_negated)
+    elif operators := _outermost(words, ("<", "<=", ">", ">=")):
+        left, right = words[: operators[0]], words[operators[0] + 1 :]
+        is_greater = words[operators[0]].keyword.startswith(">") != is_negated
+        yield Comparison(left, right) if is_greater else Comparison(right, left)
+    elif operators := _outermost(words, ("BETWEEN",)):
+        has_not = words[operators[0] - 1].keyword == "NOT"
+        value, bounds = words[: operators[0] - has_not], words[operators[0] + 1 :]
+        for middle in _outermost(bounds, ("AND",)) if has_not != is_negated else ():
+            yield Comparison(bounds[:middle], value)
+            yield Comparison(value, bounds[middle + 1 :])
+
+
+def silence_of(words: Words) -> tuple[Words, Words] | None:
+    """Return the argument of SILENT and the condition after it, or None without SILENT. Raises CallerError."""
+    calls = [position for position, word in enumerate(words) if word.keyword == "SILENT" and not word.name]
+    if not calls:
+        return None
+    end = next(position for position, word in enumerate(words) if word.keyword == ")")
+    argument, rest = words[2:end], words[end + 1 :]
+    is_field = len(argument) == 1 and bool(argument[0].name)
+    has_only_and = not rest or (rest[0].keyword == "AND" and len(rest) > 1 and not _outermost(rest, ("OR",)))
+    if calls != [0] or (argument and not is_field) or not has_only_and:
+        raise semantic_error(_SILENT_FORM)
+    return argument, rest[1:]

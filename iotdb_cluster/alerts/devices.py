@@ -1,0 +1,110 @@
+"""Names the devices of an alert by their tags, and finds them in lists. Importing this module loads Arrow.
+
+A name is a path like those of `tables.layout`, so it is the same in the source and in the alert, and after a new tag.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import cached_property
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from iotdb_cluster.alerts.spans import Spans
+from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array
+from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.tables.arrays import array_of, column_of, integer_array, to_arrow
+from iotdb_cluster.tables.catalog import DeviceTests
+from iotdb_cluster.tables.layout import SplitPaths, devices_of_tags
+from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList
+
+_ROOT = "root.alert"
+NARROWING_VALUES_MAX = 100  # of a tag, for which only the devices that have them are listed
+
+
+def names_of(tags: Sequence[Column], count: int) -> Array:
+    """Return the name of the device of each of `count` rows with these tags."""
+    if not count:
+        return np.empty(0, object)
+    devices = devices_of_tags(_ROOT, tags, count)
+    names = np.array(devices.names, object)
+    return np.broadcast_to(names, count) if devices.index is None else names[devices.index]
+
+
+def listed_names(devices: DeviceList, positions: Int64Array) -> Array:
+    """Return the names of some entries of a list that has all tags."""
+    indexes = integer_array(positions)
+    return names_of([column_of(devices.labels[tag.name].take(indexes)) for tag in devices.table.tags], len(positions))
+
+
+def tags_of(names: Sequence[str] | Array, tag_count: int) -> list[Column]:
+    if not len(names):
+        return [Column.of(DataType.TEXT, [])] * tag_count
+    paths = SplitPaths(list(names))
+    return [paths.tag(position) for position in range(tag_count)]
+
+
+class DeviceGroup:
+    """Distinct devices that are evaluated together. Arrays about them use their positions in `names`."""
+
+    def __init__(self, names: Iterable[str], tag_count: int) -> None:
+        self.names = np.array(list(names), object)
+        self._tag_count = tag_count
+        self._positions = {name: position for position, name in enumerate(self.names)}
+
+    def __len__(self) -> int:
+        return len(self.names)
+
+    @cached_property
+    def tags(self) -> list[pa.Array]:
+        return [to_arrow(column, ClientType.STRING) for column in tags_of(self.names, self._tag_count)]
+
+    @cached_property
+    def _values(self) -> list[set[str | None]]:
+        return [set(values.unique().to_pylist()) for values in self.tags]
+
+    def positions_of(self, names: Array) -> Int64Array:
+        """Return the position of each device, or -1 if it is not in the group."""
+        return np.fromiter((self._positions.get(name, -1) for name in names), np.int64, len(names))
+
+    def own(self, spans: Spans) -> Spans:
+        """Return a copy of the spans of this group's devices, with their positions."""
+        positions = self.positions_of(spans["device"])
+        selected = spans[positions >= 0]
+        selected["position"] = positions[positions >= 0]
+        return selected
+
+    def matching(self, tests: DeviceTests) -> BoolArray | None:
+        """Return which devices pass some tests of their tags, or None if none does."""
+        if any(tag >= self._tag_count or self._values[tag].isdisjoint(values) for tag, values in tests):
+            return None
+        passes = np.ones(len(self), np.bool_)
+        for tag, values in tests:
+            passes &= _is_in(self.tags[tag], array_of(values, ClientType.STRING))
+        return passes if passes.any() else None
+
+    def filter(self, tag_names: Sequence[str], columns: Iterable[str]) -> DeviceFilter:
+        """Return a filter for a list that has at least this group, with all tags and these further labels."""
+        narrowed = {
+            name: [value for value in values if value is not None]
+            for name, values in zip(tag_names, self._values, strict=True)
+            if len(values) <= NARROWING_VALUES_MAX and None not in values
+        }
+        return DeviceFilter(narrowed, {*tag_names, *columns})
+
+    def find_in(self, devices: DeviceList, is_wanted: BoolArray) -> tuple[DeviceList, Int64Array]:
+        """Return the entries of a list that are wanted devices of this group, and their positions in the group."""
+        entries = np.arange(len(devices))
+        for tag, values in reversed(list(zip(devices.table.tags, self.tags, strict=True))):  # the last selects best
+            labels = devices.labels[tag.name]
+            labels = labels if len(entries) == len(devices) else labels.take(integer_array(entries))
+            entries = entries[_is_in(labels, values)]
+        positions = self.positions_of(listed_names(devices, entries))
+        is_found = (positions >= 0) & is_wanted[positions]
+        return devices.take(entries[is_found]), positions[is_found]
+
+
+def _is_in(labels: pa.Array, values: pa.Array) -> BoolArray:
+    return np.asarray(column_of(pc.is_in(labels, value_set=values)).values)

@@ -1,0 +1,211 @@
+"""Checks the conditions of an alert, and derives the queries that evaluate them. Importing this loads sqlglot."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import combinations, islice
+
+from msgspec import structs
+
+from iotdb_cluster.alerts.condition_text import Words, comparisons, silence_of, text_of, words_of
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.sql.times import ParseContext
+from iotdb_cluster.table_sql.execute.options import TableQueryOptions
+from iotdb_cluster.table_sql.planner import Translation, translate
+from iotdb_cluster.table_sql.views.quoted_names import check_quoted_names
+from iotdb_cluster.tables.alert_statements import AlertDefinition
+from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Table, TableColumn
+from iotdb_cluster.tables.errors import semantic_error
+
+CONVERSIONS_TRIED_MAX = 256  # sets of tags and attributes that are read as numbers
+MARGINS_MAX = 8
+NUMBERS = (ClientType.INT32, ClientType.INT64, ClientType.FLOAT, ClientType.DOUBLE)
+FLOATS = (ClientType.FLOAT, ClientType.DOUBLE)
+
+
+@dataclass(frozen=True, slots=True)
+class AlertPlan:
+    """The analyzed conditions of an alert. Every tag of its `source` has a name that queries can use.
+
+    A *reading* is a row with a value in one of the `fields`, or any row if there are none. `used` are the columns
+    that the conditions name. `search` returns the tags of all devices that may have a reading which meets WHEN.
+
+    `evaluation` reads the table `rows`, which has the row numbers and the `used` columns. It returns the number, WHEN,
+    UNTIL, the value that can become the worst, and how far that is beyond each of its limits. It is empty for a plain
+    SILENT, which every reading meets.
+    """
+
+    source: Table
+    is_silence: bool
+    fields: tuple[TableColumn, ...]
+    used: tuple[TableColumn, ...]
+    worst_type: ClientType
+    search: str
+    evaluation: str
+    rows: Table
+    warnings: tuple[str, ...]
+
+
+def _unused_name(source: Table, stem: str) -> str:
+    while stem in source.by_name:
+        stem += "_"
+    return stem
+
+
+def _with_tag_names(source: Table) -> Table:
+    """Return a source in which the tags have names, although the conditions do not use them."""
+    columns = (
+        structs.replace(column, name=_unused_name(source, f"tag {column.id}"))
+        if column.category is Category.TAG and not column.name.isprintable()
+        else column
+        for column in source.columns
+    )
+    return structs.replace(source, columns=tuple(columns))
+
+
+class _Binder:
+    """Binds expressions over the source of an alert. The labels in `numeric` are read as numbers."""
+
+    def __init__(self, source: Table, name: str, times: ParseContext) -> None:
+        self.source = source
+        self.relation = quote_name(name)
+        self.numeric: Collection[str] = ()
+        self._options = TableQueryOptions(times, pushdown=False, checks_resets=False)
+
+    def sql(self, words: Words) -> str:
+        return text_of(words, self.numeric)
+
+    def bind(self, items: str, where: str = "true") -> Translation:
+        """Translate a query on single rows. Raises CallerError for any other."""
+        query = f"SELECT {items} FROM {self.relation} WHERE {where}"
+        workspace = self._options.workspace(self._options.dialect.split(query))
+        translation = translate(workspace, lambda *_: self.source)
+        check_quoted_names(query, self._options.times, lambda *_: self.source)
+        if workspace.uses_now:
+            raise semantic_error("the condition of an alert cannot have now(): use FOR, or SILENT for missing readings")
+        if len(translation.scans) > 1 or translation.operations:
+            raise semantic_error(
+                "the condition of an alert tests one reading at a time: compute aggregates and differences in a "
+                "materialized view, and create the alert on that"
+            )
+        return translation
+
+    def type_of(self, expression: str) -> ClientType | None:
+        """Return the type of an expression, or None if it is invalid."""
+        try:
+            return self.bind(expression).columns[0][1]
+        except CallerError:
+            return None
+
+    def bind_conditions(self, conditions: Sequence[Words]) -> Translation:
+        """Bind conditions, with the fewest tags and attributes read as numbers. Raises CallerError."""
+        names = {word.name for words in conditions for word in words}
+        labels = [label.name for label in (*self.source.attributes, *self.source.tags) if label.name in names]
+        choices = (choice for count in range(len(labels) + 1) for choice in combinations(labels, count))
+        errors = []
+        for choice in islice(choices, CONVERSIONS_TRIED_MAX):
+            self.numeric = choice
+            try:
+                return self.bind("1", " AND ".join(map(self.sql, conditions)))
+            except CallerError as error:
+                errors.append(error)
+        raise next((error for error in errors if ClientType.STRING.name not in error.message), errors[0])
+
+    def fields_in(self, words: Words) -> list[TableColumn]:
+        columns = dict.fromkeys(self.source.by_name.get(word.name) for word in words)
+        return [column for column in columns if column is not None and column.category is Category.FIELD]
+
+
+def _margins(binder: _Binder, when: Words) -> Iterator[tuple[str, str]]:
+    """Yield the side with a field of each comparison of numbers, and how far the comparison is from being false."""
+    for greater, less in comparisons(when):
+        sides = sorted(
+            (side for side in (greater, less) if binder.fields_in(side)), key=lambda side: _start(when, side)
+        )
+        if sides and all(binder.type_of(binder.sql(side)) in NUMBERS for side in (greater, less)):
+            margin = f"CAST({binder.sql(greater)} AS DOUBLE) - CAST({binder.sql(less)} AS DOUBLE)"
+            yield binder.sql([word._replace(text=f" {word.text.strip()}") for word in sides[0]]), margin
+
+
+def _start(words: Words, part: Words) -> int:
+    return next(position for position, word in enumerate(words) if word is part[0])
+
+
+def _worst(binder: _Binder, when: Words, field: TableColumn) -> tuple[ClientType, list[str]]:
+    """Return the type of the worst value, its expression, and those of its margins."""
+    if pairs := list(_margins(binder, when)):
+        value = pairs[0][0]
+        margins = [margin for side, margin in pairs if side.lower() == value.lower()]
+        return ClientType.DOUBLE, [f"CAST({value} AS DOUBLE)", *margins[:MARGINS_MAX]]
+    kind = ClientType.DOUBLE if field.type in NUMBERS else ClientType.STRING
+    value = f"TRY_CAST({quote_name(field.name)} AS {kind.name})"
+    return kind, [value if binder.type_of(value) else f"CAST(NULL AS {kind.name})"]
+
+
+def _silent_field(binder: _Binder, argument: Words, definition: AlertDefinition, precision: str) -> list[TableColumn]:
+    if definition.until:
+        raise semantic_error("a silence ends with the next reading: remove UNTIL")
+    if definition.delay < PER_SECOND[precision]:
+        raise semantic_error(
+            "SILENT needs the longest normal pause, of at least a second: add a clause such as FOR 10m"
+        )
+    if argument:
+        binder.bind(text_of(argument))
+    if len(fields := binder.fields_in(argument)) < len(argument):
+        raise semantic_error("the argument of SILENT must be a field: for any row, write SILENT()")
+    return fields
+
+
+def plan_alert(definition: AlertDefinition, source: Table, times: ParseContext) -> AlertPlan:
+    """Analyze the conditions of an alert on a table or view. Raises CallerError if they are invalid."""
+    source = _with_tag_names(source)
+    binder = _Binder(source, definition.source.table, times)
+    when, until = words_of(definition.when), words_of(definition.until)
+    silence = silence_of(when)
+    when = when if silence is None else list(silence[1])
+    conditions = [words for words in (when, until) if words]
+    translation = binder.bind_conditions(conditions or [words_of("true")])
+    read = set(translation.scans[0].columns.values())
+    used = tuple(column for column in source.columns if column in read)
+    fields = [field for field in dict.fromkeys([*binder.fields_in(when), *source.fields]) if field in read]
+    if silence is None:
+        if not binder.fields_in(when):
+            raise semantic_error("the condition after WHEN must test a field, or begin with SILENT")
+        worst_type, worst = _worst(binder, when, fields[0])
+    else:
+        if fields:
+            raise semantic_error(
+                f"SILENT can be combined only with tags and attributes, and '{fields[0].name}' is a field"
+            )
+        fields = _silent_field(binder, silence[0], definition, times.precision)
+        worst_type, worst = ClientType.DOUBLE, ["CAST(NULL AS DOUBLE)"]
+
+    number = TableColumn(_unused_name(source, "row number"), ClientType.INT64, Category.FIELD, -1)
+    rows = Table(INFORMATION_SCHEMA, definition.source.table, (number, *used))
+    evaluation = search = ""
+    if when:
+        tests = f"{binder.sql(when)} IS TRUE", f"{binder.sql(until)} IS TRUE" if until else "true"
+        evaluation = f"SELECT {', '.join([quote_name(number.name), *tests, *worst])} FROM {binder.relation}"
+    if silence is None:
+        search = _search(binder, when, fields)
+    return AlertPlan(
+        source, silence is not None, tuple(fields), used, worst_type, search, evaluation, rows, translation.warnings
+    )
+
+
+def _search(binder: _Binder, when: Words, fields: Sequence[TableColumn]) -> str:
+    """Return the query for the devices that may meet WHEN. A row that lacks a field takes its earlier value."""
+    names = [quote_name(field.name) for field in fields]
+    test = binder.sql(when)
+    if len(names) > 1:
+        lacks_one = " OR ".join(f"{name} IS NULL" for name in names)
+        has_one = " OR ".join(f"{name} IS NOT NULL" for name in names)
+        test = f"{test} OR (({lacks_one}) AND ({has_one}))"
+    tags = ", ".join(quote_name(tag.name) for tag in binder.source.tags)
+    return (
+        f"SELECT {f'DISTINCT {tags}' if tags else '1'} FROM {binder.relation} WHERE {test}{'' if tags else ' LIMIT 1'}"
+    )

@@ -1,0 +1,41 @@
+"""The record of a receiver, to which alerts send their messages."""
+
+from __future__ import annotations
+
+import msgspec
+
+
+class ReceiverOptions(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The options of CREATE RECEIVER. `console` is the address of the web port in the links of messages."""
+
+    console: str = ""
+    wants_problems: bool = False
+    heartbeat_ms: int = 0
+
+
+class Receiver(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A destination of messages. Its `url` is a secret, of which `address` is the part that may be shown.
+
+    A restored receiver has no `url`. Messages have failed with `error` since `failing_since_ms`, unless that is 0.
+    `problems` identifies the problems of the cluster that it was last told of, at `problems_ms`.
+    """
+
+    name: str
+    url: str | None
+    address: str
+    options: ReceiverOptions = ReceiverOptions()
+    is_paused: bool = False
+    failing_since_ms: int = 0
+    error: str = ""
+    problems: tuple[str, ...] = ()
+    problems_ms: int = 0
+
+    def __repr__(self) -> str:
+        return f"Receiver({self.name!r})"  # without the secret
+
+    @property
+    def is_active(self) -> bool:
+        return self.url is not None and not self.is_paused
+
+    def for_backup(self) -> Receiver:
+        return Receiver(self.name, None, self.address, self.options, self.is_paused)

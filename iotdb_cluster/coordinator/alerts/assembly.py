@@ -1,0 +1,31 @@
+"""Creates the components of alerts."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from iotdb_cluster.coordinator.alerts.delivery import MessageJobs
+from iotdb_cluster.coordinator.alerts.receiver_statements import ReceiverStatements
+from iotdb_cluster.coordinator.alerts.services import AlertServices
+from iotdb_cluster.coordinator.alerts.statements import AlertStatements
+from iotdb_cluster.coordinator.alerts.uptime import UptimeWatch
+from iotdb_cluster.coordinator.tables.view_binding import RollupBinding
+from iotdb_cluster.coordinator.views.jobs import Refresher, RollupJobs
+from iotdb_cluster.coordinator.views.services import RefreshServices
+
+
+class AlertComponents:
+    """The components of alerts. They are evaluated as `jobs` of views. `free_bytes(node)` is its free disk space."""
+
+    def __init__(self, refreshing: RefreshServices, jobs: RollupJobs, free_bytes: Callable[[int], int | None]) -> None:
+        self._services = AlertServices(refreshing, UptimeWatch(refreshing.node, refreshing.scheduler, free_bytes))
+        jobs.create_alert_refresher = self._create_refresher
+        self.messages = MessageJobs(self._services, jobs)
+        self.statements = AlertStatements(self._services)
+        self.receiver_statements = ReceiverStatements(refreshing.node)
+
+    def _create_refresher(self, binding: RollupBinding, counters: Counter[str]) -> Refresher:
+        from iotdb_cluster.coordinator.alerts.refresher import AlertRefresher
+
+        return AlertRefresher(self._services, binding, counters)

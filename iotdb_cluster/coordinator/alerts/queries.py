@@ -1,0 +1,106 @@
+"""Runs the reads of an alert as queries of a session, at strong consistency. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from datetime import tzinfo
+from typing import TypeVar
+
+import pyarrow as pa
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.views.job_io import FETCH_ROWS, fetch_all, run_steps
+from iotdb_cluster.coordinator.views.reader import ScopedReader
+from iotdb_cluster.coordinator.views.services import RefreshServices
+from iotdb_cluster.dialects import CURRENT_DIALECT
+from iotdb_cluster.query.budget import MemoryAccount
+from iotdb_cluster.query.requests import Steps
+from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope
+from iotdb_cluster.tables.catalog import Table
+
+T = TypeVar("T")
+
+
+def job_session(alert: Table, user: str, zone: str = "Z") -> Session:
+    """Return the session in which the background work of an alert runs."""
+    return Session(0, user, zone, f"alert {alert.full_name}", CURRENT_DIALECT, tables=True, database=alert.database)
+
+
+class _GivenRows(ScopedReader):
+    """A reader of one system table, whose rows are in memory."""
+
+    def __init__(self, node: NodeContext, session: Session, now_ms: int, table: Table, rows: pa.Table) -> None:
+        super().__init__(node, session, now_ms, table, {}, ALL_GROUPS)
+        self._rows = rows
+
+    def system_rows(self, table: Table) -> Steps[pa.Table]:
+        yield from ()
+        return self._rows.select(list(table.by_name))
+
+
+class AlertQueries:
+    """Runs queries on the source of an alert, and on tables that have its tags. They are listed with this `text`.
+
+    The caller has checked the privileges. A scope names the tags by their ids in the `source`.
+    """
+
+    def __init__(self, services: RefreshServices, session: Session, zone: tzinfo, text: str, source: Table) -> None:
+        self._services = services
+        self.node = services.node
+        self._session = session
+        self._zone = zone
+        self._text = text
+        self._source = source
+
+    def _call(self, text: str) -> StatementCall:
+        self._session.require_open()
+        return StatementCall(self._session, text, self._zone, FETCH_ROWS, 0, self._services.next_query_id())
+
+    def _reader(self, table: Table, scope: GroupScope, now_ms: int) -> ScopedReader:
+        keys = {tag.id: own for tag, own in zip(self._source.tags, table.tags, strict=True)}
+        return ScopedReader(self.node, self._session, now_ms, table, keys, scope)
+
+    async def scan(self, table: Table, scope: GroupScope, steps: Callable[[ScopedReader], Steps[T]]) -> T:
+        """Run the steps that a function returns for a reader of the devices in a scope."""
+        executor = self._services.executor
+        return await run_steps(
+            executor, self._call(self._text), lambda now_ms: steps(self._reader(table, scope, now_ms))
+        )
+
+    async def select(
+        self,
+        query: str,
+        table: Table,
+        scope: GroupScope,
+        times: tuple[int, int],
+        convert: Callable[[list[RowBatch]], T],
+    ) -> T:
+        """Run a query on the rows of a table in a scope and a time range, and `convert` its result on a worker."""
+        return await self._select(query, lambda now_ms: self._reader(table, scope, now_ms), times, convert)
+
+    async def evaluate(self, query: str, table: Table, rows: pa.Table, convert: Callable[[list[RowBatch]], T]) -> T:
+        """Run a query on the given rows of a system table, and `convert` its result on a worker."""
+
+        def reader_at(now_ms: int) -> ScopedReader:
+            return _GivenRows(self.node, self._session, now_ms, table, rows)
+
+        return await self._select(query, reader_at, (INT64_MIN, INT64_MAX), convert)
+
+    async def _select(
+        self,
+        query: str,
+        reader_at: Callable[[int], ScopedReader],
+        times: tuple[int, int],
+        convert: Callable[[list[RowBatch]], T],
+    ) -> T:
+        node = self.node
+        with closing(MemoryAccount(node.query_budget, node.settings)) as account:
+            result = await self._services.queries.execute_in_range(self._call(query), reader_at, times)
+            batches = await fetch_all(result, account, "the rows of an alert")
+            return await node.world.workers.run(convert, batches, pool=Pool.LONG)

@@ -1,0 +1,127 @@
+"""Executes the statements about receivers. No result, error or audit record has a receiver's URL."""
+
+from __future__ import annotations
+
+from msgspec import structs
+
+from iotdb_cluster.alerts.messages import Composer
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.addresses import format_host_ports
+from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
+from iotdb_cluster.common.receiver_records import Receiver, ReceiverOptions
+from iotdb_cluster.common.wording import duration_literal, format_utc
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.tables.results import rows_result
+from iotdb_cluster.coordinator.tables.statement_handlers import AuditDetails, StatementHandlers
+from iotdb_cluster.meta import commands
+from iotdb_cluster.rpc.handler import Completion, ResultSet
+from iotdb_cluster.runtime.messengers import DeliveryError, ReceiverKind
+from iotdb_cluster.tables import alert_statements as st
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.information_schema import Row
+
+_ANY_ADDRESS = ("", "0.0.0.0", "::")
+_RESTORED = "it was restored from a backup, which has no URLs: to resume it, run ALTER RECEIVER ... URL '...'"
+
+
+def require_alerts(node: NodeContext) -> None:
+    if not node.meta.state.features.alerts:
+        raise semantic_error("alerts need this release on all nodes: finish the upgrade first")
+
+
+def composer_for(node: NodeContext, receiver: Receiver) -> Composer:
+    """Return the composer of a receiver's messages. By default, their links lead to this node."""
+    settings = node.settings
+    host = settings.address.host if settings.web_listen_host in _ANY_ADDRESS else settings.web_listen_host
+    own = f"http{'s' if settings.rpc_tls_certificate else ''}://{format_host_ports(host, settings.web_port)}"
+    kind = ReceiverKind.of(receiver.url or "")
+    return Composer(kind, settings.cluster_name, receiver.options.console or own, node.world.clock.wall_ms())
+
+
+def _options_text(options: ReceiverOptions) -> str:
+    clauses = (
+        options.console and f"console='{options.console}'",
+        options.wants_problems and "problems=true",
+        options.heartbeat_ms and f"heartbeat={duration_literal(options.heartbeat_ms, 'ms')}",
+    )
+    return ", ".join(map(str, filter(None, clauses)))
+
+
+def _row(receiver: Receiver) -> Row:
+    state, error = "READY", None
+    if not receiver.is_active:
+        state, error = "PAUSED", _RESTORED if receiver.url is None else None
+    elif receiver.failing_since_ms:
+        state, error = "FAILING", f"since {format_utc(receiver.failing_since_ms)}: {receiver.error}"
+    return receiver.name, receiver.address, state, error, _options_text(receiver.options) or None
+
+
+def _describe(call: StatementCall, statement: st.ReceiverStatement) -> AuditDetails:
+    if isinstance(statement, st.CreateReceiver | st.SetReceiverUrl):
+        verb = "CREATE" if isinstance(statement, st.CreateReceiver) else "ALTER"
+        return AuditDetails(fields={"statement": f"{verb} RECEIVER {statement.name} URL ***"})
+    return AuditDetails(fields={"statement": call.text})
+
+
+class ReceiverStatements:
+    """Creates, changes, tests and lists receivers."""
+
+    def __init__(self, node: NodeContext) -> None:
+        self._node = node
+
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add(st.ReceiverStatement, self._change, _describe)
+        handlers.add(st.SendTestMessage, self._test, _describe)
+        handlers.add(st.ShowReceivers, self._show)
+
+    async def _change(self, _: StatementCall, statement: st.ReceiverStatement) -> None:
+        node = self._node
+        require_alerts(node)
+        command = await self._command(statement)
+        deadline = node.write_deadline()
+        try:
+            await node.meta.propose(command, deadline)
+        except CallerError as error:
+            if error.code is Status.QUERY_PROCESS_ERROR and not error.detailed_code:  # the meta group drops that code
+                raise semantic_error(error.message) from None
+            raise
+        await node.meta.settle(deadline)
+
+    async def _command(self, statement: st.ReceiverStatement) -> commands.ReceiverChange:
+        match statement:
+            case st.CreateReceiver(name, url, options, if_not_exists):
+                receiver = Receiver(name, url, await self._address(url), structs.replace(ReceiverOptions(), **options))
+                return commands.CreateReceiver(receiver, if_not_exists)
+            case st.SetReceiverUrl(name, url):
+                return commands.SetReceiverUrl(name, url, await self._address(url))
+            case st.SetReceiverOptions(name, options):
+                current = self._node.meta.state.receivers.named(name).options
+                return commands.SetReceiverOptions(name, structs.replace(current, **options))
+            case st.PauseReceiver(name, is_paused):
+                return commands.PauseReceiver(name, is_paused)
+            case st.DropReceiver(name, if_exists):
+                return commands.DropReceiver(name, if_exists)
+        raise UnhandledStatement(type(statement).__name__)
+
+    async def _address(self, url: str) -> str:
+        try:
+            return await self._node.world.messenger.check(url)
+        except DeliveryError as error:
+            raise semantic_error(str(error)) from None
+
+    async def _test(self, _: StatementCall, statement: st.SendTestMessage) -> Completion:
+        receiver = self._node.meta.state.receivers.named(statement.name)
+        if receiver.url is None:
+            raise semantic_error(f"the receiver '{receiver.name}' cannot be tested, because {_RESTORED}")
+        try:
+            await self._node.world.messenger.send(receiver.url, composer_for(self._node, receiver).test(receiver.name))
+        except DeliveryError as error:
+            raise semantic_error(f"the test message was not delivered: {error}") from None
+        return Completion(f"Sent a test message to {receiver.address}.")
+
+    async def _show(self, call: StatementCall, _: st.ShowReceivers) -> ResultSet:
+        state = self._node.meta.state
+        rows = list(map(_row, state.receivers.all()))
+        if call.session.user != state.auth.administrator:
+            rows = [(name, None, None, None, None) for name, *_ in rows]
+        return rows_result("Receiver Address State Error Options", rows)

@@ -1,0 +1,362 @@
+"""Runs the rounds of one alert: claims its changes, and orders the work. Importing this loads Arrow and sqlglot."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from iotdb_cluster.alerts.notices import Events
+from iotdb_cluster.alerts.plan import plan_alert
+from iotdb_cluster.alerts.rows import event_columns
+from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, EpisodeRules
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, coarsen, intersect, subtract, unite
+from iotdb_cluster.common.time_units import HOUR_MS
+from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.coordinator.alerts.episodes import EpisodeStore
+from iotdb_cluster.coordinator.alerts.exemptions import forget_obsolete_exemptions
+from iotdb_cluster.coordinator.alerts.outbox import Outbox
+from iotdb_cluster.coordinator.alerts.queries import AlertQueries, job_session
+from iotdb_cluster.coordinator.alerts.readings import ReadingSource
+from iotdb_cluster.coordinator.alerts.search import DeviceSearch
+from iotdb_cluster.coordinator.alerts.services import AlertServices
+from iotdb_cluster.coordinator.alerts.slices import SliceEvaluator
+from iotdb_cluster.coordinator.alerts.sweep import Change, Evaluation
+from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, RollupStopped, bind_rollup, frozen_before
+from iotdb_cluster.coordinator.views.changes import ViewChanges
+from iotdb_cluster.coordinator.views.gaps import Interruption
+from iotdb_cluster.coordinator.views.ranges import RefreshResult
+from iotdb_cluster.coordinator.views.services import RefreshSuperseded
+from iotdb_cluster.coordinator.views.trackers import TrackerClient, ViewClaim
+from iotdb_cluster.data.change_tracking import TrackedSource
+from iotdb_cluster.data.changed_devices import DeviceChange
+from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope, ViewLabels
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.alert_statements import definition_of
+from iotdb_cluster.tables.catalog import AlertRule
+from iotdb_cluster.tables.layout import attribute_key
+
+AHEAD_MS = 300_000  # readings that are dated further ahead count only when their time has come
+RECENT_MS = tunable(900_000, tests=(20_000,))  # for which the leader remembers all spans
+JITTER_MS = 60_000  # changes of some devices that are this close to the new rows are evaluated with them
+CELL_MS = 300_000  # of the trackers' grid
+BACKLOG_MS = tunable(3_000, tests=(1,))  # of each round; then the present is evaluated
+SLICE_MS = 1_000  # the target for the evaluation of one slice
+FIRST_SLICE_LENGTH_MS = tunable(600_000, tests=(15_000,))
+SLICE_LENGTH_MS_MIN = 1_000
+SLICE_GROWTH_MAX = tunable(8, tests=(1,))
+SCOPED_RANGES_MAX = 32  # changes of some devices; beyond that, the closest share their queries
+RELOAD_MS = 30_000  # after a takeover or a failure, during which an earlier write may still arrive
+UPKEEP_MS = HOUR_MS
+EXPIRY_MARGIN_MS = 120_000  # rows that expire this soon are no longer evaluated
+
+
+class _Backlog(NamedTuple):
+    """A past time range to evaluate for the devices of some selectors, or for all if these are None."""
+
+    low: int
+    high: int
+    selectors: set[str] | None
+    is_new: bool
+
+
+class AlertRefresher:
+    """Evaluates an alert for as long as its binding stays the same. Create it on a worker: that analyzes conditions."""
+
+    windows = None
+
+    def __init__(self, services: AlertServices, binding: RollupBinding, counters: Counter[str]) -> None:
+        node = self._node = services.refreshing.node
+        self._services = services
+        self.binding = binding
+        self._counters = counters
+        self._precision = node.settings.timestamp_precision
+        alert, zone = binding.view, zone_info(binding.rollup.zone)
+        self._rule = _rule_of(binding)
+        try:
+            self._plan = plan_alert(definition_of(alert), binding.source, ParseContext(zone, precision=self._precision))
+        except CallerError as error:
+            raise RollupStopped(f"its condition is no longer valid ({error.message}): replace the alert") from None
+        source = self._plan.source
+        session = job_session(alert, binding.owner, binding.rollup.zone)
+        self._queries = AlertQueries(services.refreshing, session, zone, session.client, source)
+        self._search = DeviceSearch(self._queries, self._plan)
+        self._store = EpisodeStore(services.refreshing, self._queries, binding)
+        self._outbox = None if binding.readings is None else Outbox(services.refreshing, alert, binding.readings)
+        tag_columns = {tag.id: alert.columns.index(own) for tag, own in zip(source.tags, alert.tags, strict=False)}
+        self._labels = ViewLabels(source, alert, tag_columns)
+        self._trackers = TrackerClient(node, binding.storage_id)
+        attributes = tuple(attribute_key(column) for column in source.attributes if column in self._plan.used)
+        self._tracked = TrackedSource(binding.databases, attributes, self._length(CELL_MS), 0, binding.version)
+        self._followed: object = None  # identifies the last claim whose changes have reached what is remembered
+        self._reload_until_ms = math.inf
+        self._slice_length = self._length(FIRST_SLICE_LENGTH_MS)
+        self._uploading: set[str] = set()
+        self._first_evaluated = -TIME_MAX
+        self._has_backlog = False
+        self._has_noted = False
+        self._upkeep_due_ms = -math.inf
+        self.busy_ms = 0.0
+
+    def _length(self, length_ms: int) -> int:
+        return from_ms(length_ms, self._precision)
+
+    def close(self) -> None:
+        self._store.forget()
+
+    async def refresh(self, _: Interruption) -> RefreshResult:
+        """Evaluate the present, and the backlog for a limited time. Raises CallerError or `RefreshSuperseded`."""
+        node, clock = self._node, self._node.world.clock
+        self.busy_ms = 0
+        await self._define_tables()
+        async with self._services.permits:
+            began_ms = clock.monotonic_ms()
+            try:
+                result = await self._round()
+                if result.is_complete and not self._rule.is_filled:
+                    await self._change(changes.RecordFill(*self._identity, self.binding.rollup.revision))
+                if clock.monotonic_ms() >= self._upkeep_due_ms:
+                    self._upkeep_due_ms = clock.monotonic_ms() + UPKEEP_MS
+                    await self._upkeep()
+                return result
+            except BaseException:
+                self._followed = None
+                raise
+            finally:
+                self.busy_ms = clock.monotonic_ms() - began_ms
+                if self._has_noted and node.meta.leads:
+                    self._services.event_rounds[self.binding.view.id] += 1
+                self._has_noted = False
+
+    @property
+    def _identity(self) -> tuple[str, int]:
+        return self.binding.view.database, self.binding.view.id
+
+    async def _change(self, change: changes.AnyChange) -> None:
+        await change_catalog(self._node, change, self._node.write_deadline())
+
+    async def _define_tables(self) -> None:
+        """Give the alert all tags of its source, and its table of events. If that was needed, start again."""
+        alert, events = self.binding.view, self.binding.readings
+        source = self._node.meta.state.tables.current(self.binding.source)
+        if len(alert.tags) < len(self.binding.source.tags):
+            await self._change(changes.AddAlertTags(*self._identity, tuple(tag.name for tag in source.tags)))
+        elif events is None or len(events.tags) != len(alert.tags):
+            await self._change(changes.DefineReadings(*self._identity, event_columns(alert)))
+        else:
+            return
+        await self._node.meta.settle(self._node.write_deadline())
+        raise RefreshSuperseded
+
+    async def _confirm(self) -> None:
+        """Raise unless this node still leads the meta group, and what the round has read is still valid."""
+        await self._node.meta.barrier(self._node.write_deadline())
+        binding = bind_rollup(self._node.meta.state, self.binding.view)
+        if not self._services.refreshing.scheduler.is_active or binding != self.binding:
+            raise RefreshSuperseded
+        self._rule = _rule_of(binding)
+        if frozen_before(self._node, binding.view) > self._first_evaluated:  # the reads may have lacked expired rows
+            raise RefreshSuperseded
+
+    def _first_time(self) -> int:
+        """Return the time before which a TTL has frozen the episodes."""
+        node = self._node
+        alert = node.meta.state.tables.current(self.binding.view)
+        own = node.valid_from(node.world.clock.wall_ms(), self.binding.view.ttl_ms)
+        cutoff = max(frozen_before(node, alert), own, -TIME_MAX)
+        # A row that expires during the round must not be taken for a deleted one.
+        now = self._length(node.world.clock.wall_ms())
+        return cutoff + min(self._length(EXPIRY_MARGIN_MS), max(0, now - cutoff) // 4)
+
+    async def _note(self, events: Events) -> None:
+        if self._outbox is None:
+            raise InvariantViolation("an alert was evaluated without its table of events")
+        self._has_noted = True
+        await self._outbox.append(events, max((delivery.number for delivery in self._rule.deliveries), default=0))
+
+    async def _upkeep(self) -> None:
+        if self._outbox is not None:
+            await self._outbox.trim(min((delivery.number for delivery in self._rule.deliveries), default=TIME_MAX))
+        alert = self._node.meta.state.tables.current(self.binding.view)
+        await forget_obsolete_exemptions(self._queries, alert, self._plan.source, self._first_time())
+
+    # --- a round ------------------------------------------------------------------------------------------------------
+
+    async def _clock(self) -> tuple[int, Intervals]:
+        """Return the time up to which this round evaluates, and the outages that it must know."""
+        node = self._node
+        if not self._plan.is_silence:
+            return self._length(node.world.clock.wall_ms()), ()
+        await self._services.uptime.renew()
+        if not (uptime := node.meta.state.uptime).seen_ms:
+            raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the cluster does not accept rows")
+        return self._length(uptime.seen_ms), uptime.outages_in(self._precision)
+
+    async def _round(self) -> RefreshResult:
+        node = self._node
+        slots_version = node.meta.state.members_changed
+        is_receiving = any(response.is_receiving for response in await self._trackers.read())
+        now, outages = await self._clock()
+        claim = await self._trackers.claim(self._tracked)
+        first = self._first_evaluated = self._first_time()
+        await self._confirm()
+        # Changes that were moving between groups with their slots may have been missed.
+        result = RefreshResult(slots_version == node.meta.state.members_changed and not is_receiving)
+        await self._follow(claim)
+
+        # The times after `now` stay claimed, so the trackers tell any later leader from where time has passed.
+        relabeled = (DeviceChange.of(ALL_TIME, claim.relabeled),) if claim.relabeled else ()
+        derived = ViewChanges(((now + 1, TIME_MAX),), relabeled)
+        claimed = claim.changes | ViewChanges((), relabeled)
+        live_low = max(first, self._live_start(claimed, now))
+        recent = max(min(self._store.recent, live_low), now - self._length(RECENT_MS))
+        rules = EpisodeRules(self._plan.is_silence, self._rule.delay, now, recent, outages)
+        retirements = [exemption for exemption in self._rule.exemptions if exemption.is_retirement]
+        source = ReadingSource(self._queries, self._plan)
+        evaluation = Evaluation(node.world.workers, source, rules, first, now + self._length(AHEAD_MS), retirements)
+        evaluator = SliceEvaluator(
+            evaluation,
+            self._rule,
+            self._precision,
+            len(self._plan.source.tags),
+            self._search,
+            self._store,
+            self._note,
+            self._confirm,
+            self._counters,
+            self._uploading,
+        )
+        device_count = await self._search.device_count()
+
+        async def evaluate_present() -> None:
+            is_history = not self._rule.is_filled and self._store.recent == OPEN
+            change = Change(live_low, max(live_low, evaluation.last))
+            await evaluator.evaluate(change, ALL_GROUPS, device_count, is_history=is_history)
+            await self._store.remember_from(recent)
+            self._uploading.clear()
+            result.add_refreshed(live_low, now)
+
+        # A late row is evaluated first, so that a message has the true start, unless the backlog is long.
+        is_present_first = self._has_backlog
+        try:
+            if is_present_first:
+                await evaluate_present()
+            await self._catch_up(evaluator, claim, claimed, (first, live_low - 1), device_count, result)
+            if not is_present_first:
+                await evaluate_present()
+        except CallerError:
+            if result.refreshed:  # without this, frequent faults could keep a long backlog from shrinking
+                await self._trackers.release(claim, result.refreshed, derived)
+            raise
+        # Times that a TTL only hides stay claimed, because a longer TTL shows their rows again.
+        erased = ((ALL_TIME[0][0], max(self.binding.rollup.expired.earliest, -TIME_MAX) - 1), (OPEN, ALL_TIME[0][1]))
+        await self._trackers.release(claim, unite([result.refreshed, erased]), derived)
+        return result
+
+    async def _follow(self, claim: ViewClaim) -> None:
+        """Drop or reload what is remembered, if changes of the source or of the episodes may have escaped it."""
+        now_ms = self._node.world.clock.monotonic_ms()
+        losses = self._node.meta.state.losses[-1:]
+        if self._followed != (claim.replaced_ids, losses):
+            self._store.forget()
+            self._reload_until_ms = now_ms + RELOAD_MS
+        has_own_changes = any(self._labels.selects_view(change.selectors) for change in claim.new_changes.by_device)
+        if has_own_changes or now_ms < self._reload_until_ms:
+            await self._store.reload()
+        self._followed = claim.ids, losses
+
+    def _live_start(self, claimed: ViewChanges, now: int) -> int:
+        """Return the time from which all devices are evaluated in one slice."""
+        oldest = now - self._length(RECENT_MS)
+        start = min([now, *(max(low, oldest) for low, high in claimed.common if high >= oldest)])
+        nearby = ((max(oldest, start - self._length(JITTER_MS)), start),)
+        return min([start, *(low for low, _ in intersect([claimed.times, nearby]))])
+
+    # --- the backlog --------------------------------------------------------------------------------------------------
+
+    async def _catch_up(
+        self,
+        evaluator: SliceEvaluator,
+        claim: ViewClaim,
+        claimed: ViewChanges,
+        past: tuple[int, int],
+        device_count: int,
+        result: RefreshResult,
+    ) -> None:
+        """Evaluate the changes in the `past` for a limited time: those since the last round, and then the others."""
+        self._has_backlog = False
+        if past[0] > past[1] or not intersect([claimed.times, (past,)]):
+            return
+        workers, deadline = self._node.world.workers, self._node.deadline(BACKLOG_MS)
+        has_worked = False
+        for is_new, changed in ((True, claim.new_changes), (False, claimed)):
+            within = subtract((past,), unite([result.refreshed, result.failed]))
+            for backlog in await workers.run(_backlogs, changed, claimed.by_device, within, is_new, pool=Pool.LONG):
+                low = backlog.low
+                while low <= backlog.high:
+                    if has_worked and deadline.passed:
+                        self._has_backlog, result.is_complete = True, False
+                        return
+                    has_worked = True
+                    try:
+                        high = await self._evaluate_slice(evaluator, claim, backlog._replace(low=low), device_count)
+                    except CallerError as error:
+                        if not is_permanent(error) or isinstance(error, RollupStopped):
+                            raise
+                        result.add_failed(low, backlog.high, error, self._precision)
+                        break
+                    done = subtract(((low, high),), () if backlog.selectors is None else claimed.common)
+                    result.refreshed = unite([result.refreshed, done])
+                    low = high + 1
+
+    async def _evaluate_slice(
+        self, evaluator: SliceEvaluator, claim: ViewClaim, backlog: _Backlog, device_count: int
+    ) -> int:
+        """Evaluate the beginning of a backlog, and return the last time of that slice."""
+        node, scope = self._node, ALL_GROUPS
+        if backlog.selectors is not None:
+            scope = GroupScope(await node.world.workers.run(self._labels.groups, backlog.selectors, pool=Pool.LONG))
+            device_count = min(device_count, self._labels.guess_devices(backlog.selectors))
+        longest = self._search.longest_range(device_count)
+        # A shorter slice would mostly repeat the look-back of the previous one.
+        length = max(self._rule.delay, min(longest, self._slice_length))
+        high = backlog.high
+        if high - backlog.low >= length:
+            first = await self._search.first_row_time(scope, backlog.low, high)
+            high = high if first is None else min(high, first + length - 1)
+        change = Change(backlog.low, high, bool(intersect([claim.removals, ((backlog.low, high),)])))
+        timer = node.deadline(SLICE_MS)
+        try:
+            await evaluator.evaluate(
+                change, scope, device_count, is_history=not (backlog.is_new or self._rule.is_filled)
+            )
+        finally:
+            if timer.passed:
+                self._slice_length = max(self._length(SLICE_LENGTH_MS_MIN), min(length, high + 1 - backlog.low) // 2)
+            elif high < backlog.high:
+                self._slice_length = int(length * min(SLICE_GROWTH_MAX, SLICE_MS / max(timer.elapsed_ms, 1)))
+        return high
+
+
+def _rule_of(binding: RollupBinding) -> AlertRule:
+    if (rule := binding.view.alert) is None:
+        raise InvariantViolation(f"{binding.view.full_name} is not an alert")
+    return rule
+
+
+def _backlogs(changed: ViewChanges, claimed: Sequence[DeviceChange], within: Intervals, is_new: bool) -> list[_Backlog]:
+    """Return ranges that cover some changes. Each has the devices of all `claimed` changes at its times."""
+    scoped = intersect([subtract(changed.times, changed.common), within])
+    backlogs = []
+    for low, high in coarsen(scoped, SCOPED_RANGES_MAX):
+        causes = (change for change in (*changed.by_device, *claimed) if intersect([change.times, ((low, high),)]))
+        backlogs.append(_Backlog(low, high, set[str]().union(*(change.selectors for change in causes)), is_new))
+    return backlogs + [_Backlog(low, high, None, is_new) for low, high in intersect([changed.common, within])]

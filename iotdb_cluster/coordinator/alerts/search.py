@@ -1,0 +1,136 @@
+"""Finds the few devices whose readings an alert must evaluate. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from iotdb_cluster.alerts.devices import listed_names, names_of
+from iotdb_cluster.alerts.plan import FLOATS, AlertPlan
+from iotdb_cluster.alerts.spans import EpisodeRules
+from iotdb_cluster.common.columns import BoolArray, RowBatch
+from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+from iotdb_cluster.query.requests import Needs, Steps
+from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
+from iotdb_cluster.table_sql.views.scopes import GroupScope
+from iotdb_cluster.tables.arrays import column_of, to_int64
+from iotdb_cluster.tables.scans.devices import device_count
+from iotdb_cluster.tables.scans.interface import (
+    AggregateScan,
+    DeviceFilter,
+    DeviceList,
+    LatestScan,
+    ListForm,
+    TableReader,
+)
+
+DEVICE_SECONDS_MAX = 200_000_000  # of one query: its devices times the length of its time range
+WINDOWS_MAX = tunable(4_096, tests=(3,))  # of a search for silence; with more, reading the rows costs less
+CELLS_MAX = 16_000_000  # of that search: its devices times its windows
+
+
+class DeviceSearch:
+    """Searches the source of an alert. Its results are names of devices, and may include others."""
+
+    def __init__(self, queries: AlertQueries, plan: AlertPlan) -> None:
+        self._queries = queries
+        self._plan = plan
+        self._source = plan.source
+        self._tag_names = {tag.name for tag in plan.source.tags}
+
+    def longest_range(self, device_count: int) -> int:
+        """Return the length of the longest time range that one query should search for so many devices."""
+        return PER_SECOND[self._queries.node.settings.timestamp_precision] * (
+            DEVICE_SECONDS_MAX // max(device_count, 1) + 1
+        )
+
+    async def device_count(self) -> int:
+        source = self._source
+
+        def steps(reader: TableReader) -> Steps[int]:
+            if source.view is None:
+                return (yield from device_count(source))
+            return len((yield from reader.devices(source, DeviceFilter({}, ()))))
+
+        return await self._queries.scan(source, GroupScope(), steps)
+
+    async def first_row_time(self, scope: GroupScope, low: int, high: int) -> int | None:
+        def steps(reader: TableReader) -> Steps[int | None]:
+            devices = yield from reader.devices(self._source, DeviceFilter({}, (), low, high, ListForm.MERGED))
+            times = yield from RowTimeProbe(reader, devices).edges(low, high, newest=False, any_device=True)
+            return times.item(0) if len(times) else None
+
+        return await self._queries.scan(self._source, scope, steps)
+
+    async def onsets(self, rules: EpisodeRules, scope: GroupScope, low: int, high: int, device_count: int) -> set[str]:
+        """Return the devices with a span that begins in [low, high], or whose length becomes apparent there."""
+        if self._plan.is_silence:
+            return await self._falling_silent(rules, scope, low, high)
+        names: set[str] = set()
+        length = self.longest_range(device_count)
+        first: int | None = low if high - low < length else await self.first_row_time(scope, low, high)
+        while first is not None:
+            last = min(high, first + length)
+            names |= await self._queries.select(self._plan.search, self._source, scope, (first, last), self._names)
+            first = await self.first_row_time(scope, last + 1, high) if last < high else None
+        return names
+
+    def _names(self, batches: list[RowBatch]) -> set[str]:
+        tag_count = len(self._tag_names)
+        return {name for batch in batches for name in names_of(batch.columns[:tag_count], len(batch))}
+
+    def _devices(self, reader: TableReader, low: int, high: int) -> Steps[DeviceList]:
+        return reader.devices(self._source, DeviceFilter({}, self._tag_names, low, high))
+
+    async def _falling_silent(self, rules: EpisodeRules, scope: GroupScope, low: int, high: int) -> set[str]:
+        """Return the devices with a reading in one window, and none in the next. Only windows that have ended count."""
+        length = rules.window
+        first = low // length - 1
+        last = min(high // length + 1, (rules.now + 1) // length - 1)
+        if last <= first:
+            return set()
+
+        def steps(reader: TableReader) -> Steps[set[str]]:
+            devices = yield from self._devices(reader, first * length, last * length - 1)
+            count = last + 1 - first
+            if not len(devices) or count > WINDOWS_MAX or count * len(devices) > CELLS_MAX:
+                return set(listed_names(devices, np.arange(len(devices))))
+            has_readings = yield from self._presence(reader, devices, first * length, length, count)
+            falls_silent = (has_readings[:, :-1] & ~has_readings[:, 1:]).any(axis=1)
+            return set(listed_names(devices, np.flatnonzero(falls_silent)))
+
+        return await self._queries.scan(self._source, scope, steps)
+
+    def _presence(
+        self, reader: TableReader, devices: DeviceList, start: int, length: int, count: int
+    ) -> Steps[BoolArray]:
+        """Return for each device and each of `count` windows whether it has a reading."""
+        has_floats = any(field.type in FLOATS for field in self._plan.fields)
+        fields = tuple((field.name, Needs.EXTREMES if has_floats else Needs.COUNT) for field in self._plan.fields)
+        starts = start + length * np.arange(count)
+        groups = devices.groups(self._tag_names)
+        cursor = reader.scan(AggregateScan(devices, fields, starts, starts + length - 1, groups, row_times=False))
+        has_readings = np.zeros((len(devices), count), np.bool_)
+        while (batch := (yield from cursor.next())) is not None:
+            is_present = to_int64(batch["count_0" if fields else "rows"]) > 0
+            if has_floats:  # NaN is the greatest value, so it is the least only if there is no other
+                is_present &= ~np.isnan(np.asarray(column_of(batch["min_0"]).values))
+            has_readings[to_int64(batch["device"]), (to_int64(batch["time"]) - start) // length] = is_present
+        return has_readings
+
+    async def carrying_values(self, scope: GroupScope, low: int, high: int) -> set[str]:
+        """Return the devices whose first reading in [low, high] lacks a field, and so takes an earlier value."""
+        fields = tuple(field.name for field in self._plan.fields)
+
+        def steps(reader: TableReader) -> Steps[set[str]]:
+            devices = yield from self._devices(reader, low, high)
+            cursor = reader.scan(LatestScan(devices, fields, low, high, ("first",)))
+            names: set[str] = set()
+            while (batch := (yield from cursor.next())) is not None:
+                columns = [column_of(batch[f"first_time_{index}"]) for index in range(len(fields))]
+                times = np.array([np.where(column.mask(), np.asarray(column.values), low - 1) for column in columns])
+                names.update(listed_names(devices, to_int64(batch["device"])[(times != times[0]).any(axis=0)]))
+            return names
+
+        return await self._queries.scan(self._source, scope, steps) if len(fields) > 1 and low <= high else set()

@@ -1,0 +1,148 @@
+"""Brings the episodes of an alert up to date in one time range, and notes the news. Importing this loads Arrow."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass, field
+
+import numpy as np
+
+from iotdb_cluster.alerts.devices import DeviceGroup
+from iotdb_cluster.alerts.notices import Events, assign_notices
+from iotdb_cluster.alerts.spans import OPEN, Spans
+from iotdb_cluster.common.columns import BoolArray
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.time_units import DAY_MS
+from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.coordinator.alerts.episodes import EpisodeStore
+from iotdb_cluster.coordinator.alerts.search import DeviceSearch
+from iotdb_cluster.coordinator.alerts.sweep import Change, Evaluation, Sweep, SweepResult
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.table_sql.views.scopes import GroupScope
+from iotdb_cluster.tables.catalog import AlertRule
+
+GROUP_DEVICES_MAX = tunable(10_000, tests=(2,))  # that are evaluated together
+NEWS_MS = 7 * DAY_MS  # older episodes are history, and cause no message
+TIMELY_MS = 120_000  # an episode that is found later than this is late
+
+
+def groups_of(names: set[str], tag_count: int) -> list[DeviceGroup]:
+    """Divide devices into groups. Neighboring names are usually stored together."""
+    ordered = sorted(names)
+    firsts = range(0, len(ordered), GROUP_DEVICES_MAX)
+    return [DeviceGroup(ordered[first : first + GROUP_DEVICES_MAX], tag_count) for first in firsts]
+
+
+@dataclass(eq=False, repr=False)
+class SliceEvaluator:
+    """Evaluates the slices of one round.
+
+    `note` stores events, and `confirm` raises unless this node may still write. `uploading` has the devices whose late
+    rows have recently changed an episode, and which may send more.
+    """
+
+    _evaluation: Evaluation
+    _rule: AlertRule
+    _precision: str
+    _tag_count: int
+    _search: DeviceSearch
+    _store: EpisodeStore
+    _note: Callable[[Events], Awaitable[None]]
+    _confirm: Callable[[], Awaitable[None]]
+    _counters: Counter[str]
+    uploading: set[str] = field(default_factory=set)
+
+    async def evaluate(self, change: Change, scope: GroupScope, device_count: int, *, is_history: bool) -> None:
+        """Evaluate a change of the devices in a scope. If it `is_history`, its rows preceded the alert."""
+        evaluation, rules = self._evaluation, self._evaluation.rules
+        change = change._replace(knows_short_spans=change.low >= self._store.recent)
+        first = change.low if change.knows_short_spans else max(rules.lookback(change.low), evaluation.first)
+        known = await self._store.overlapping(scope, change.low, change.high)
+        names = await self._search.onsets(rules, scope, first, change.high, device_count)
+        names |= await self._search.carrying_values(scope, change.high + 1, evaluation.last)
+
+        def candidates() -> list[tuple[DeviceGroup, Spans]]:
+            return [(group, group.own(known)) for group in groups_of(names.union(known["device"]), self._tag_count)]
+
+        for group, own in await evaluation.workers.run(candidates, pool=Pool.LONG):
+            result = await self._sweep(group, change, scope, own)
+            if len(result.lowered):
+                await self._reread(group, result.lowered, change, scope, is_history)
+                result = _without(result, group, result.lowered)
+            await self._commit(group, result, change, scope, is_history)
+
+    async def _sweep(self, group: DeviceGroup, change: Change, scope: GroupScope, known: Spans) -> SweepResult:
+        async def later(low: int, high: int) -> Spans:
+            return await self._own(group, await self._store.starting(scope, low, high))
+
+        return await Sweep(self._evaluation, group, change, known, later).run()
+
+    async def _own(self, group: DeviceGroup, spans: Spans) -> Spans:
+        return await self._evaluation.workers.run(group.own, spans, pool=Pool.LONG)
+
+    async def _reread(
+        self, group: DeviceGroup, lowered: Spans, change: Change, scope: GroupScope, is_history: bool
+    ) -> None:
+        """Evaluate devices from the start of the spans whose worst value was corrected."""
+        low = max(int(lowered["start"].min()), self._evaluation.first)
+        wider = change._replace(low=low, knows_short_spans=low >= self._store.recent)
+        subgroup = DeviceGroup(group.names[lowered["position"]], self._tag_count)
+        known = await self._own(subgroup, await self._store.overlapping(scope, low, change.high))
+        await self._commit(subgroup, await self._sweep(subgroup, wider, scope, known), change, scope, is_history)
+
+    async def _commit(
+        self, group: DeviceGroup, result: SweepResult, change: Change, scope: GroupScope, is_history: bool
+    ) -> None:
+        """Store the events and then the episodes. After a failure between the two, the events are found again."""
+        old, new, _ = result
+        if not (len(old) or len(new)):
+            return
+        is_live = change.high >= self._evaluation.last
+        events = await self._evaluation.workers.run(self._events, group, old, new, is_live, is_history, pool=Pool.LONG)
+        await self._confirm()
+        if len(events.episodes):
+            await self._note(events)
+            await self._confirm()  # a later leader will thus find these events
+        self._counters["computed"] += int(new["is_stored"].sum())
+        self._counters["written"] += await self._store.replace(scope, group, old, new, self._evaluation.rules.recent)
+
+    def _events(self, group: DeviceGroup, old: Spans, new: Spans, is_live: bool, is_history: bool) -> Events:
+        episodes, earlier = new[new["is_stored"]], old[old["is_stored"]]
+        if not is_live:
+            still_open = set(_open_episodes(earlier))
+            self.uploading.update(name for name, start in _open_episodes(episodes) if (name, start) not in still_open)
+        events = assign_notices(earlier, episodes, self._are_news(group, episodes, is_live, is_history))
+        new[new["is_stored"]] = episodes
+        return events
+
+    def _are_news(self, group: DeviceGroup, episodes: Spans, is_live: bool, is_history: bool) -> BoolArray:
+        """Return which episodes are worth a message, unless they have had one."""
+        rule, now = self._rule, self._evaluation.rules.now
+        is_open = episodes["end"] == OPEN
+        due = episodes["start"] + rule.delay
+        latest = np.where(is_open, np.maximum(episodes["last_time"], due), episodes["end"])
+        is_news: BoolArray = latest >= now - from_ms(NEWS_MS, self._precision)
+        if is_history:
+            is_news &= episodes["end"] >= rule.defined_at
+        # In the middle of a backlog, the last reading seems to have lasted until now.
+        is_presumed = is_open & (episodes["last_time"] < due) & (due < now - from_ms(TIMELY_MS, self._precision))
+        if is_live:
+            is_presumed[is_presumed] = [name in self.uploading for name in episodes["device"][is_presumed]]
+        for mute in rule.exemptions if len(episodes) else ():
+            if not mute.is_retirement and mute.end > now and (is_muted := group.matching(mute.devices)) is not None:
+                is_news &= ~is_muted[episodes["position"]]
+        is_news &= ~is_presumed & bool(rule.deliveries)
+        return is_news
+
+
+def _open_episodes(episodes: Spans) -> Iterator[tuple[str, int]]:
+    still_open = episodes[episodes["end"] == OPEN]
+    return zip(still_open["device"], still_open["start"].tolist(), strict=True)
+
+
+def _without(result: SweepResult, group: DeviceGroup, spans: Spans) -> SweepResult:
+    """Return a result without the devices of some spans."""
+    is_kept = np.ones(len(group), np.bool_)
+    is_kept[spans["position"]] = False
+    return SweepResult._make(part[is_kept[part["position"]]] for part in result)

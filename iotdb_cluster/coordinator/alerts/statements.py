@@ -1,0 +1,258 @@
+"""Executes the statements that create, preview, mute and resume alerts."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import tzinfo
+from typing import TYPE_CHECKING
+
+from msgspec import UNSET, structs
+
+from iotdb_cluster.auth.table_privileges import TablePrivilege
+from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh
+from iotdb_cluster.common.errors import CallerError, UnhandledStatement
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.wording import count_of
+from iotdb_cluster.coordinator.access.grant_reach import scope_of
+from iotdb_cluster.coordinator.access.grant_warnings import view_warning
+from iotdb_cluster.coordinator.alerts.receiver_statements import require_alerts
+from iotdb_cluster.coordinator.alerts.services import AlertServices
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.definitions import change_catalog
+from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
+from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
+from iotdb_cluster.coordinator.tables.view_binding import frozen_before
+from iotdb_cluster.coordinator.views.health import time_text
+from iotdb_cluster.coordinator.views.saved_queries import checked_zone
+from iotdb_cluster.coordinator.views.waiting import REFRESH_TIMEOUT_MS
+from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.rpc.clients.replies import EXECUTED
+from iotdb_cluster.rpc.handler import Completion, ResultSet
+from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.tables import alert_statements as st
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import (
+    AlertRule,
+    Category,
+    Delivery,
+    DeviceTests,
+    Exemption,
+    Rollup,
+    Table,
+    TableColumn,
+)
+from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.statements import RelationKind, check_kind
+
+if TYPE_CHECKING:
+    from iotdb_cluster.alerts.plan import AlertPlan
+
+FIRST_ROUND_MS = 8_000  # for which CREATE waits, so that the rows which follow it do not count as history
+
+
+class AlertStatements:
+    """Creates, previews, mutes and resumes alerts."""
+
+    def __init__(self, services: AlertServices) -> None:
+        self._services = services
+        self._node = services.refreshing.node
+
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add_with_context(st.CreateAlert, self._create)
+        handlers.add_with_context(st.PreviewAlert, self._preview)
+        handlers.add_with_context(st.AlterAlert, self._alter)
+
+    async def _plan(
+        self, definition: st.AlertDefinition, source: Table, context: ParseContext, zone: tzinfo
+    ) -> AlertPlan:
+        if source.query is not None or source.is_system:
+            text = f"'{source.full_name}' stores no rows, so an alert cannot follow its changes"
+            raise semantic_error(f"{text}: create the alert on a table or on a materialized view")
+        await self._services.load("refresher")
+        from iotdb_cluster.alerts.plan import plan_alert
+
+        return await self._node.world.workers.run(
+            plan_alert, definition, source, replace(context, zone=zone), pool=Pool.LONG
+        )
+
+    async def _preview(self, call: StatementCall, statement: st.PreviewAlert, context: ParseContext) -> ResultSet:
+        source = TableAccess(self._node, call.session).readable_table(statement.definition.source)
+        plan = await self._plan(statement.definition, source, context, call.zone)
+        await self._services.load("preview")
+        from iotdb_cluster.coordinator.alerts.preview import preview
+
+        services = self._services.refreshing
+        unlimited = replace(call, timeout_ms=call.timeout_ms or REFRESH_TIMEOUT_MS)
+        return await services.executor.compute(unlimited, lambda _: preview(services, call, statement, plan))
+
+    # --- CREATE -------------------------------------------------------------------------------------------------------
+
+    async def _create(self, call: StatementCall, statement: st.CreateAlert, context: ParseContext) -> Completion | None:
+        node, session, definition = self._node, call.session, statement.definition
+        require_alerts(node)
+        source = TableAccess(node, session).table(definition.source, TablePrivilege.SELECT)
+        zone = session.zone if statement.zone is None else checked_zone(statement.zone)
+        plan = await self._plan(definition, source, context, zone_info(zone))
+        session.require_open()
+        state = node.meta.state
+        for name in statement.receivers:
+            state.receivers.named(name)
+        old = state.tables.get(*statement.table)
+        if old is not None and statement.if_not_exists:
+            return None
+        old = old if statement.replace else None
+
+        rule = AlertRule(
+            source.name,
+            definition.delay,
+            definition.until,
+            plan.is_silence,
+            plan.fields[0].id if plan.fields else None,
+            context.now,
+            tuple(map(Delivery, statement.receivers)),
+        )
+        owner = None if session.user == state.auth.administrator else session.user
+        used = tuple((column.name, column.id) for column in dict.fromkeys((*plan.fields, *plan.used)))
+        rollup = Rollup(definition.when, zone, (), owner, source.database, source.id, used, suspect=(), alert=rule)
+        if old is not None and old.rollup is not None and old.rollup.source_id != source.id:
+            # The old source's TTL no longer protects the stored episodes.
+            rollup = structs.replace(rollup, expired_before=min(frozen_before(node, old), context.now))
+        columns = _columns(plan) if old is None or not old.alert else _kept_columns(old, plan)
+        options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
+        change = changes.DefineRollup(statement.table.database, statement.table.table, columns, rollup, *options)
+        own_tags = (column.name for column in columns if column.category is Category.TAG)
+        copies = dict(zip((tag.name for tag in source.tags), own_tags, strict=False))
+        inherited = await tags_of_view(state, statement.table, source, copies)
+        deadline = node.write_deadline()
+        await change_catalog(node, structs.replace(change, granted_tags=inherited.bindings or UNSET), deadline)
+        await node.meta.settle(deadline)
+
+        sentences = [
+            await self._first_round(statement),
+            self._ttl_warning(source, definition.delay),
+            self._receiver_warning(statement.receivers, old),
+            inherited.warning and f"Warning: {inherited.warning}.",
+            await view_warning(node.meta.state, statement.table),
+        ]
+        warning = " ".join(filter(None, sentences))
+        return Completion(warning or EXECUTED, warnings=plan.warnings) if warning or plan.warnings else None
+
+    async def _first_round(self, statement: st.CreateAlert) -> str:
+        """Wait briefly for the first evaluation of a new alert, and return a warning if it fails."""
+        node = self._node
+        deadline, ticket = node.deadline(FIRST_ROUND_MS), None
+        while not deadline.passed and (alert := node.meta.state.tables.get(*statement.table)) is not None:
+            try:
+                request = AwaitRefresh(alert.database, alert.id, ticket)
+                outcome = await node.send_to_leader(META_GROUP, AWAIT_REFRESH, request, node.write_deadline())
+            except CallerError as error:
+                return f"The alert was created, but has not run yet: {error.message}."
+            if outcome.is_current:
+                return ""
+            if outcome.failure is not None and outcome.failure.is_lasting:
+                return f"The alert was created, but fails: {outcome.failure.message}."
+            ticket = outcome.ticket
+        return ""
+
+    def _ttl_warning(self, source: Table, delay: int) -> str:
+        if source.ttl_ms is None or from_ms(source.ttl_ms, self._node.settings.timestamp_precision) > 2 * delay:
+            return ""
+        return (
+            "The source's TTL is less than twice the duration after FOR, so the alert can miss episodes. Raise the TTL."
+        )
+
+    def _receiver_warning(self, names: tuple[str, ...], old: Table | None) -> str:
+        if old is not None and old.alert and old.alert.receivers and not names:
+            return "The alert no longer sends messages, because the statement has no NOTIFY."
+        receivers = filter(None, map(self._node.meta.state.receivers.get, names))
+        silent = [receiver.name for receiver in receivers if not receiver.is_active]
+        return f"The receiver {silent[0]} is paused, and gets no messages: see SHOW RECEIVERS." if silent else ""
+
+    # --- ALTER --------------------------------------------------------------------------------------------------------
+
+    async def _alter(self, call: StatementCall, statement: st.AlterAlert, context: ParseContext) -> Completion | None:
+        node = self._node
+        if statement.if_exists and node.meta.state.tables.get(*statement.table) is None:
+            return None
+        alert = TableAccess(node, call.session).table(statement.table, statement.privilege)
+        check_kind(alert, RelationKind.ALERT)
+        tests = _device_tests(alert, node.meta.state.tables.source_of(alert), statement.tags)
+        if isinstance(statement, st.ResumeDevices):
+            await self._change(changes.ResumeDevices(alert.database, alert.id, tests, context.now))
+            before, after = alert.alert, node.meta.state.tables.current(alert).alert
+            if before and after and (before.exemptions, before.is_paused) == (after.exemptions, after.is_paused):
+                return Completion("Nothing was resumed: test the same tags as in the column muted of SHOW ALERTS.")
+            return None
+
+        devices = await self._described_devices(call, alert, tests, context.now)
+        if isinstance(statement, st.MuteDevices):
+            end = context.now + statement.duration
+            await self._change(
+                changes.ExemptDevices(alert.database, alert.id, Exemption(tests, context.now, end, False))
+            )
+            until = time_text(end - end % from_ms(1_000, context.precision), context.precision)
+            return Completion(f"Muted {devices} until {until}.")
+        if isinstance(statement, st.RetireDevices):
+            retirement = Exemption(tests, context.now, INT64_MAX, True)
+            await self._change(changes.ExemptDevices(alert.database, alert.id, retirement))
+            return Completion(f"Retired {devices}.")
+        raise UnhandledStatement(type(statement).__name__)
+
+    async def _change(self, change: changes.AlertStateChange) -> None:
+        deadline = self._node.write_deadline()
+        await change_catalog(self._node, change, deadline)
+        await self._node.meta.settle(deadline)
+
+    async def _described_devices(self, call: StatementCall, alert: Table, tests: DeviceTests, now: int) -> str:
+        """Return the words for the devices that some tests select. Raises CallerError if there are none."""
+        if not tests:
+            return "all devices"
+        source = self._node.meta.state.tables.source_of(alert)
+        if source is None or source.view is not None or len(source.tags) != len(alert.tags):
+            return "these devices"
+        if not TableAccess(self._node, call.session).permits(TablePrivilege.SELECT, scope_of(source)):
+            return "these devices"
+        await self._services.load("exemptions")
+        from iotdb_cluster.coordinator.alerts.exemptions import count_devices
+        from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+
+        queries = AlertQueries(self._services.refreshing, call.session, call.zone, call.text, source)
+        (count,) = await count_devices(queries, alert, source, [tests], now)
+        if not count:
+            raise semantic_error(
+                f"no device has these tags, which are case-sensitive: see SHOW DEVICES FROM {source.full_name}"
+            )
+        return count_of(count, "devices")
+
+
+def _columns(plan: AlertPlan) -> tuple[TableColumn, ...]:
+    from iotdb_cluster.alerts.rows import episode_columns
+
+    return episode_columns([tag.name for tag in plan.source.tags], plan.worst_type)
+
+
+def _kept_columns(old: Table, plan: AlertPlan) -> tuple[TableColumn, ...]:
+    """Return the columns of an alert that gets a new definition. Raises CallerError if they do not fit it."""
+    advice = "drop the alert first, or create one with another name"
+    if old.fields[1].type is not plan.worst_type:
+        text = f"the worst values of '{old.full_name}' are of type {old.fields[1].type.name}, and would now be"
+        raise semantic_error(f"{text} {plan.worst_type.name}: {advice}")
+    names = [tag.name for tag in old.tags]
+    is_same_source = old.rollup is not None and old.rollup.source_id == plan.source.id
+    if not is_same_source and [tag.name for tag in plan.source.tags[: len(names)]] != names:
+        raise semantic_error(f"the source of '{old.full_name}' must begin with the tags {', '.join(names)}: {advice}")
+    return old.columns
+
+
+def _device_tests(alert: Table, source: Table | None, tags: st.TagValues) -> DeviceTests:
+    """Resolve tags by their names in an alert or, after a rename, in its source."""
+    tables = (alert,) if source is None else (source, alert)
+    positions = {tag.name: position for table in tables for position, tag in enumerate(table.tags)}
+    if unknown := sorted(tags.keys() - positions.keys()):
+        known = ", ".join(tag.name for tag in alert.tags) or "none"
+        raise semantic_error(f"'{unknown[0]}' is not a tag of '{alert.full_name}', whose tags are: {known}")
+    return tuple(sorted({positions[name]: values for name, values in tags.items()}.items()))

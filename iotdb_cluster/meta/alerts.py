@@ -1,0 +1,80 @@
+"""The catalog's rules for the state of alerts. See docs/design/alerts.md."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from msgspec import structs
+
+from iotdb_cluster.auth.tag_conditions import TagCondition, TagTest, split
+from iotdb_cluster.tables import changes
+from iotdb_cluster.tables.catalog import AlertRule, Delivery, DeviceTests, Exemption
+from iotdb_cluster.tables.errors import semantic_error
+
+EXEMPTIONS_MAX = 1_000  # per alert
+EXEMPTED_VALUES_MAX = 30_000  # in their conditions
+
+
+def replace_rule(old: AlertRule, new: AlertRule) -> AlertRule:
+    """Return a new definition with the state of the old one. An added receiver gets only later events."""
+    newest = max((delivery.number for delivery in old.deliveries), default=0)
+    earlier = {delivery.receiver: delivery for delivery in old.deliveries}
+    deliveries = tuple(earlier.get(item.receiver, Delivery(item.receiver, newest)) for item in new.deliveries)
+    return structs.replace(new, deliveries=deliveries, exemptions=old.exemptions, is_paused=old.is_paused)
+
+
+def record_state(rule: AlertRule, revision: int, change: changes.AlertStateChange) -> AlertRule:
+    """Return a rule after a change of its state. `revision` is that of its definition. Raises CallerError."""
+    match change:
+        case changes.RecordFill():
+            return structs.replace(rule, is_filled=rule.is_filled or change.revision == revision)
+        case changes.RecordDelivery(delivery=new):
+            deliveries = (
+                structs.replace(new, number=max(old.number, new.number)) if old.receiver == new.receiver else old
+                for old in rule.deliveries
+            )
+            return structs.replace(rule, deliveries=tuple(deliveries))
+        case changes.ExemptDevices(exemption=added):
+            kept = (old for old in rule.exemptions if old.is_retirement or not _is_replaced(old, added))
+            return _with_exemptions(rule, (*kept, added))
+        case changes.ResumeDevices():
+            resumed = _with_exemptions(rule, _resumed(rule.exemptions, change))
+            return structs.replace(resumed, is_paused=rule.is_paused and bool(change.devices))
+        case changes.ForgetExemptions():
+            return _with_exemptions(rule, (old for old in rule.exemptions if old not in change.exemptions))
+
+
+def _is_replaced(mute: Exemption, added: Exemption) -> bool:
+    return mute.end <= added.start or mute.devices == added.devices
+
+
+def _with_exemptions(rule: AlertRule, exemptions: Iterable[Exemption]) -> AlertRule:
+    listed = tuple(exemptions)
+    value_count = sum(len(values) for exemption in listed for _, values in exemption.devices)
+    if len(listed) > EXEMPTIONS_MAX or value_count > EXEMPTED_VALUES_MAX:
+        raise semantic_error(
+            f"an alert can have {EXEMPTIONS_MAX} mutes and retirements with {EXEMPTED_VALUES_MAX} values: "
+            "mark such devices with an attribute, and test it in the alert's condition"
+        )
+    return structs.replace(rule, exemptions=listed)
+
+
+def _resumed(exemptions: Iterable[Exemption], change: changes.ResumeDevices) -> Iterator[Exemption]:
+    """End the exemptions of some devices. A retirement is kept with its end, because it still explains episodes."""
+    for exemption in exemptions:
+        if exemption.is_retirement and (not change.devices or exemption.end <= change.time):
+            yield exemption
+            continue
+        selected, rest = split(_condition(exemption.devices), _condition(change.devices))
+        if rest is not None:
+            yield structs.replace(exemption, devices=_tests(rest))
+        if selected is not None and exemption.is_retirement:
+            yield structs.replace(exemption, devices=_tests(selected), end=max(change.time, exemption.start + 1))
+
+
+def _condition(tests: DeviceTests) -> TagCondition:
+    return tuple(TagTest(str(position), values) for position, values in tests)
+
+
+def _tests(condition: TagCondition) -> DeviceTests:
+    return tuple(sorted((int(test.tag), test.values) for test in condition))

@@ -1,0 +1,77 @@
+"""The receivers of alerts, and the meta commands that change them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from iotdb_cluster.common.receiver_records import Receiver
+from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.named_records import NamedRecords
+from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.tables.errors import semantic_error
+
+RECEIVERS_MAX = 100
+
+
+class Receivers(NamedRecords[Receiver]):
+    """The receivers by name."""
+
+    noun = "receiver"
+
+    def __init__(self, dumped: Iterable[Any] = ()) -> None:
+        """Load the values of `dump`. Raises ValueError if they are malformed."""
+        super().__init__(msgspec.convert(list(dumped), list[Receiver]))
+
+    def for_backup(self) -> Receivers:
+        """Return the receivers as a restore installs them: without their URLs, so that a copy sends nothing."""
+        copy = Receivers()
+        for receiver in self.all():
+            copy._store(receiver.for_backup())
+        return copy
+
+    def apply(self, command: commands.ReceiverChange, catalog: TableCatalog) -> None:
+        match command:
+            case commands.CreateReceiver(receiver, if_not_exists):
+                self._create(receiver, if_not_exists)
+            case commands.SetReceiverUrl(name, url, address):
+                self._store(replace(self.named(name), url=url, address=address, failing_since_ms=0, error=""))
+            case commands.SetReceiverOptions(name, options):
+                self._store(replace(self.named(name), options=options))
+            case commands.PauseReceiver(name, is_paused):
+                self._pause(self.named(name), is_paused)
+            case commands.DropReceiver(name, if_exists):
+                self._check_unused(name, catalog)
+                self._drop(name, if_exists)
+            case commands.RecordReceiverError(name, since_ms, error):
+                self._store(replace(self.named(name), failing_since_ms=since_ms, error=error))
+            case commands.RecordToldProblems(name, problems, told_ms):
+                self._store(replace(self.named(name), problems=tuple(problems), problems_ms=told_ms))
+
+    def _create(self, receiver: Receiver, if_not_exists: bool) -> None:
+        if self.get(receiver.name) is not None:
+            if if_not_exists:
+                return
+            raise semantic_error(f"the receiver '{receiver.name}' already exists: change it with ALTER RECEIVER")
+        if len(self) >= RECEIVERS_MAX:
+            raise semantic_error(f"the limit of {RECEIVERS_MAX} receivers is reached: drop some")
+        self._store(receiver)
+
+    def _pause(self, receiver: Receiver, is_paused: bool) -> None:
+        if receiver.url is None and not is_paused:
+            raise semantic_error(
+                f"the receiver '{receiver.name}' was restored from a backup, which has no URLs: "
+                "resume it with ALTER RECEIVER ... URL '...'"
+            )
+        self._store(replace(receiver, is_paused=is_paused))
+
+    def _check_unused(self, name: str, catalog: TableCatalog) -> None:
+        for table in catalog.alerts() if self.get(name) else ():
+            if table.alert is not None and name in table.alert.receivers:
+                raise semantic_error(
+                    f"the alert '{table.full_name}' notifies '{name}': replace or drop the alert first, "
+                    "or pause the receiver"
+                )

@@ -1,0 +1,300 @@
+"""Compares the episodes of alerts with a naive model, while rows arrive in any order, change and expire.
+
+Each seed has one history and four alerts, so it is four cases.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.simulation.thresholds import declared_thresholds, use_thresholds
+from tests.coordinator.alerts.harness import HOOK, MINUTE, SECOND, AlertTrial
+from tests.support.alert_model import ModelAlert
+
+TICK = 10 * SECOND  # all times are multiples of it, and the checks run between two of them
+DEVICES = [("north", "a"), ("north", "b"), ("east", "a"), (None, "it's.c")]
+FIELDS = "temp", "load", "door", "mode"
+STEPS = 9
+TTL_MS = 14 * MINUTE
+
+
+def number(text: str | None) -> float | None:
+    return float(text) if text is not None and text.isdigit() else None
+
+
+def alert_forms(delay_ms: int) -> list[ModelAlert]:
+    lasting = f" FOR {delay_ms}ms" if delay_ms else ""
+    silence_ms = max(delay_ms, 2 * TICK)
+
+    def temp(row: Any) -> Any:
+        return row["temp"]
+
+    return [
+        ModelAlert(f"temp > 5{lasting}", ["temp"], delay_ms, lambda row: row["temp"] > 5, value=temp, margin=temp),
+        ModelAlert(
+            f"temp > max_temp{lasting} UNTIL temp < max_temp - 2",
+            ["temp"],
+            delay_ms,
+            lambda row: row["temp"] > number(row["max_temp"]),
+            lambda row: row["temp"] < number(row["max_temp"]) - 2,
+            temp,
+            temp,
+        ),
+        ModelAlert(
+            f"NOT (temp BETWEEN 2 AND 6){lasting}",
+            ["temp"],
+            delay_ms,
+            lambda row: not 2 <= row["temp"] <= 6,
+            value=temp,
+            margin=lambda row: max(2 - row["temp"], row["temp"] - 6),
+        ),
+        ModelAlert(
+            f"4 >= load AND site IN ('north', 'a', 'b', 'c', 'd'){lasting}",
+            ["load"],
+            delay_ms,
+            lambda row: row["load"] <= 4 and row["site"] == "north",
+            value=lambda row: row["load"],
+            margin=lambda row: -row["load"],
+        ),
+        ModelAlert(
+            f"mode <> 'ok'{lasting}", ["mode"], delay_ms, lambda row: row["mode"] != "ok", value=lambda row: row["mode"]
+        ),
+        ModelAlert(f"SILENT(temp) FOR {silence_ms}ms", ["temp"], silence_ms),
+        ModelAlert(f"SILENT() FOR {silence_ms}ms", [], silence_ms),
+        ModelAlert(
+            f"SILENT(load) AND max_temp > 4 FOR {silence_ms}ms",
+            ["load"],
+            silence_ms,
+            lambda row: number(row["max_temp"]) > 4,
+        ),
+        ModelAlert(
+            f"temp > 3 AND door{lasting}",
+            ["temp", "door"],
+            delay_ms,
+            lambda row: row["temp"] > 3 and row["door"],
+            value=temp,
+            margin=temp,
+        ),
+        ModelAlert(
+            f"temp > load{lasting} UNTIL door",
+            ["temp", "load", "door"],
+            delay_ms,
+            lambda row: row["temp"] > row["load"],
+            lambda row: row["door"],
+            temp,
+            lambda row: row["temp"] - row["load"],
+        ),
+    ]
+
+
+def literal(value: object) -> str:
+    if isinstance(value, str):
+        return "'" + value.replace("'", "''") + "'"
+    return (
+        "CAST('NaN' AS DOUBLE)"
+        if isinstance(value, float) and math.isnan(value)
+        else "NULL"
+        if value is None
+        else str(value)
+    )
+
+
+def comparable(value: object) -> object:
+    return "NaN" if isinstance(value, float) and math.isnan(value) else value
+
+
+class History:
+    """Changes the rows of a cluster and of the model alike."""
+
+    def __init__(self, trial: AlertTrial, seed: int) -> None:
+        self.trial = trial
+        self.sql = trial.sql
+        self.random = random.Random(seed)
+        self.rows: dict[tuple, dict[int, dict]] = {device: {} for device in DEVICES}
+        self.limits: dict[tuple, str | None] = dict.fromkeys(DEVICES)
+        self.retirements: dict[tuple[str, str], list[tuple[int, float]]] = {}  # by alert and unit
+        self.has_ttl = self.random.random() < 0.25
+        self.frozen_before = -math.inf
+        self.oldest_age_ms = self.random.choice([3, 20, 30]) * MINUTE
+        self.alerts = {}
+        for position in range(4):
+            forms = alert_forms(self.random.choice([0, 1, 2, 3, 6, 12]) * TICK)
+            # A value that has expired no longer lasts.
+            self.alerts[f"alert{position}"] = self.random.choice(
+                [form for form in forms if len(form.fields) < 2 or not self.has_ttl]
+            )
+
+    def create_alerts(self) -> None:
+        for name, alert in self.alerts.items():
+            self.sql(f"CREATE ALERT {name} ON rooms WHEN {alert.text} NOTIFY hook")
+
+    def times(self) -> list[int]:
+        """Draw consecutive ticks, or those of an existing row: mostly up to the present, some before or after it."""
+        rng, now = self.random, self.trial.now // TICK * TICK
+        last = now - rng.choice(
+            [0, 0, TICK, rng.randrange(0, self.oldest_age_ms, TICK), -rng.randrange(0, 6 * MINUTE, TICK)]
+        )
+        if (stored := [time for rows in self.rows.values() for time in rows]) and rng.random() < 0.4:
+            last = rng.choice(stored)
+        step = rng.choice([1, 1, 1, 2, 5]) * TICK
+        return [
+            time
+            for time in range(last - rng.choice([0, 1, 5, 20]) * step, last + 1, step)
+            if time >= now - self.oldest_age_ms
+        ]
+
+    def insert(self) -> None:
+        rng, values = self.random, []
+        for device in rng.sample(DEVICES, rng.randint(1, len(DEVICES))):
+            level, null_share = rng.randrange(10), rng.choice([0, 0.2, 0.7])
+            for time in self.times():
+                level = rng.randrange(10) if rng.random() < 0.3 else level
+                temp = math.nan if rng.random() < 0.07 else level + rng.choice([0, 0.25, 0.5])
+                cells = temp, 9 - level, level > 2, "ok" if level < 5 else f"e{level}"
+                row = {
+                    field: None if rng.random() < null_share else cell
+                    for field, cell in zip(FIELDS, cells, strict=True)
+                }
+                values.append((time, device, row))
+        rng.shuffle(values)
+        for time, device, row in values:
+            self.rows[device].setdefault(time, {}).update(
+                (field, cell) for field, cell in row.items() if cell is not None
+            )
+        texts = [f"({time}, {', '.join(map(literal, (*device, *row.values())))})" for time, device, row in values]
+        for _ in range(rng.choice([1, 1, 2]) if texts else 0):
+            self.sql(f"INSERT INTO rooms (time, site, unit, {', '.join(FIELDS)}) VALUES {', '.join(texts)}")
+
+    def selection(self) -> tuple[str, list[tuple[tuple, int]]]:
+        times, unit = self.times() or [self.trial.now], self.random.choice([None, *(unit for _, unit in DEVICES)])
+        where = f"time >= {times[0]} AND time <= {times[-1]}" + ("" if unit is None else f" AND unit = {literal(unit)}")
+        devices = [device for device in DEVICES if unit in (None, device[1])]
+        return where, [
+            (device, time) for device in devices for time in self.rows[device] if times[0] <= time <= times[-1]
+        ]
+
+    def delete(self) -> None:
+        where, keys = self.selection()
+        self.sql(f"DELETE FROM rooms WHERE {where}")
+        for device, time in keys:
+            del self.rows[device][time]
+
+    def update(self) -> None:
+        where, keys = self.selection()
+        field, value = self.random.choice([("temp", 1.0), ("temp", 6.5), ("temp", None), ("door", None), ("load", 0)])
+        self.sql(f"UPDATE rooms SET {field} = {literal(value)} WHERE {where}")
+        for device, time in keys:
+            self.rows[device][time][field] = value
+
+    def set_limit(self) -> None:
+        if self.frozen_before == -math.inf:
+            unit, limit = self.random.choice(DEVICES)[1], self.random.choice(["3", "5", "5", "7", "n/a"])
+            existing = self.sql(f"SHOW DEVICES FROM rooms WHERE unit = {literal(unit)}")
+            self.sql(f"UPDATE rooms SET max_temp = '{limit}' WHERE unit = {literal(unit)}")
+            self.limits |= {device[:2]: limit for device in existing}
+
+    def retire_or_resume(self) -> None:
+        name, (site, unit) = self.random.choice(list(self.alerts)), self.random.choice(DEVICES)
+        periods = self.retirements.setdefault((name, unit), [])
+        is_retired = bool(periods) and periods[-1][1] == math.inf
+        if self.rows[site, unit] and self.frozen_before == -math.inf:
+            self.sql(f"ALTER ALERT {name} {'RESUME' if is_retired else 'RETIRE'} WHERE unit = {literal(unit)}")
+            exemptions = self.trial.state().tables.get("plant", name).alert.exemptions
+            own = [item for item in exemptions if item.devices == ((1, (unit,)),)]
+            periods[:] = [(item.start, math.inf if item.end > 2**62 else item.end) for item in own]
+
+    def restart(self) -> None:
+        self.trial.restart_all()
+
+    def expire(self) -> None:
+        """Shorten the TTL. The episodes stay, and later changes keep their distance from the expired rows."""
+        self.check()
+        self.sql(f"ALTER TABLE rooms SET PROPERTIES TTL={TTL_MS}")
+        self.frozen_before = self.trial.now - TTL_MS + 10 * MINUTE
+        self.oldest_age_ms = 5 * MINUTE
+
+    def step(self) -> None:
+        steps = (
+            [self.insert] * 6 + [self.delete, self.update, self.set_limit] * 2 + [self.retire_or_resume, self.restart]
+        )
+        for _ in range(self.random.choice([1, 1, 2, 3])):
+            self.random.choice(steps)()
+
+    def check(self) -> None:
+        trial = self.trial
+        for name, alert in self.alerts.items():
+            while True:  # the result must not depend on the moment at which the server has read its clock
+                self.sql(f"REFRESH ALERT {name}")
+                before = self.expected(name, alert, trial.now - 3 * SECOND)
+                stored = self.sql(f"SELECT site, unit, time, end_time, worst FROM {name}")
+                if before == self.expected(name, alert, trial.now + SECOND):
+                    break
+                trial.wait(SECOND)
+            assert self.sorted(stored) == before, alert.text
+
+    def sorted(self, episodes: list[tuple]) -> list[tuple]:
+        """Sort episodes. A correction cannot find a worst value again that has expired."""
+        shown = [(*episode[:4], episode[2] >= self.frozen_before and comparable(episode[4])) for episode in episodes]
+        return sorted(shown, key=lambda episode: (str(episode[:2]), episode[2]))
+
+    def expected(self, name: str, alert: ModelAlert, now: int) -> list[tuple]:
+        outages = self.trial.state().uptime.outages
+        return self.sorted(
+            [
+                (site, unit, *episode)
+                for (site, unit), rows in self.rows.items()
+                for episode in alert.episodes(
+                    rows,
+                    {"site": site, "max_temp": self.limits[site, unit]},
+                    now,
+                    self.retirements.get((name, unit), ()),
+                    outages,
+                )
+            ]
+        )
+
+    def check_messages(self) -> None:
+        """Assert that the receiver knows exactly the open episodes as open."""
+        for name in self.alerts:
+            latest = {episode["id"]: episode for episode in self.trial.messenger.episodes(HOOK, f"plant.{name}")}
+            told = [tuple(episode["tags"].values()) for episode in latest.values() if episode["state"] == "open"]
+            assert sorted(told, key=str) == sorted(
+                self.sql(f"SELECT site, unit FROM {name} WHERE end_time IS NULL"), key=str
+            )
+
+
+def run_history(seed: int) -> None:
+    rng = random.Random(f"thresholds {seed}")
+    own = {key: each for key, each in declared_thresholds().items() if ".alerts." in key or "changed_devices" in key}
+    values = {
+        key: rng.choice(each.test_values)
+        for key, each in own.items()
+        if seed % 2 and rng.random() < 0.5
+    }
+    with use_thresholds(values), AlertTrial(seed) as trial:
+        history = History(trial, seed)
+        created = history.random.choice([0, 0, 3])
+        for step in range(STEPS):
+            if step == created:
+                history.create_alerts()
+            if step == STEPS // 2 and history.has_ttl:
+                history.expire()
+            history.step() if step >= created else history.insert()
+            trial.wait(history.random.choice([0, 0, TICK]))
+            if step >= created and history.random.random() < 0.7:
+                history.check()
+        history.check()
+        history.check()  # an episode that late rows have opened is told one round later
+        trial.sql("SET SYSTEM TO READONLY")  # alerts pause, and their messages are sent
+        trial.wait(20 * SECOND)
+        history.check_messages()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(500))
+def test_episodes_equal_the_model(seed: int) -> None:
+    run_history(seed)

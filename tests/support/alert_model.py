@@ -1,0 +1,105 @@
+"""A naive model of the episodes of alerts, which looks at one reading at a time."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import pairwise
+from typing import Any, NamedTuple
+
+AHEAD_MS = 300_000
+Row = Mapping[str, Any]  # the fields and attributes of one device at one time, with None for null
+
+
+class ModelEpisode(NamedTuple):
+    start: int
+    end: int | None
+    worst: Any
+
+
+def _is_nan(value: object) -> bool:
+    return isinstance(value, float) and math.isnan(value)
+
+
+def _holds(test: Callable[[Row], bool], row: Row) -> bool:
+    """Evaluate a condition, in which a comparison with null raises and counts as false."""
+    try:
+        return bool(test(row))
+    except TypeError:
+        return False
+
+
+@dataclass(frozen=True)
+class ModelAlert:
+    """The clauses of an alert from WHEN on, and their meaning. Without a `value`, it is an alert on silence.
+
+    `margin` says how bad a row is, and `value` is what is reported of the worst one.
+    """
+
+    text: str
+    fields: Sequence[str]
+    delay_ms: int
+    when: Callable[[Row], bool] = lambda _: True
+    until: Callable[[Row], bool] = lambda _: True
+    value: Callable[[Row], Any] | None = None
+    margin: Callable[[Row], float] = lambda _: 0
+
+    def episodes(
+        self,
+        rows: Mapping[int, Row],
+        attributes: Row,
+        now_ms: int,
+        retirements: Iterable[tuple[int, float]] = (),
+        outages: Iterable[tuple[int, int]] = (),
+    ) -> list[ModelEpisode]:
+        """Return the episodes of one device. A retirement lasts from its first time until before its second."""
+        readings: list[tuple[int, Row | None]] = [(start, None) for start, _ in retirements]
+        latest = dict.fromkeys(self.fields)
+        for time in sorted(time for time in rows if time <= now_ms + AHEAD_MS):
+            values = {field: rows[time][field] for field in self.fields if rows[time].get(field) is not None}
+            if self.value is None:
+                values = {field: value for field, value in values.items() if not _is_nan(value)}
+            latest |= values
+            if (values or not self.fields) and not any(start <= time < end for start, end in retirements):
+                readings.append((time, {**attributes, **latest}))
+        readings.sort(key=lambda reading: reading[0])
+        return (
+            self._silences(readings, now_ms, list(outages)) if self.value is None else self._breaches(readings, now_ms)
+        )
+
+    def _silences(
+        self, readings: list[tuple[int, Row | None]], now_ms: int, outages: list[tuple[int, int]]
+    ) -> list[ModelEpisode]:
+        episodes = []
+        for (start, row), (end, _) in pairwise([*readings, (None, None)]):
+            stop = now_ms if end is None else min(end, now_ms)
+            lost_ms = sum(max(0, min(stop, last + 1) - max(start, first)) for first, last in outages)
+            if row is not None and _holds(self.when, row) and stop - start - lost_ms > self.delay_ms:
+                episodes.append(ModelEpisode(start, end, None))
+        return episodes
+
+    def _breaches(self, readings: list[tuple[int, Row | None]], now_ms: int) -> list[ModelEpisode]:
+        episodes = []
+        span: list[tuple[int, Row]] = []
+        for time, row in readings:
+            is_breach = row is not None and _holds(self.when, row)
+            if row is not None and not is_breach and any(_is_nan(row[field]) for field in self.fields):
+                continue
+            is_episode = bool(span) and time - span[0][0] >= self.delay_ms
+            if is_breach or (is_episode and row is not None and not _holds(self.until, row)):
+                span.append((time, row))
+                continue
+            if is_episode:
+                episodes.append(ModelEpisode(span[0][0], time, self._worst(span)))
+            span = []
+        if span and max(now_ms, span[-1][0]) - span[0][0] >= self.delay_ms:
+            episodes.append(ModelEpisode(span[0][0], None, self._worst(span)))
+        return episodes
+
+    def _worst(self, span: list[tuple[int, Row]]) -> Any:
+        def margin(row: Row) -> float:
+            return self.margin(row) if _holds(lambda row: not math.isnan(self.margin(row)), row) else -math.inf
+
+        assert self.value is not None
+        return self.value(max((row for _, row in span), key=margin))
