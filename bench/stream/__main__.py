@@ -1,6 +1,6 @@
 """Measures the server CPU time of a fleet that keeps sending: its queries, its materialized views and its late rows.
 
-Each part starts empty nodes of 1 GiB. `backups` and `installation` run only if they are named.
+Each part starts empty nodes of 1 GiB. `alerts`, `backups` and `installation` run only if they are named.
 
 The last line is JSON. Exits with 1 if a request fails, a result is wrong or, at full sizes, a target is missed.
 """
@@ -17,6 +17,7 @@ from bench.harness.launcher import FAILURES
 from bench.harness.measuring import WrongResult
 from bench.harness.report import print_heading, print_result, print_row
 from bench.stream import parts
+from bench.stream.alerts import alerts
 from bench.stream.backups import backups
 from bench.stream.installation import installation
 from bench.stream.queries import TEMPLATES
@@ -27,6 +28,7 @@ PARTS = {
     "queries": parts.queries,
     "views": parts.views,
     "meters": parts.meters,
+    "alerts": alerts,
     "backups": backups,
     "installation": installation,
 }
@@ -34,7 +36,7 @@ SIZES = {
     "devices": (100_000, "of the fleet"),
     "interval_ms": (10_000, "between the rows of a device"),
     "history_minutes": (105.0, "before `queries` and `views`"),
-    "phase_s": (270.0, "of each measurement of `views`"),
+    "phase_s": (270.0, "of each measurement of `views` and `alerts`"),
     "meters": (10_000, "of `meters`"),
     "days": (28, "of `meters`"),
     "backup_interval_s": (300, "of `backups`"),

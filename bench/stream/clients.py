@@ -150,6 +150,14 @@ class Gateway(TableSession):
             time.sleep(max(0, rows.times[-1] / 1_000 - time.time()))
             self.send(rows)
 
+    def keep_pace_during(self, work: Callable[[], object], *, with_late_rows: bool = False) -> None:
+        """Keep the fleet's pace while another thread does some work, and raise its error."""
+        with ThreadPoolExecutor(1) as pool:
+            task = pool.submit(work)
+            while not task.done():
+                self.keep_pace(0, with_late_rows=with_late_rows)
+            task.result()
+
     def check_table(self) -> None:
         """Raise WrongResult unless the table has the acknowledged rows."""
         count, total = self.numbers(f"SELECT count(*) AS n, sum({self.fleet.fields[-1]}) AS s FROM t").ravel()

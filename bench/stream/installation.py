@@ -1,11 +1,11 @@
-"""Runs three replicas at the fleet's pace, with two views, late rows, panels, a backup and a killed leader."""
+"""Runs three replicas at the fleet's pace, with two views, alerts, late rows, panels, a backup and a killed leader."""
 
 from __future__ import annotations
 
 import argparse
 import tempfile
 import time
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from itertools import count
 from statistics import median
@@ -16,7 +16,8 @@ from bench.harness.nodes import chunk_sizes, nodetool, replicate
 from bench.harness.processes import Processes
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import cpu_ms, memory_mb
-from bench.stream.clients import Gateway, TableSession, means_query, repeating
+from bench.stream.alerts import create_alerts, webhook
+from bench.stream.clients import TableSession, means_query, repeating
 from bench.stream.parts import FIELDS, LAG_POLL_S, fed_cluster, fleet_since, wait_for_merges
 from bench.stream.queries import PANELS, query_text
 
@@ -44,12 +45,6 @@ def _disturb(period: str, cluster: Processes, duration_s: float) -> None:
         time.sleep(OUTAGE_SHARE * duration_s)
         cluster.launch(leader)
         cluster.wait_for(leader)
-
-
-def _keep_pace_until(gateway: Gateway, task: Future[None], *, with_late_rows: bool) -> None:
-    while not task.done():
-        gateway.keep_pace(0, with_late_rows=with_late_rows)
-    task.result()
 
 
 class _NodeSamples:
@@ -81,6 +76,7 @@ def installation(options: argparse.Namespace) -> Figures:
     duration_s = 60 * options.installation_minutes / len(PERIODS)
     runs = count()
     with (
+        webhook() as (url, _),
         fed_cluster(fleet, options, RETRY_S) as (server, gateway),
         closing(TableSession(server, RETRY_S)) as observer,
         closing(TableSession(server, RETRY_S)) as dashboard,
@@ -102,7 +98,7 @@ def installation(options: argparse.Namespace) -> Figures:
             ):
                 disturbance = operator.submit(_disturb, period, server.processes, duration_s)
                 gateway.keep_pace(duration_s, with_late_rows=True)
-                _keep_pace_until(gateway, disturbance, with_late_rows=True)
+                gateway.keep_pace_during(disturbance.result, with_late_rows=True)
             cells = nodes.cores(), max(lags_s), nodes.memory_mb, median(panels_ms), gateway.slowest_s
             print_row(period, *cells)
             return dict(zip(HEADINGS, cells, strict=True))
@@ -110,6 +106,8 @@ def installation(options: argparse.Namespace) -> Figures:
         def prepare() -> None:
             for name, query in views.items():
                 observer.create_view(name, query)
+            for name in create_alerts(observer, fleet.interval_ms, url):
+                observer.execute(f"REFRESH ALERT {name}")
             replicate(server.processes, NODES)  # this takes far less time than three nodes need to store the rows
             for name in views:
                 observer.execute(f"REFRESH MATERIALIZED VIEW {name}")
@@ -117,7 +115,7 @@ def installation(options: argparse.Namespace) -> Figures:
         # The fleet never pauses, so that the files are those of an installation that has run all the time.
         gateway.catch_up()
         wait_for_merges(gateway, server.pids)
-        _keep_pace_until(gateway, operator.submit(prepare), with_late_rows=False)
+        gateway.keep_pace_during(prepare)
         gateway.catch_up()
         print_heading("installation", *HEADINGS.values())
         figures = {period: measure(period) for period in PERIODS}

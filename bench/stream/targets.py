@@ -30,6 +30,11 @@ def targets(parts: Figures, baseline: Figures) -> Iterator[tuple[str, float, flo
         for name, costs in compared.items():
             yield f"{name}: second run, ms", costs["ms"][1], 1.5 * costs["clickhouse_ms"][1] + 50
 
+    if alerts := parts.get("alerts"):
+        yield "alerts: CPU time, to ingest alone", alerts["cores"] / alerts["cores_alone"], 2
+        yield "alerts: messages after a tenth has failed", alerts["messages"], 20
+        yield "alerts: longest delay of a message, s", alerts["delay_s"], 30
+
     if backups := parts.get("backups"):
         yield "backups: CPU time, to ingest alone", backups["cores"] / backups["cores_alone"], 1.25
         yield "backups: rows that a restore lacks, s", backups["lost_s"], backups["interval_s"]

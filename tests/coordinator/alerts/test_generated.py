@@ -270,11 +270,7 @@ class History:
 def run_history(seed: int) -> None:
     rng = random.Random(f"thresholds {seed}")
     own = {key: each for key, each in declared_thresholds().items() if ".alerts." in key or "changed_devices" in key}
-    values = {
-        key: rng.choice(each.test_values)
-        for key, each in own.items()
-        if seed % 2 and rng.random() < 0.5
-    }
+    values = {key: rng.choice(each.test_values) for key, each in own.items() if seed % 2 and rng.random() < 0.5}
     with use_thresholds(values), AlertTrial(seed) as trial:
         history = History(trial, seed)
         created = history.random.choice([0, 0, 3])
