@@ -26,6 +26,11 @@ MARGINS_MAX = 8
 NUMBERS = (ClientType.INT32, ClientType.INT64, ClientType.FLOAT, ClientType.DOUBLE)
 FLOATS = (ClientType.FLOAT, ClientType.DOUBLE)
 
+_ONE_READING = (
+    "the condition of an alert tests one reading at a time: compute aggregates and differences in a materialized "
+    "view, and create the alert on that"
+)
+
 
 @dataclass(frozen=True, slots=True)
 class AlertPlan:
@@ -83,15 +88,15 @@ class _Binder:
         """Translate a query on single rows. Raises CallerError for any other."""
         query = f"SELECT {items} FROM {self.relation} WHERE {where}"
         workspace = self._options.workspace(self._options.dialect.split(query))
-        translation = translate(workspace, lambda *_: self.source)
+        try:
+            translation = translate(workspace, lambda *_: self.source)
+        except CallerError as error:
+            raise semantic_error(_ONE_READING) if "not allowed in WHERE" in error.message else error from None
         check_quoted_names(query, self._options.times, lambda *_: self.source)
         if workspace.uses_now:
             raise semantic_error("the condition of an alert cannot have now(): use FOR, or SILENT for missing readings")
         if len(translation.scans) > 1 or translation.operations:
-            raise semantic_error(
-                "the condition of an alert tests one reading at a time: compute aggregates and differences in a "
-                "materialized view, and create the alert on that"
-            )
+            raise semantic_error(_ONE_READING)
         return translation
 
     def type_of(self, expression: str) -> ClientType | None:
@@ -147,8 +152,6 @@ def _worst(binder: _Binder, when: Words, field: TableColumn) -> tuple[ClientType
 
 
 def _silent_field(binder: _Binder, argument: Words, definition: AlertDefinition, precision: str) -> list[TableColumn]:
-    if definition.until:
-        raise semantic_error("a silence ends with the next reading: remove UNTIL")
     if definition.delay < PER_SECOND[precision]:
         raise semantic_error(
             "SILENT needs the longest normal pause, of at least a second: add a clause such as FOR 10m"
@@ -166,6 +169,8 @@ def plan_alert(definition: AlertDefinition, source: Table, times: ParseContext) 
     binder = _Binder(source, definition.source.table, times)
     when, until = words_of(definition.when), words_of(definition.until)
     silence = silence_of(when)
+    if silence is not None and until:
+        raise semantic_error("a silence ends with the next reading: remove UNTIL")
     when = when if silence is None else list(silence[1])
     conditions = [words for words in (when, until) if words]
     translation = binder.bind_conditions(conditions or [words_of("true")])

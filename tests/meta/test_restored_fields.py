@@ -23,6 +23,7 @@ from iotdb_cluster.common.link_records import (
     TableVersions,
 )
 from iotdb_cluster.common.mqtt_rules import MqttRule
+from iotdb_cluster.common.receiver_records import Receiver, ReceiverOptions
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import ClientType
@@ -31,8 +32,11 @@ from iotdb_cluster.meta.command_codec import encode
 from iotdb_cluster.meta.levels import LEVEL
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import (
+    AlertRule,
     Category,
     DefaultPolicy,
+    Delivery,
+    Exemption,
     LineSource,
     QuerySource,
     Rollup,
@@ -45,7 +49,15 @@ from tests.support.meta_model import apply
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.
 RESTORED = {
-    "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules links sites",
+    "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules links sites receivers uptime",
+    "Receivers": "_by_name",
+    "Receiver": "name address options is_paused",
+    "ReceiverOptions": "console wants_problems heartbeat_ms",
+    "Uptime": "seen_ms outages",
+    "AlertRule": "source_name delay until is_silence charted_column defined_at deliveries exemptions is_filled "
+    "is_paused",
+    "Delivery": "receiver number knows_failure",
+    "Exemption": "devices start end is_retirement",
     "Links": "_by_name",
     "Link": "name database selected url user options created_ms complete_until_ms verified_ms tables gaps copies "
     "is_incomplete site_tag",
@@ -72,7 +84,7 @@ RESTORED = {
     "SavedQuery": "text zone owner sources revision",
     "QuerySource": "written_database written_name database table_id columns used_ids",
     "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
-    "stale_since_ms expired_by_path missed suspect max_age stalled renamed_columns",
+    "stale_since_ms expired_by_path missed suspect max_age stalled renamed_columns alert",
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes size_bytes",
@@ -114,6 +126,18 @@ ROLLUP = Rollup(
     ((("a", None), 500),),
     max_age=600,
     renamed_columns=(("rate", 1),),
+    alert=AlertRule(
+        "pumps",
+        60,
+        "flow < 1",
+        True,
+        1,
+        7,
+        (Delivery("shift", 9, True),),
+        (Exemption(((0, ("a",)),), 1, 2, True),),
+        True,
+        True,
+    ),
 )
 SAVED_QUERY = SavedQuery("SELECT ...", "Z", "anna", (QuerySource("plant", "pumps", "plant", 1, (("flow", 1),), (1,)),))
 TABLE_CHANGES = (
@@ -195,6 +219,11 @@ def populated() -> MetaState:
         ),
         commands.ChangeTables.of(changes.AddColumns("plant", table="pumps", columns=(TAG,))),
         commands.ChangeTables.of(changes.RenameColumn("plant", table="pumps", column="site", new_name="place")),
+        commands.CreateReceiver(
+            Receiver("shift", "https://host/a", "https://host", ReceiverOptions("https://plant", True, 9), True), False
+        ),
+        commands.RecordUptime(10, False),
+        commands.RecordUptime(50, True),
         *SITE_COMMANDS,
         commands.CreateLink(LINK, False),
     ):
@@ -298,6 +327,7 @@ def test_restored_meta_state_equals_the_source_also_after_a_restart() -> None:
         (commands.SetTtl("root.fleet", 1), "database root.fleet"),
         (commands.UnsetPathTtl("root.plant.keep"), "TTL rule root.plant.keep"),
         (commands.DropMqttRule("plugs", False), "MQTT rule plugs"),
+        (commands.SetReceiverOptions("shift", ReceiverOptions()), "receiver shift"),
         (commands.AcceptLinkGaps("center"), "link center"),
         (commands.DecideDeletes("north", False, 90), "site north"),
         (commands.DropContinuousQuery("a"), "continuous query a"),
