@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import cached_property
+from itertools import zip_longest
 
 import numpy as np
 import pyarrow as pa
@@ -21,7 +22,7 @@ from iotdb_cluster.tables.layout import SplitPaths, devices_of_tags
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList
 
 _ROOT = "root.alert"
-NARROWING_VALUES_MAX = 100  # of a tag, for which only the devices that have them are listed
+NAMED_DEVICES_MAX = 16  # a larger group is found in the list of all devices, which is cached
 
 
 def names_of(tags: Sequence[Column], count: int) -> Array:
@@ -53,6 +54,8 @@ class DeviceGroup:
         self.names = np.array(list(names), object)
         self._tag_count = tag_count
         self._positions = {name: position for position, name in enumerate(self.names)}
+        self._searched_labels: Sequence[pa.Array] = ()  # of the list in which the entries were last `_found`
+        self._found = np.empty(0, np.int64), np.empty(0, np.int64)
 
     def __len__(self) -> int:
         return len(self.names)
@@ -90,20 +93,27 @@ class DeviceGroup:
         narrowed = {
             name: [value for value in values if value is not None]
             for name, values in zip(tag_names, self._values, strict=True)
-            if len(values) <= NARROWING_VALUES_MAX and None not in values
+            if len(self) <= NAMED_DEVICES_MAX and None not in values
         }
         return DeviceFilter(narrowed, {*tag_names, *columns})
 
     def find_in(self, devices: DeviceList, is_wanted: BoolArray) -> tuple[DeviceList, Int64Array]:
         """Return the entries of a list that are wanted devices of this group, and their positions in the group."""
+        labels = [devices.labels[tag.name] for tag in devices.table.tags]
+        if not labels or not all(new is old for new, old in zip_longest(labels, self._searched_labels)):
+            self._searched_labels = labels
+            self._found = self._search(devices, labels)
+        entries, positions = self._found
+        return devices.take(entries[is_wanted[positions]]), positions[is_wanted[positions]]
+
+    def _search(self, devices: DeviceList, labels: Sequence[pa.Array]) -> tuple[Int64Array, Int64Array]:
         entries = np.arange(len(devices))
-        for tag, values in reversed(list(zip(devices.table.tags, self.tags, strict=True))):  # the last selects best
-            labels = devices.labels[tag.name]
-            labels = labels if len(entries) == len(devices) else labels.take(integer_array(entries))
-            entries = entries[_is_in(labels, values)]
+        for listed, own in reversed(list(zip(labels, self.tags, strict=True))):  # the last tag selects best
+            entries = entries[
+                _is_in(listed if len(entries) == len(devices) else listed.take(integer_array(entries)), own)
+            ]
         positions = self.positions_of(listed_names(devices, entries))
-        is_found = (positions >= 0) & is_wanted[positions]
-        return devices.take(entries[is_found]), positions[is_found]
+        return entries[positions >= 0], positions[positions >= 0]
 
 
 def _is_in(labels: pa.Array, values: pa.Array) -> BoolArray:

@@ -29,7 +29,7 @@ def test_pages_are_listed_and_searched() -> None:
 
 
 def test_a_guessed_name_leads_to_the_page_or_command() -> None:
-    assert "similar: device-alerts" in run_iotdb("docs", "alerts").stderr
+    assert "similar: materialized-views" in run_iotdb("docs", "materialized").stderr
     assert "similar: backup" in run_iotdb("docs", "bakup").stderr
     assert "`iotdb nodetool restore`" in run_iotdb("restore", "--table", "rooms").stderr
 

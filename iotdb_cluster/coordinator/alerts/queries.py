@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from datetime import tzinfo
 from typing import TypeVar
 
@@ -23,6 +24,7 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListForm
 
 T = TypeVar("T")
 
@@ -30,6 +32,13 @@ T = TypeVar("T")
 def job_session(alert: Table, user: str, zone: str = "Z") -> Session:
     """Return the session in which the background work of an alert runs."""
     return Session(0, user, zone, f"alert {alert.full_name}", CURRENT_DIALECT, tables=True, database=alert.database)
+
+
+class _RecurringReader(ScopedReader):
+    """A reader for queries that recur every few seconds. Finding the devices with rows would double their cost."""
+
+    def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
+        return super().devices(table, replace(wanted, prefers_cached=wanted.short_form is ListForm.COMPLETE))
 
 
 class _GivenRows(ScopedReader):
@@ -64,7 +73,7 @@ class AlertQueries:
 
     def _reader(self, table: Table, scope: GroupScope, now_ms: int) -> ScopedReader:
         keys = {tag.id: own for tag, own in zip(self._source.tags, table.tags, strict=True)}
-        return ScopedReader(self.node, self._session, now_ms, table, keys, scope)
+        return _RecurringReader(self.node, self._session, now_ms, table, keys, scope)
 
     async def scan(self, table: Table, scope: GroupScope, steps: Callable[[ScopedReader], Steps[T]]) -> T:
         """Run the steps that a function returns for a reader of the devices in a scope."""

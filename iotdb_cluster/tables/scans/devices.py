@@ -101,7 +101,10 @@ def table_devices(
     prefixes = tuple(paths)
     is_narrowed = len(wanted.tags) > depth  # searching the list for the other tags costs less than finding live devices
     page: TableListing = yield ListTableDevices(
-        table.storage_path, prefixes, counted_from=SEARCHED_DEVICES_MIN, prefers_cached=is_narrowed
+        table.storage_path,
+        prefixes,
+        counted_from=SEARCHED_DEVICES_MIN,
+        prefers_cached=is_narrowed or wanted.prefers_cached,
     )
     if page.unlisted_count and not is_narrowed and wanted.short_form is not ListForm.COMPLETE:
         if wanted.short_form is ListForm.SAMPLE:

@@ -37,7 +37,8 @@ class ListForm(Enum):
 class DeviceFilter:
     """The devices that a scan needs: those with rows in [low, high] and these `tags` values, with only `columns`.
 
-    A list that would be long may have the `short_form` instead.
+    A list that would be long may have the `short_form` instead. A reader that `prefers_cached` takes a cached list
+    of all devices in place of a search for those with rows.
     """
 
     tags: Mapping[str, Collection[str]]
@@ -45,6 +46,7 @@ class DeviceFilter:
     low: int = INT64_MIN
     high: int = INT64_MAX
     short_form: ListForm = ListForm.COMPLETE
+    prefers_cached: bool = False
 
 
 @dataclass(frozen=True, slots=True, eq=False)
