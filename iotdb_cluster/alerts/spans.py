@@ -129,7 +129,7 @@ class EpisodeRules:
 
     def _ends_so_far(self, spans: Spans) -> Int64Array:
         if self.is_silence:  # a reading that is dated ahead proves no silence
-            return np.minimum(spans["end"], self.now)
+            return np.where(spans["end"] < self.now, spans["end"], self.now)
         return np.where(spans["end"] == OPEN, np.maximum(spans["last_time"], self.now), spans["end"])
 
     def are_episodes(self, spans: Spans) -> BoolArray:

@@ -56,6 +56,7 @@ SLICE_GROWTH_MAX = tunable(8, tests=(1,))
 SCOPED_RANGES_MAX = 32  # changes of some devices; beyond that, the closest share their queries
 RELOAD_MS = 30_000  # after a takeover or a failure, during which an earlier write may still arrive
 UPKEEP_MS = HOUR_MS
+PAUSE_MS_PER_DEVICE = 0.5  # each round has a cost for every device, however few its rows
 EXPIRY_MARGIN_MS = 120_000  # rows that expire this soon are no longer evaluated
 
 
@@ -101,6 +102,7 @@ class AlertRefresher:
         self._slice_length = self._length(FIRST_SLICE_LENGTH_MS)
         self._uploading: set[str] = set()
         self._first_evaluated = -TIME_MAX
+        self._has_hurried = False
         self._has_backlog = False
         self._has_noted = False
         self._upkeep_due_ms = -math.inf
@@ -241,6 +243,9 @@ class AlertRefresher:
             change = Change(live_low, max(live_low, evaluation.last))
             await evaluator.evaluate(change, ALL_GROUPS, device_count, is_history=is_history)
             await self._store.remember_from(recent)
+            # An episode that waits for the next round must not wait long, but late rows must not double the rounds.
+            self._has_hurried = bool(self._uploading) and not self._has_hurried
+            result.pause_ms = 0 if self._has_hurried else PAUSE_MS_PER_DEVICE * device_count
             self._uploading.clear()
             result.add_refreshed(live_low, now)
 

@@ -47,7 +47,7 @@ PAUSE_MS_MIN, LAG_TARGET_MS = 5_000, 50_000
 PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one rewrites the current window
 TIME_SHARE = 1 / 3  # for the work of all views together, unless a client waits or windows would freeze
 ALERT_PAUSE_MS_MAX = 20_000  # so that a message follows its reading within 30 s
-ALERT_PAUSE_PER_DURATION = 200
+ALERT_PAUSE_PER_DURATION = 20
 RETRY_MS = 1_000
 CURRENT_LAG_MS_MAX = 60_000
 ROUND_MS_MIN = 200  # between the starts of refreshes that leave work
@@ -196,7 +196,7 @@ class RollupJobs:
             if self._clock.wall_ms() - current_ms < CURRENT_LAG_MS_MAX and progress.view.rollup:
                 progress.erased_before = progress.view.rollup.expired.earliest
             now_ms = self._clock.monotonic_ms()
-            progress.due_ms = now_ms + self._pause_ms(refresher, now_ms - began_ms)
+            progress.due_ms = now_ms + self._pause_ms(refresher, result, now_ms - began_ms)
         for downstream in self.progress.values():
             if self._upstream(downstream) is progress:  # otherwise the pauses along a chain would add up
                 downstream.prompted = self._begun + 1
@@ -253,9 +253,9 @@ class RollupJobs:
             progress.refresher = await self._node.world.workers.run(create, pool=Pool.LONG)
         return progress.refresher
 
-    def _pause_ms(self, refresher: Refresher, duration_ms: float) -> float:
+    def _pause_ms(self, refresher: Refresher, result: RefreshResult, duration_ms: float) -> float:
         if refresher.windows is None:
-            return min(max(PAUSE_MS_MIN, ALERT_PAUSE_PER_DURATION * duration_ms), ALERT_PAUSE_MS_MAX)
+            return min(max(PAUSE_MS_MIN, result.pause_ms, ALERT_PAUSE_PER_DURATION * duration_ms), ALERT_PAUSE_MS_MAX)
         pause_ms = max(PAUSE_MS_MIN, min(PAUSE_PER_DURATION * duration_ms, LAG_TARGET_MS - 2 * duration_ms))
         return min(pause_ms, self._pause_ms_max(refresher))
 

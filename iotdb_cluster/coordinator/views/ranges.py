@@ -29,6 +29,7 @@ class RefreshResult:
 
     `window_error` is the error of the first window that could not be computed for all of its groups.
     `current_busy_ms` is the time that it had worked when the current windows were done, or None if none had changed.
+    `pause_ms` is the pause that an alert asks for before its next round.
     """
 
     is_complete: bool
@@ -36,6 +37,7 @@ class RefreshResult:
     failed: Intervals = ()
     window_error: CallerError | None = None
     current_busy_ms: float | None = None
+    pause_ms: float = 0
 
     def add_refreshed(self, low: int, high: int) -> None:
         if low <= high:
