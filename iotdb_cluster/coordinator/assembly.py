@@ -53,6 +53,7 @@ from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.coordinator.tables.catalog_statements import CatalogStatements
 from iotdb_cluster.coordinator.tables.definitions import DefinitionStatements
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
+from iotdb_cluster.coordinator.tables.screens import ScreenStatements
 from iotdb_cluster.coordinator.tables.secrets import SecretStatements
 from iotdb_cluster.coordinator.tables.statement_guard import StatementGuard
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
@@ -246,6 +247,7 @@ class Coordinator:
                 self.mqtt.kept_statements,
                 LinkStatements(node, self.queries),
                 self._secrets,
+                ScreenStatements(node),
                 UndoStatements(node, self.queries, self._undo_purger, saved_queries.review_readers),
             ]
         )

@@ -15,6 +15,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.queries import BoundParameter
+from iotdb_cluster.common.screens import SharedScreen
 from iotdb_cluster.coordinator.access.logins import Logins
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.lines.catalog import LineCatalog
@@ -108,6 +109,9 @@ class CoordinatorHandler:
 
     async def login(self, user: str, password: str, address: str, interface: ClientInterface) -> Credential:
         return await self._logins.check(user, password, address, interface)
+
+    async def open_screen(self, token: str, address: str, *, is_repeated: bool) -> tuple[str, Credential, SharedScreen]:
+        return await self._logins.check_screen(token, address, is_repeated=is_repeated)
 
     # --- statements ---------------------------------------------------------------------------------------------------
 

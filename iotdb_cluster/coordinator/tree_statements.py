@@ -18,6 +18,7 @@ from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.list_statements import list_result
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.access.screen_limits import require_tree_read
 from iotdb_cluster.coordinator.access.statement_clock import confirm_clock_for
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.admin.administration import Administration
@@ -117,6 +118,8 @@ class TreeStatements:
         It is parsed in the session's dialect, unless `grammar` names another.
         """
         statement = await self._parse(call.text, call.zone, grammar or call.session.dialect)
+        if call.session.screen is not None:
+            require_tree_read(call.session.screen.scope, statement)
         if isinstance(statement, Query) and statement.into and call.session.dialect.grammar.into_paths:
             await self._select_into(call, statement, kind)
             return None

@@ -441,6 +441,34 @@ class ChangeMqttRecords(_Command, tag="change_mqtt_records"):
     changes: tuple[RecordChange, ...]
 
 
+# --- screens, with the feature `alerts` -------------------------------------------------------------------------------
+
+
+class _OnScreen(_Command):
+    """The base of the commands on one screen. Their first fields are those of `Screen`."""
+
+    user: str
+    account: str
+    name: str
+
+
+class CreateScreen(_OnScreen, tag="create_screen"):
+    charts: Sequence[str]
+    replace: bool
+    if_not_exists: bool
+
+
+class DropScreen(_OnScreen, tag="drop_screen"):
+    if_exists: bool
+
+
+class SetScreenToken(_OnScreen, tag="set_screen_token"):
+    """Replace the token of a screen's link. An empty hash revokes the link."""
+
+    token_hash: str
+    shared_ms: int
+
+
 # --- links and sites, since level 8 -----------------------------------------------------------------------------------
 
 
@@ -1051,6 +1079,7 @@ ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand
 BackupCommand: TypeAlias = RecordBackup | SetBackupSchedule | EndBackupSchedule | RecordScheduledRun
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
+ScreenCommand: TypeAlias = CreateScreen | DropScreen | SetScreenToken
 CredentialCommand: TypeAlias = AlterPassword | CreateSecrets | DropSecrets | DropPasswords
 UserCommand: TypeAlias = CreateUser | CreateUsers | DropUser | GrantUserPrivileges | RevokeUserPrivileges
 RoleCommand: TypeAlias = (
@@ -1077,5 +1106,6 @@ Command: TypeAlias = (
     | PartialRestoreCommand
     | AccountCommand
     | CredentialCommand
+    | ScreenCommand
     | UndoCommand
 )

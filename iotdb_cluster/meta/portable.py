@@ -19,6 +19,7 @@ from iotdb_cluster.meta.continuous import ContinuousQueries, ContinuousQuery
 from iotdb_cluster.meta.links import Links
 from iotdb_cluster.meta.mqtt_rules import MqttRules
 from iotdb_cluster.meta.receivers import Receivers
+from iotdb_cluster.meta.screens import Screens
 from iotdb_cluster.meta.sites import Sites
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import TemplateRegistry
@@ -28,7 +29,7 @@ from iotdb_cluster.meta.uptime import Uptime
 Items: TypeAlias = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON value
 
 # Sections in the order of installation: an item refers only to earlier sections.
-ACCOUNTS = ("administrator", "role", "user")
+ACCOUNTS = ("administrator", "role", "user", "screen")
 TABLES = ("table privileges", "table database", "table", "tag grants")  # before the rows of tables
 DEFINITIONS = (
     "template",
@@ -99,6 +100,7 @@ class PortableMetadata:
     continuous: ContinuousQueries
     tables: TableCatalog
     mqtt_rules: MqttRules
+    screens: Screens
     links: Links
     sites: Sites
     receivers: Receivers
@@ -118,6 +120,7 @@ def export(parts: PortableMetadata) -> dict[str, dict[str, Any]]:
         "TTL rule": dict(parts.ttl_rules),
         "continuous query": {query.name: _export_query(query, administrator) for query in parts.continuous.all()},
         "MQTT rule": {rule["name"]: rule for rule in parts.mqtt_rules.dump()},
+        "screen": {f"{item['name']!r} of {item['user']!r}": item for item in parts.screens.dump()},
         "site": {site["name"]: site for site in parts.sites.for_backup().dump()},
         "link": {link["name"]: link | {"id": 0} for link in parts.links.for_backup().dump()},
         "receiver": {receiver["name"]: receiver for receiver in parts.receivers.for_backup().dump()},
@@ -186,6 +189,7 @@ def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetada
             _load_queries(merged["continuous query"], parts, index),
             TableCatalog.load(merged["table database"].values(), merged["table"].values(), parts.tables.last_id),
             MqttRules(merged["MQTT rule"].values()),
+            Screens(merged["screen"].values()),
             _load_links(merged["link"], parts, index),
             Sites(merged["site"].values()),
             Receivers(

@@ -52,6 +52,7 @@ from iotdb_cluster.meta.records import (
     NodeRecord,
     RestoreAttempt,
 )
+from iotdb_cluster.meta.screens import Screens
 from iotdb_cluster.meta.sites import Sites
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import TemplateRegistry
@@ -100,6 +101,7 @@ class MetaState:
         self.tables = TableCatalog()
         self.mqtt_rules = MqttRules()
         self.mqtt_records = MqttRecords()
+        self.screens = Screens()
         self.links = Links()
         self.sites = Sites()
         self.receivers = Receivers()
@@ -360,6 +362,7 @@ class MetaState:
             self.continuous,
             self.tables,
             self.mqtt_rules,
+            self.screens,
             self.links,
             self.sites,
             self.receivers,
@@ -487,6 +490,8 @@ class MetaState:
             self._change_accounts(command)
         elif isinstance(command, commands.CredentialCommand):
             credentials.apply(self.auth, command)
+        elif isinstance(command, commands.ScreenCommand):
+            self.screens.apply(command, self.auth)
         elif isinstance(command, commands.GraceCommand):
             apply_grace_command(self, index, command)
         elif isinstance(command, commands.ChangeMqttRecords):
@@ -683,6 +688,7 @@ class MetaState:
             case commands.DropUser(user):
                 auth.drop_user(user)
                 self.mqtt_records.remove_user(user)
+                self.screens.forget_ended_accounts(auth)
                 self.sites.disown(user)
                 self._disown(user)
             case commands.CreateUsers(accounts, role):
@@ -771,6 +777,8 @@ class MetaState:
         self.auth, self.templates = after.auth, after.templates
         self.ttl_rules, self.continuous, self.tables = after.ttl_rules, after.continuous, after.tables
         self.mqtt_rules = after.mqtt_rules
+        self.screens = after.screens
+        self.screens.forget_ended_accounts(self.auth)
         self.links = after.links
         self.sites = after.sites
         self.receivers = after.receivers
@@ -834,6 +842,7 @@ class MetaState:
                 **({"restore": self._restore.dump()} if self._restore else {}),
                 **({"tables": self.tables.dump()} if self.tables else {}),
                 **({"mqtt_rules": self.mqtt_rules.dump()} if self.mqtt_rules else {}),
+                **({"screens": self.screens.dump()} if self.screens else {}),
                 **({"links": self.links.dump()} if self.links else {}),
                 **({"sites": self.sites.dump()} if self.sites else {}),
                 **({"receivers": self.receivers.dump()} if self.receivers else {}),
@@ -876,6 +885,7 @@ class MetaState:
         state._restore = RestoreAttempt(*dumped["restore"]) if "restore" in dumped else None
         state.tables = TableCatalog.load(**dumped.get("tables", {}))
         state.mqtt_rules = MqttRules(dumped.get("mqtt_rules", ()))
+        state.screens = Screens(dumped.get("screens", ()))
         state.links = Links(dumped.get("links", ()))
         state.sites = Sites(dumped.get("sites", ()))
         state.receivers = Receivers(dumped.get("receivers", ()))

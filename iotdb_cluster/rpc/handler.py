@@ -19,6 +19,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.queries import BoundParameter
+from iotdb_cluster.common.screens import SharedScreen
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
 from iotdb_cluster.rpc.accounts import Credential, SessionEnded, UserAccount
@@ -71,6 +72,7 @@ class Session:
     route: ClientRoute | None = None  # set if the client may connect to the addresses that it is told
     waited_ms: float = 0.0  # how long the current statement has waited at its port
     is_trial: bool = False  # the port has no permit for that statement, so it raises `Deferred` unless it is cheap
+    screen: SharedScreen | None = None  # set if the client has the token of a screen instead of a login
 
     def named_statements(self) -> NamedStatements:
         """Return the session's prepared statements. Raises CallerError if it cannot use any."""
@@ -326,6 +328,10 @@ class ClientHandler(Protocol):
 
     async def login(self, user: str, password: str, address: str, interface: ClientInterface) -> Credential:
         """Check the password or secret of a client at "host:port"; raises CallerError(WRONG_LOGIN_PASSWORD)."""
+        ...
+
+    async def open_screen(self, token: str, address: str, *, is_repeated: bool) -> tuple[str, Credential, SharedScreen]:
+        """Check the token of a screen like a login. Return the screen's owner, a credential and the screen."""
         ...
 
     async def execute(

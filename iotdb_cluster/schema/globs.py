@@ -82,6 +82,20 @@ class Glob:
         """Return whether the path with these nodes matches the pattern."""
         return bool(self._state(path_nodes) >> len(self.nodes))
 
+    def includes(self, other_nodes: Sequence[str]) -> bool:
+        """Return whether the pattern evidently matches every path that another one, given as its nodes, matches."""
+        state = 1
+        for node in other_nodes:
+            previous, state = state, 0
+            for position, pattern in enumerate(self.nodes):
+                if not is_glob_node(node):
+                    is_included = _matches(pattern, node)
+                else:
+                    is_included = pattern in (node, ANY_DEPTH) or (pattern == ANY and node != ANY_DEPTH)
+                if previous >> position & 1 and is_included:
+                    state |= 2 << position | (1 << position if pattern == ANY_DEPTH else 0)
+        return bool(state >> len(self.nodes))
+
     def touches(self, prefix_nodes: Sequence[str]) -> bool:
         """Return whether the pattern can match a path at or below this prefix, such as a database or a device."""
         return self._state(prefix_nodes) != 0

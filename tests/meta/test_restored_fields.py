@@ -49,7 +49,8 @@ from tests.support.meta_model import apply
 # To add a field to the meta state: carry it in `meta/portable.py`, give it a value in `populated` and list it here; or
 # add it to `portable.CLUSTER_SPECIFIC` with the reason.
 RESTORED = {
-    "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules links sites receivers uptime",
+    "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules links sites receivers uptime "
+    "screens",
     "Receivers": "_by_name",
     "Receiver": "name address options is_paused",
     "ReceiverOptions": "console wants_problems heartbeat_ms",
@@ -71,6 +72,8 @@ RESTORED = {
     "ColumnBindings": "table_id edge_table site_tag tags contested renames",
     "SiteReport": "interval_ms complete_until_ms problems",
     "SiteTable": "name source horizon day removed approved held held_until is_unproven",
+    "Screens": "_by_name",
+    "Screen": "user account name charts token_hash shared_ms",
     "MqttRules": "_by_name",
     "MqttRule": "name topic database table time time_unit time_zone tags fields max_columns created_ms "
     "list_path ignored",
@@ -209,6 +212,10 @@ def populated() -> MetaState:
         commands.CreateContinuousQuery(name="a", user="anna", start_offset=20, end_offset=5, **QUERY),
         commands.CreateContinuousQuery(name="b", user="root", start_offset=10, end_offset=0, **QUERY),
         commands.CreateMqttRule(MQTT_RULE, False, False),
+        commands.CreateUsers([("ben", "0b")], "watcher"),
+        commands.CreateScreen("ben", "0b", "wall", ["s=root.plant.**"], False, False),
+        commands.CreateScreen("", "", "wall", [], False, False),
+        commands.SetScreenToken("", "", "wall", "ef", 6),
         *(commands.ChangeTables.of(change) for change in TABLE_CHANGES),
         commands.ChangeTablePrivileges("anna", False, True, [TablePrivilege.SELECT], ObjectName("plant"), True),
         *(
@@ -350,6 +357,7 @@ def test_restore_keeps_the_administrator_name_and_existing_accounts() -> None:
     assert {user: target.auth.password_of(user) for user in target.auth.users()} == {
         "admin": "changed",
         "anna": "hash",
+        "ben": source.auth.password_of("ben"),
         "monitor": "own",
     }
     assert [query.user for query in target.continuous.all()] == ["anna", "admin"]

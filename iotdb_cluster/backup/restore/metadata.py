@@ -99,6 +99,9 @@ class MetadataRestore:
         if (target.links or target.sites) and not target.restoring:
             text = "this cluster has links or sites, which would act on incomplete data: drop them first"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+        if self._backup.screens and not target.features.alerts:
+            text = "the backup has screens, which need all nodes of this cluster to be upgraded: upgrade them first"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         known = dict(self._backup.ttl_rules)  # an earlier attempt may have installed these
         foreign = [path for path, _ in target.ttl_rules if path not in known]
         if foreign:

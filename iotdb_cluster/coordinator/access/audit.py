@@ -27,8 +27,10 @@ class AuditLog:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
 
-    def log_login(self, user: str, client: str, error: CallerError | None, *, secret_name: str = "") -> None:
-        facts = {"secret": secret_name} if secret_name else {}
+    def log_login(
+        self, user: str, client: str, error: CallerError | None, *, secret_name: str = "", screen_name: str = ""
+    ) -> None:
+        facts = {kind: name for kind, name in (("secret", secret_name), ("screen", screen_name)) if name}
         self._log("login", user, client, outcome="accepted" if error is None else "refused", **facts)
 
     def log_refusal(self, refusal: RefusedClient) -> None:

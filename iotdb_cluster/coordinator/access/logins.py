@@ -13,12 +13,12 @@ import asyncio
 import logging
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable
-from typing import TypeAlias
+from typing import NoReturn, TypeAlias
 
 from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, VerifiedPasswords, account_id, has_password
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.addresses import client_host
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import (
     FAILED_LOGINS_FORGOTTEN_MS,
     FAILED_LOGINS_FREE,
@@ -29,13 +29,15 @@ from iotdb_cluster.common.limits import (
     LOGINS_CHECKED_AT_ONCE,
     PASSWORD_THREADS,
 )
-from iotdb_cluster.common.secrets import StoredSecret, matching_secret
+from iotdb_cluster.common.screens import SharedScreen
+from iotdb_cluster.common.secrets import StoredSecret, hash_secret, matching_secret
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue, login_groups
 from iotdb_cluster.coordinator.access.login_history import PASSWORD, LoginHistory
 from iotdb_cluster.rpc.accounts import Credential, UserAccount
 from iotdb_cluster.rpc.client_records import ClientInterface
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.tables.screen_charts import scope_of
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.access.logins")
 
@@ -189,11 +191,50 @@ class Logins:
         self._audit.log_login(user, address, None, secret_name=secret.name if secret else "")
         return self._register(user, secret)
 
-    def _register(self, user: str, secret: StoredSecret | None) -> Credential:
-        auth = self._node.meta.state.auth
-        hashed = auth.password_of(user) or ""
+    async def check_screen(
+        self, token: str, address: str, *, is_repeated: bool
+    ) -> tuple[str, Credential, SharedScreen]:
+        """Check the token of a screen, and return its owner. A wrong one is throttled like an unknown user.
+
+        Every request is checked. If it `is_repeated` on its connection, a success is neither counted nor audited.
+        """
+        meta = self._node.meta
+        try:
+            await meta.barrier(self._node.deadline(self._node.settings.read_timeout_ms))
+            screen = meta.state.screens.with_token(hash_secret(token)) if token.isascii() else None
+            if screen is None:
+                meta.state.check_admits_writers()  # a restore may yet add the screen
+                await self._refuse_token(token, address)
+        except CallerError as error:
+            self.refused += 1
+            self._audit.log_login("", address, error)
+            raise
+        user = screen.user or meta.state.auth.administrator
+        if not is_repeated:
+            self.accepted += 1
+            self._audit.log_login(user, address, None, screen_name=screen.name)
+        account = self._account_of(user)
+        credential = Credential(account, password_drops=account.password_drops)
+        return user, credential, SharedScreen(screen.name, screen.charts, scope_of(screen.charts))
+
+    async def _refuse_token(self, token: str, address: str) -> NoReturn:
+        try:
+            await self._check("", token if token.isascii() else "", None, address, "HTTP")
+        except CallerError as error:
+            text = "the link of this screen is wrong or was revoked: ask its owner for a new one"
+            raise CallerError(error.code, text) from None
+        raise InvariantViolation("a password was accepted without a hash")
+
+    def _account_of(self, user: str) -> UserAccount:
         if (account := self._accounts.get(user)) is None:
+            auth = self._node.meta.state.auth
+            hashed = auth.password_of(user) or ""
             account = self._accounts[user] = UserAccount(account_id(hashed), hashed, user == auth.administrator)
+        return account
+
+    def _register(self, user: str, secret: StoredSecret | None) -> Credential:
+        hashed = self._node.meta.state.auth.password_of(user) or ""
+        account = self._account_of(user)
         credential = secret.hashed if secret else PASSWORD
         account.used_credentials.add(credential)
         if self._history is not None:

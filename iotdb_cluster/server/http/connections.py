@@ -48,7 +48,8 @@ class HttpConnection(asyncio.Protocol):
         return is_loopback(self.peer[0])
 
     def log_in(self, authorization: str | None, session: Session) -> None:
-        self.authorization, self.session = authorization, session
+        """Record a login. The session of a screen is not kept, because other routes would accept it."""
+        self.authorization, self.session = authorization, session if session.screen is None else None
         self.client = f"{session.user} at {self.host}"
 
     def stay_open(self) -> None:

@@ -92,7 +92,7 @@ def add_console(
         return {"findings": findings_of(await node.overview(session, CHECKUP_REQUESTS))}
 
     async def account(_: CallService, session: Session, __: None) -> dict[str, Any]:
-        return {"may_maintain": node.may_maintain(session)}
+        return {"may_maintain": node.may_maintain(session), "is_administrator": session.account.is_administrator}
 
     async def clients(_: CallService, session: Session, request: nodetool.GetClients) -> nodetool.Response:
         (response,) = await node.overview(session, (request,))

@@ -50,6 +50,7 @@ from iotdb_cluster.server.http.rest.calls import SUCCESS, CallService, RestCall,
 from iotdb_cluster.server.http.rest.logins import claimed_user, login
 from iotdb_cluster.server.http.rest.queries import Consumer, QueryCall, ResultTail, run_query
 from iotdb_cluster.server.http.rest.routes import CALLS, LOGINS, PING
+from iotdb_cluster.server.http.screen_routes import SCREEN_CALLS, open_screen
 from iotdb_cluster.server.http.spool_files import SpoolSpace
 from iotdb_cluster.server.http.transfers import DEFAULT_UPLOAD, TransferBudget, UploadRules
 from iotdb_cluster.server.local_zone import machine_zone
@@ -135,7 +136,7 @@ class _Site:
         router.add_get(PING, self._serve_ping)
         for path in LOGINS:
             router.add_get(path, self._serve_login)
-        for path, call in CALLS.items():
+        for path, call in (CALLS | SCREEN_CALLS).items():
             router.add_post(path, self._handler(path, call))
         router.add_post(LINK_PATH, partial(serve_link, self))
         router.add_get(CONSOLE + "login-rules", self._serve_login_rules)
@@ -189,12 +190,33 @@ class _Site:
 
     async def session(self, request: web.Request, authorization: str | None) -> Session:
         """Log in, or reuse the connection's last login if it had the same credentials and they are still valid."""
+        connection = self._trusted_connection(request)
+        if connection.session and connection.authorization == authorization and not connection.session.has_ended:
+            return connection.session
+        address = self._address_for_login(connection, authorization)
+        session = await self._node_loop.run(login(self.clients(), authorization, address, self._zone))
+        connection.log_in(authorization, session)
+        return session
+
+    async def _screen_session(self, request: web.Request, authorization: str | None) -> Session:
+        """Check the token of a screen. Its session is never reused, so a revocation affects the next request."""
+        connection = self._trusted_connection(request)
+        address = self._address_for_login(connection, authorization)
+        is_repeated = connection.authorization == authorization
+        opening = open_screen(self.clients(), authorization, address, self._zone, is_repeated=is_repeated)
+        session = await self._node_loop.run(opening)
+        connection.log_in(authorization, session)
+        return session
+
+    def _trusted_connection(self, request: web.Request) -> HttpConnection:
         connection = self.connections.of(request)
         if "Origin" in request.headers and connection.is_local and _has_dns_host(request):
             text = "open the console as http://127.0.0.1 with this port; a proxy must send that as Host"
             raise HttpError(403, Status.NOT_LOGIN, text)
-        if connection.session and connection.authorization == authorization and not connection.session.has_ended:
-            return connection.session
+        return connection
+
+    def _address_for_login(self, connection: HttpConnection, authorization: str | None) -> str:
+        """Return the client's address. Raises HttpError if the connection must not carry a password."""
         address = format_host_ports(*connection.peer)
         if not self._accepts_passwords(connection):
             text = (
@@ -203,13 +225,12 @@ class _Site:
             if (clients := self._node.clients) is not None:
                 clients.client_records.add_refusal("HTTP", address, "tls_required", text, claimed_user(authorization))
             raise HttpError(403, Status.NOT_LOGIN, text)
-        session = await self._node_loop.run(login(self.clients(), authorization, address, self._zone))
-        connection.log_in(authorization, session)
-        return session
+        return address
 
-    async def _statement_session(self, request: web.Request) -> Session:
+    async def _statement_session(self, path: str, request: web.Request) -> Session:
         """Log in, and apply the request's time zone to a copy, because browser tabs share connections."""
-        session = await self.session(request, request.headers.get("Authorization"))
+        log_in = self._screen_session if path in SCREEN_CALLS else self.session
+        session = await log_in(request, request.headers.get("Authorization"))
         name = request.headers.get(ZONE_HEADER)
         if name is None:
             return session
@@ -292,7 +313,7 @@ class _Site:
 
     async def _statement(self, path: str, call: RestCall, request: web.Request) -> web.StreamResponse:
         clients = self.clients()
-        session = await self._statement_session(request)
+        session = await self._statement_session(path, request)
         _require_json(request)
         connection = self.connections.of(request)
         with self._responses.transfer(connection.client) as transfer, self._delivery(connection) as delivery:
@@ -324,7 +345,7 @@ class _Site:
 
     async def _query(self, path: str, call: QueryCall, request: web.Request) -> web.StreamResponse:
         clients = self.clients()
-        session = await self._statement_session(request)
+        session = await self._statement_session(path, request)
         _require_json(request)
         permit = Permit(self.connections.of(request))
 

@@ -29,6 +29,7 @@ from iotdb_cluster.tables.parsing.rules import (
     RowRules,
     SessionRules,
 )
+from iotdb_cluster.tables.parsing.screens import ScreenRules
 from iotdb_cluster.tables.parsing.secrets import SecretRules
 from iotdb_cluster.tables.parsing.tag_conditions import TagConditionRules
 from iotdb_cluster.tables.parsing.undo import UndoRules
@@ -93,6 +94,7 @@ def table_parser() -> Lark:
         ReceiverRules(),
         SecretRules(),
         UndoRules(),
+        ScreenRules(),
         PreparedRules(),
         PrivilegeRules(),
         TagConditionRules(),

@@ -125,6 +125,13 @@ EXPECTED = [
     Expected("VERIFY LINK missing", "MAINTAIN"),
     Expected("SHOW LINKS", "MAINTAIN"),
     Expected("SHOW SITES", "MAINTAIN"),
+    # --- screens
+    Expected("CREATE SCREEN IF NOT EXISTS s", EVERYONE, WRITABLE, "CreateScreen"),
+    Expected("CREATE SCREEN s FOR USER missing", ADMINISTRATOR, WRITABLE, "CreateScreen"),
+    Expected("DROP SCREEN missing FOR USER root", ADMINISTRATOR, WRITABLE, "DropScreen"),
+    Expected("SHARE SCREEN missing FOR USER root", ADMINISTRATOR, WRITABLE, "ShareScreen"),
+    Expected("UNSHARE SCREEN missing FOR USER root", ADMINISTRATOR, ALWAYS, "UnshareScreen"),
+    Expected("SHOW SCREENS", EVERYONE),
     # --- secrets
     Expected("CREATE USERS gw1 WITH ROLE missing", "MANAGE_USER MANAGE_ROLE", RESTORE, "CreateUsers", AUDIT_LAST),
     Expected("CREATE SECRET s FOR USER missing", "MANAGE_USER", RESTORE, "CreateSecret", AUDIT_LAST),

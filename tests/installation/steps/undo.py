@@ -14,6 +14,7 @@ from tests.installation.machines import DISK_RESERVE_BYTES
 from tests.installation.model import DOORS, FIELDS, TEMPS, Slip, Violation
 from tests.installation.queries import Condition, draw_condition, draw_range, draw_value_test, of_unit
 from tests.installation.refusals import NO_COLUMN, NO_LOGIN, NO_PRIVILEGE, NO_TABLE
+from tests.installation.screens import share_screen
 from tests.installation.sessions import retry, until
 from tests.installation.side_tables import UNITS, device_path, pick_side_table
 from tests.installation.steps.registry import step
@@ -150,6 +151,7 @@ async def undo_account(installation: Installation, rng: Random) -> None:
     with installation.edge.refusals.predicting(NO_LOGIN, NO_PRIVILEGE, users=units, keeps_messages=True):
         async with _undoing(installation, rng, statement):
             await installation.edge.execute(statement, repeated="not exist")
+    await share_screen(installation, rng)  # a step of its own would need more seeds for all pairs
 
 
 @step(2, changes=Subject.UNDO | Subject.SIDE_TABLES, needs=STEADY | BOTH_ENDS, needs_upgrade=True)

@@ -12,7 +12,7 @@ import urllib.error
 import urllib.request
 from collections import deque
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -31,6 +31,7 @@ from iotdb_cluster.server.http.listener import start_web
 from iotdb_cluster.server.open_files import DescriptorBudget
 from tests.support import processes
 from tests.support.certificates import make_authority, make_certificate
+from tests.support.http_calls import HttpCaller
 from tests.support.write_interfaces import until
 
 
@@ -184,6 +185,8 @@ def test_remote_passwords_require_tls_unless_plaintext_is_enabled(
         assert b"web_plain_passwords" in refused.value.read()
         assert b"iotdb_up 1.0" in get(port, "/metrics")
         assert [(each.user, each.reason) for each in node.client_records.refusals()] == [("root", "tls_required")]
+        with closing(HttpCaller(port)) as caller:
+            assert caller.call("POST", "/console/screen/definition", "{}", "", Authorization="Bearer t")[0] == 403
         assert not json.loads(get(port, "/console/login-rules"))["accepts_passwords"]
         assert json.loads(get(port, "/console/login-rules", "https", context=client_context))["accepts_passwords"]
         assert b"SUCCESS" in get(port, "/grafana/v1/login", "https", context=client_context)

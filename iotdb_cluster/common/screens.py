@@ -1,0 +1,50 @@
+"""Screens, which are saved lists of the console's charts, and the tokens that open them without a login."""
+
+from __future__ import annotations
+
+import base64
+from random import Random
+from typing import NamedTuple
+
+import msgspec
+
+from iotdb_cluster.common.password_masking import SECRET_PREFIX
+
+# With the prefix of secrets, a token is masked wherever those are. It is longer, so it never counts as a secret.
+TOKEN_PREFIX = f"{SECRET_PREFIX}screen"
+TOKEN_RANDOM_BYTES = 20
+
+
+class Screen(msgspec.Struct, frozen=True):
+    """A named list of charts, each as the URL parameters of the console's Explore page.
+
+    `user` and `account` are the name and the identity of its owner. Both are empty for the administrator, whose name
+    depends on the cluster. `token_hash` is empty unless the screen is shared, which it has been since `shared_ms`.
+    """
+
+    user: str
+    account: str
+    name: str
+    charts: tuple[str, ...]
+    token_hash: str = ""
+    shared_ms: int = 0
+
+
+class ScreenScope(NamedTuple):
+    """What the charts of a screen read: tables as (database, name), and patterns of the tree as their nodes."""
+
+    tables: frozenset[tuple[str, str]]
+    patterns: tuple[tuple[str, ...], ...]
+
+
+class SharedScreen(NamedTuple):
+    """The screen that a session has opened with a token. The session may only read, and only within `scope`."""
+
+    name: str
+    charts: tuple[str, ...]
+    scope: ScreenScope
+
+
+def generate_token(random: Random) -> str:
+    """Return a new token. Its characters need no escaping in a URL."""
+    return TOKEN_PREFIX + base64.b32encode(random.randbytes(TOKEN_RANDOM_BYTES)).decode().lower()

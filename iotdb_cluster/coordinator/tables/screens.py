@@ -1,0 +1,90 @@
+"""Executes the statements about screens. A token exists only in the result of SHARE SCREEN; the log gets its hash."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.screens import generate_token
+from iotdb_cluster.common.secrets import hash_secret
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.tables.results import rows_result
+from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
+from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.mqtt_records import account_of
+from iotdb_cluster.rpc.handler import ResultSet, Session
+from iotdb_cluster.tables import screen_statements as st
+from iotdb_cluster.tables.errors import semantic_error
+
+LINK_PREFIX = "/console/#screen?token="  # follows the address of any node's web port
+
+
+@dataclass(eq=False, repr=False)
+class ScreenStatements:
+    """Executes the statements about screens."""
+
+    _node: NodeContext
+
+    def add_handlers(self, handlers: StatementHandlers) -> None:
+        handlers.add(st.ScreenChange, self._change)
+        handlers.add(st.ShowScreens, self._show)
+
+    async def _change(self, call: StatementCall, statement: st.ScreenChange) -> ResultSet | None:
+        world = self._node.world
+        if not self._node.meta.state.features.alerts:
+            raise semantic_error("screens are available once all nodes have been upgraded")
+        screen = (*self._owner(call.session.user if statement.user is None else statement.user), statement.name)
+        match statement:
+            case st.CreateScreen():
+                command = commands.CreateScreen(*screen, statement.charts, statement.replace, statement.if_not_exists)
+                await self._propose(command)
+            case st.DropScreen():
+                await self._propose(commands.DropScreen(*screen, statement.if_exists))
+            case st.UnshareScreen():
+                await self._propose(commands.SetScreenToken(*screen, "", 0))
+            case st.ShareScreen():
+                self._require_password(call.session)
+                token = generate_token(world.random)
+                await self._propose(commands.SetScreenToken(*screen, hash_secret(token), world.clock.wall_ms()))
+                return rows_result("Link", [(LINK_PREFIX + token,)])
+            case _:
+                raise UnhandledStatement(type(statement).__name__)
+        return None
+
+    def _owner(self, user: str) -> tuple[str, str]:
+        """Return the `user` and `account` of a user's screens."""
+        auth = self._node.meta.state.auth
+        if (account := account_of(auth, user)) is None:
+            raise semantic_error(f"user {user} does not exist: see LIST USER")
+        return "" if user == auth.administrator else user, account
+
+    def _require_password(self, session: Session) -> None:
+        """Refuse a session with a secret or an earlier password. If that was stolen, a link would outlast it."""
+        auth = self._node.meta.state.auth
+        knows_password = session.credential.knows_password(auth.password_of(session.user) or "")
+        if not knows_password and session.user != auth.administrator:
+            text = "Only a session that has logged in with the current password can share a screen"
+            raise CallerError(Status.NO_PERMISSION, f"{text}: log in with it, or ask the administrator")
+
+    async def _propose(self, command: commands.ScreenCommand) -> None:
+        deadline = self._node.write_deadline()
+        await self._node.meta.propose(command, deadline)
+        await self._node.meta.settle(deadline)
+
+    async def _show(self, call: StatementCall, _: st.ShowScreens) -> ResultSet:
+        state, user = self._node.meta.state, call.session.user
+        administrator, precision = state.auth.administrator, self._node.settings.timestamp_precision
+        rows = [
+            (
+                screen.name,
+                screen.user or administrator,
+                json.dumps(screen.charts),
+                from_ms(screen.shared_ms, precision) if screen.token_hash else None,
+            )
+            for screen in state.screens.all()
+            if user in (administrator, screen.user)
+        ]
+        return rows_result("Screen Owner Charts Shared:TIMESTAMP", rows)
