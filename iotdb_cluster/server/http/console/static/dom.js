@@ -42,7 +42,9 @@ export function makeSvg(tag, attributes = {}, ...children) {
 
 // SVG paths on a 16 x 16 grid.
 const ICONS = {
+  add: "M8 3v10M3 8h10",
   back: "M7 3 2.5 8 7 13M3 8h10.5",
+  bell: "M4 11.5V7a4 4 0 0 1 8 0v4.5M2.5 11.5h11M6.8 13.8h2.4",
   close: "m4 4 8 8m0-8-8 8",
   clock: "M8 2a6 6 0 1 0 0 12A6 6 0 0 0 8 2Zm0 3v3.2l2.2 1.4",
   database: "M3 4c0-2.4 10-2.4 10 0s-10 2.4-10 0v8c0 2.4 10 2.4 10 0V4M3 8c0 2.4 10 2.4 10 0",
@@ -57,6 +59,7 @@ const ICONS = {
   out: "M6.5 2.5h-4v11h4M6 8h7.5M10.5 4.8 13.7 8l-3.2 3.2",
   run: "M4.5 2.8v10.4L13 8Z",
   save: "M8 2.5v7.5M4.8 7 8 10.2 11.2 7M2.5 13.5h11",
+  screen: "M2 3h12v8H2ZM5.5 13.5h5M8 11v2.5",
   search: "M7 2.5a4.5 4.5 0 1 0 0 9 4.5 4.5 0 0 0 0-9ZM10.4 10.4l3.4 3.4",
   tree: "M2.5 3.5h11M5.5 8h8M5.5 12.5h8",
   link: "M6.5 9.5 9.5 6.5M7 4.5l1.6-1.6a3.1 3.1 0 0 1 4.4 4.4L11.4 9M9 11.5l-1.6 1.6a3.1 3.1 0 0 1-4.4-4.4L4.6 7",
@@ -81,11 +84,11 @@ export function button(label, onClick, { symbol, bare = false, ...options } = {}
   );
 }
 
-/** Shows a brief notification at the edge of the page. */
-export function note(text, isError = false) {
-  const element = make("p", { class: isError ? "note bad" : "note" }, text);
+/** Shows a brief notification at the edge of the page. An error or one with a link stays longer. */
+export function note(content, isError = false) {
+  const element = make("p", { class: isError ? "note bad" : "note" }, content);
   document.getElementById("notes").append(element);
-  setTimeout(() => element.remove(), isError ? 8000 : 3000);
+  setTimeout(() => element.remove(), isError || element.querySelector("a") ? 8000 : 3000);
 }
 
 /** Creates an empty-state placeholder with a title and advice. */

@@ -1,6 +1,7 @@
 // The application shell: tracks the login and shows the view that the URL names.
 
 import { currentLocation, go } from "./address.js";
+import { showAlerts } from "./alerts/alerts.js";
 import { showClients } from "./clients.js";
 import { showCluster } from "./cluster/cluster.js";
 import { button, dropDown, fill, make, note, refill } from "./dom.js";
@@ -10,6 +11,8 @@ import { showLogin, showTlsRequired } from "./login.js";
 import { showMqtt } from "./mqtt/mqtt.js";
 import { showQuery } from "./query/query.js";
 import { showReplication } from "./replication.js";
+import { showScreens } from "./screens/screens.js";
+import { showWall } from "./screens/wall.js";
 import { forgetLogin, loginRules, mayMaintain, refreshAccount, user } from "./server.js";
 import { showUndo } from "./undo.js";
 import { BROWSER_ZONE, isZone, rememberZone, timeZone, useZone } from "./zone.js";
@@ -17,13 +20,17 @@ import { BROWSER_ZONE, isZone, rememberZone, timeZone, useZone } from "./zone.js
 const VIEWS = {
   explore: ["Explore", showExplore],
   query: ["Query", showQuery],
+  alerts: ["Alerts", showAlerts],
+  screens: ["Screens", showScreens],
   cluster: ["Cluster", showCluster],
   clients: ["Clients", showClients],
   mqtt: ["MQTT", showMqtt],
   replication: ["Links", showReplication],
   undo: ["Undo", showUndo],
 };
-const OPEN_VIEWS = ["explore", "query"]; // the others need MAINTAIN
+const OPEN_VIEWS = ["explore", "query", "alerts", "screens"]; // the others need MAINTAIN
+const WALL = "screen"; // the view of a screen's link, which has no login and no bar
+const isWall = currentLocation().view === WALL;
 const ACCOUNT_POLL_MS = 30_000;
 const RETRY_MS = 5_000;
 const bar = document.getElementById("bar");
@@ -111,6 +118,7 @@ function showBar() {
 let lastParams = {}; // the last URL parameters of each view, restored when the user returns to it
 
 function route() {
+  if (isWall || currentLocation().view === WALL) return location.reload(); // nothing of a login or a token may remain
   if (user() === null || bar.hidden) return;
   const { view: requested, params, zone } = currentLocation();
   followZone(zone);
@@ -157,6 +165,12 @@ function enter() {
   );
 }
 
+function enterWall() {
+  const { params, zone } = currentLocation();
+  if (isZone(zone)) useZone(zone);
+  showWall(view, params.get("token") ?? "");
+}
+
 /** Shows the login page or the views, once the node has said that this connection may carry a password. */
 async function begin() {
   stopAccountPolls?.();
@@ -174,6 +188,7 @@ async function begin() {
     return;
   }
   if (!rules.accepts_passwords) showTlsRequired(view, rules);
+  else if (isWall) enterWall();
   else if (user() === null) showLogin(view, enter);
   else enter();
 }

@@ -8,7 +8,9 @@ const LOGIN = "iotdb.login";
 export const DENIED = 803; // the code of a missing privilege
 const TIMESTAMP_MAX = 9n * 10n ** 18n; // leaves space for a window below the limit of 64 bits
 const TIMEOUT_MS = 120_000; // longer than the default timeout of a query
-const base = new URL("..", document.baseURI);
+const UNITS_PER_MS = { ms: 1, us: 1000, ns: 1_000_000 };
+// `fetch` refuses a URL with a login, which the page's own may have.
+const base = Object.assign(new URL("..", document.baseURI), { username: "", password: "" });
 
 /** An error response from the node. `code` is the status code for 1.0+ clients in docs/status-codes.md. */
 export class RequestError extends Error {
@@ -31,6 +33,8 @@ export const user = () => storedLogin()?.user ?? null;
 /** Returns whether the user had the MAINTAIN privilege at the last check. */
 export const mayMaintain = () => storedLogin()?.mayMaintain ?? false;
 
+export const isAdministrator = () => storedLogin()?.isAdministrator ?? false;
+
 export const forgetLogin = () => sessionStorage.removeItem(LOGIN);
 
 /** Returns { accepts_passwords, has_tls } for this connection. The request has no password. */
@@ -41,14 +45,15 @@ export const loginRules = () =>
 export async function login(name, password) {
   const key = `Basic ${toBase64(`${name}:${password}`)}`;
   const account = await withTimeout(async (signal) => readResponse(await post("console/account", key, {}, signal)));
-  sessionStorage.setItem(LOGIN, JSON.stringify({ user: name, key, mayMaintain: account.may_maintain }));
+  sessionStorage.setItem(LOGIN, JSON.stringify({ user: name, key, ...rightsOf(account) }));
 }
 
-/** Brings `mayMaintain` up to date. */
+const rightsOf = (account) => ({ mayMaintain: account.may_maintain, isAdministrator: account.is_administrator });
+
+/** Brings `mayMaintain` and `isAdministrator` up to date. */
 export async function refreshAccount(signal) {
   const account = await call("console/account", {}, signal);
-  if (user() !== null)
-    sessionStorage.setItem(LOGIN, JSON.stringify({ ...storedLogin(), mayMaintain: account.may_maintain }));
+  if (user() !== null) sessionStorage.setItem(LOGIN, JSON.stringify({ ...storedLogin(), ...rightsOf(account) }));
 }
 
 /** Runs `work(signal)`, but aborts it and throws NodeUnreachable if it hangs, as on a broken connection. */
@@ -101,8 +106,26 @@ async function readResponse(response) {
   return body;
 }
 
+let screenToken = null;
+
+/** Makes all later calls with the token of a screen instead of a login. Only the page's URL stores it. */
+export const useToken = (token) => (screenToken = token);
+
+async function callForScreen(path, body, signal) {
+  const [route, key] = [path.replace("console/", "console/screen/"), `Bearer ${encodeURIComponent(screenToken)}`];
+  return readResponse(await post(route, key, body, signal, { "IoTDB-Time-Zone": timeZone() }));
+}
+
+/** Returns { name, charts } of the token's screen. It also provides `perMs`, because a token cannot list variables. */
+export async function screenDefinition(signal) {
+  const definition = await callForScreen("console/definition", {}, signal);
+  precision = UNITS_PER_MS[definition.precision];
+  return definition;
+}
+
 /** Calls the node and returns its response. Aborting `signal` cancels the call there and throws AbortError. */
 export async function call(path, body = {}, signal = undefined) {
+  if (screenToken !== null) return callForScreen(path, body, signal);
   if (user() === null) throw new RequestError("you are logged out", undefined, 401);
   const response = await post(path, storedLogin().key, body, signal, { "IoTDB-Time-Zone": timeZone() });
   // After 403 the port no longer accepts passwords on this connection, so they must not be sent again.
@@ -153,7 +176,7 @@ let precision;
 export async function perMs() {
   precision ??= records("SHOW VARIABLES").then((variables) => {
     const unit = variables.find((variable) => variable.Variable === "TimestampPrecision")?.Value;
-    return { us: 1000, ns: 1_000_000 }[unit] ?? 1;
+    return UNITS_PER_MS[unit] ?? 1;
   });
   try {
     return await precision;

@@ -6,6 +6,7 @@ import { timeZone } from "../zone.js";
 import { drawBars } from "./bars.js";
 import { axisStyle, axisWidth, placeTooltip, pngOf, sizeOf } from "./canvas.js";
 import { colorOf, css } from "./colors.js";
+import { drawEpisodes, episodeLines } from "./episodes.js";
 import { gapsOf, runsOf } from "./gaps.js";
 import { drawLanes, heightOfLanes } from "./lanes.js";
 import { drawSteps } from "./lasting.js";
@@ -26,14 +27,14 @@ const CLIPPED_PX = 1; // a gap hides the line this close to it
 export class Chart {
   /**
    * Creates a chart with its legend; the caller places its `elements`. `zoomed({ from, to })` reports a range that the
-   * user chose, and `actionOf` is passed to the legend.
+   * user chose; without it, the range is fixed. `actionOf` is passed to the legend.
    */
   constructor({ zoomed, actionOf = () => null }) {
     const parent = make("div", {
       class: "plot",
-      tabIndex: 0,
+      tabIndex: zoomed && 0,
       role: "img",
-      "aria-label": "Chart. Arrows move in time, + and - zoom.",
+      "aria-label": zoomed ? "Chart. Arrows move in time, + and - zoom." : "Chart",
     });
     this.parent = parent;
     this.zoomed = zoomed;
@@ -47,7 +48,7 @@ export class Chart {
     this.ending = new AbortController();
     this.watching = new ResizeObserver(() => this.plot && this.resize());
     this.watching.observe(parent);
-    addNavigation(this, this.ending.signal);
+    if (zoomed) addNavigation(this, this.ending.signal);
     addEventListener("theme", () => this.picture && this.show(this.picture), { signal: this.ending.signal });
   }
 
@@ -101,6 +102,7 @@ export class Chart {
     this.parent.style.setProperty("--lanes", `${heightOfLanes(this.lanes.length)}px`);
     this.parent.style.setProperty("--panels", `${this.panels.length * PANEL_PX_MIN + TOP_PX + TIME_AXIS_PX}px`);
     this.parent.setAttribute("aria-description", this.panels.map(titleOf).join("; "));
+    this.parent.dataset.episodes = picture.episodes?.length ?? 0;
     layOut(this.panels, picture, this.panelsHeight());
     const data = [picture.times, ...drawn.map((line) => line.values)];
     if (this.plot && this.made === signature + theme) {
@@ -112,7 +114,7 @@ export class Chart {
     this.plot?.destroy();
     this.plot = new uPlot(this.options(), data, this.parent);
     this.plot.over.append(this.tooltip);
-    addTouch(this.plot);
+    if (this.zoomed) addTouch(this.plot);
   }
 
   options() {
@@ -135,7 +137,7 @@ export class Chart {
       legend: { show: false },
       cursor: {
         y: false,
-        drag: { x: true, y: false, setScale: false },
+        drag: { x: Boolean(this.zoomed), y: false, setScale: false },
         points: { size: 7 },
         focus: { prox: 24 },
         bind: { dblclick: () => null },
@@ -146,6 +148,7 @@ export class Chart {
       series: [{}, ...this.drawn.map((line, index) => this.line(line, index, scaleOf(line)))],
       hooks: {
         drawAxes: [
+          (plot) => drawEpisodes(plot, this.picture.episodes),
           (plot) => drawPanels(plot, this.panels),
           (plot) => (this.picture.bars ? drawBars(plot, this.picture, this.panels, scaleOf) : this.drawBands(plot)),
         ],
@@ -174,6 +177,7 @@ export class Chart {
       make("div", {}, labelOf(line.series)),
       make("b", {}, `${number(line.values[index])} ${line.series.unit} `),
       low < high && make("span", { class: "soft" }, `${number(low)} to ${number(high)}`),
+      episodeLines(this.picture.episodes, this.picture.times[index]),
     );
     placeTooltip(this.tooltip, plot);
   }

@@ -1,7 +1,7 @@
 // The cards about stored data: disk use, rejected writes and rollups.
 
 import { linkTo } from "../address.js";
-import { fill, grid, make, pager, refill } from "../dom.js";
+import { grid, make, pager, refill } from "../dom.js";
 import { age, bytes, countOf, span } from "../formats.js";
 import { SYSTEM_DATABASE } from "../schema/tables.js";
 import { records } from "../server.js";
@@ -14,8 +14,8 @@ const tableLink = (database, table, text = table) => make("a", { href: linkTo("e
 
 /** Shows one page of a card's items. The page is kept in the element, so it survives a refresh. */
 export function showCard(parent, card) {
-  const { title, headings, items, render, whenEmpty, footnote } = card;
-  if (!items.length) return fill(parent, make("h2", {}, title), make("p", { class: "soft" }, whenEmpty));
+  const { title, headings, items, render, whenEmpty, footnote, action } = card;
+  if (!items.length) return refill(parent, make("h2", {}, title), make("p", { class: "soft" }, whenEmpty), action);
   const page = Math.min(Number(parent.dataset.page ?? 0), Math.ceil(items.length / PAGE_ROWS) - 1);
   const turnTo = (next) => {
     parent.dataset.page = next;
@@ -27,6 +27,7 @@ export function showCard(parent, card) {
     grid(headings, items.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS).map(render)),
     pager({ page, size: PAGE_ROWS, total: items.length }, turnTo),
     footnote && make("small", {}, footnote),
+    action,
   );
 }
 

@@ -82,9 +82,9 @@ function modeOptions(mode, selection, source, change) {
 
 /**
  * Shows the controls, and the element `reporting` beside the number of devices. `source` is null until it has opened.
- * `change` and `remove` update the selection.
+ * `actions` are further buttons. `change` and `remove` update the selection.
  */
-export function showBuilder(parent, { selection, source, paging, reporting }, change, remove) {
+export function showBuilder(parent, { selection, source, paging, reporting, actions }, change, remove) {
   const total = source && `${source.hasMoreDevices ? "at least " : ""}${countOf(source.deviceCount, "device")}`;
   const heading = make(
     "div",
@@ -115,6 +115,7 @@ export function showBuilder(parent, { selection, source, paging, reporting }, ch
       tabs,
       modeOptions(current, selection, source, change),
       paging && pager(paging, (page) => change({ page })),
+      make("span", { class: "uses" }, actions),
     ),
   );
 }

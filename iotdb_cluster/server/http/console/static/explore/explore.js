@@ -1,27 +1,26 @@
 // The Explore view, which charts fields and series without SQL.
 
 import { linkTo } from "../address.js";
+import { openAlertForm } from "../alerts/alert_form.js";
 import { Chart } from "../chart/chart.js";
 import { markOf } from "../chart/colors.js";
 import { TIME_MAX, TIME_MIN, labelOf, rangeAround } from "../chart/picture.js";
-import { button, fill, make } from "../dom.js";
+import { button, fill, make, note } from "../dom.js";
 import { age, formatTime } from "../formats.js";
 import { keepCurrent } from "../freshness.js";
 import { Sidebar } from "../schema/sidebar.js";
 import { databaseRowId, tableRowId } from "../schema/table_nodes.js";
+import { openAddChart } from "../screens/add_chart.js";
 import { NodeUnreachable, withTimeout } from "../server.js";
 import { repeat } from "../ticking.js";
 import { modeOf, showBuilder } from "./builder.js";
-import { loadIncreases } from "./increases.js";
-import { withLasting } from "./lasting_lines.js";
-import { load, loadNew, loadOutline } from "./points.js";
+import { boundsOf, loadPicture, loadPresent, planOf, sourceOf } from "./loading.js";
+import { loadNew, loadOutline } from "./points.js";
 import { firstRange, mainExtent, rangeOf, recentBounds, writeRange } from "./ranges.js";
 import { Reporting } from "./reporting.js";
-import { NOTHING, RANKINGS, paramsOf, selectionOf, toggled } from "./selection.js";
+import { NOTHING, paramsOf, selectionOf, toggled } from "./selection.js";
 import { futureWarning, pauseAfter, showSilent } from "./silent.js";
-import { TableSource } from "./table_source.js";
 import { makeToolbar } from "./toolbar.js";
-import { TreeSource } from "./tree_source.js";
 import { welcome } from "./welcome.js";
 
 const [LIVE_MS_MIN, LIVE_MS_MAX] = [2_000, 60_000];
@@ -271,7 +270,7 @@ class Explorer {
   }
 
   async openSource(signal) {
-    const source = await (this.selection.table ? TableSource : TreeSource).open(this.selection, signal);
+    const source = await sourceOf(this.selection, signal);
     const warning = await futureWarning(source, signal);
     signal.throwIfAborted();
     Object.assign(this, { source, futureWarning: warning, openedAt: Date.now() });
@@ -282,31 +281,19 @@ class Explorer {
   async reload(signal, mayOutline) {
     const startedAt = Date.now();
     if (startedAt - this.openedAt > RELOAD_MS_MIN) await this.openSource(signal);
-    const { source, range } = this;
-    const extent = range.all ? await source.extent(signal) : [];
-    const bounds = extent.length
-      ? rangeAround(Math.min(...extent), Math.max(...extent))
-      : range.all || range.last
-        ? recentBounds(range.last ?? "1h")
-        : range;
-    const plan = await this.plan(bounds, signal);
+    const { source, selection, range } = this;
+    const { extent, bounds } = await boundsOf(source, range, signal);
+    const plan = await planOf(source, selection, bounds, signal);
     const isCovered = this.picture && this.picture.from <= bounds.from && bounds.to <= this.picture.to;
     const needsOutline = mayOutline && !isCovered && plan.isMean && !plan.period;
     const outline = needsOutline && (await loadOutline(source, plan, bounds, signal));
     signal.throwIfAborted();
     if (outline) this.show(outline);
-    const [picture, newest] = await Promise.all([
-      plan.period
-        ? loadIncreases(source, plan, bounds, signal)
-        : load(source, plan, bounds, this.stage.clientWidth, signal).then((loaded) =>
-            withLasting(source, loaded, this.selection.drawing, signal),
-          ),
-      this.newest(plan, signal),
-    ]);
+    const picture = await loadPicture(source, selection, plan, bounds, this.stage.clientWidth, signal);
     const isEmpty = !picture.times.length && !picture.lines.some(({ earlier }) => earlier);
     const hint = isEmpty && !picture.hasNonFinite && (await this.suggestLatest(bounds, signal));
     signal.throwIfAborted();
-    this.show({ ...picture, newest });
+    this.show(picture);
     this.showControls();
     fill(
       this.message,
@@ -322,19 +309,6 @@ class Explorer {
     this.loadedAt = startedAt;
     this.reloadAt =
       Date.now() + Math.min(RELOAD_MS_MAX, Math.max(RELOAD_MS_MIN, RELOAD_FACTOR * (Date.now() - startedAt)));
-  }
-
-  plan(bounds, signal) {
-    signal.throwIfAborted();
-    const { page, by, count, ranking, period } = this.selection;
-    const mode = modeOf(this.selection, this.source);
-    if (mode === "top") return this.source.planTop(bounds, count, RANKINGS[ranking], signal);
-    if (mode === "increase") return this.source.planIncrease(page, by, period, signal);
-    return mode === "mean" ? this.source.planMean(page, by, signal) : this.source.planDevices(page);
-  }
-
-  newest(plan, signal) {
-    return plan.isMean || !plan.series.length ? null : this.source.newest(plan, signal);
   }
 
   /** Returns a message that says where there are points, for a range that has none. */
@@ -360,12 +334,13 @@ class Explorer {
     const mayGrow = range.last || range.all || range.to > this.loadedAt;
     const cannotExtend = range.last && (picture.bars || !picture.times.length);
     if (cannotExtend || (mayGrow && Date.now() > this.reloadAt)) return this.reload(signal, false);
-    const [next, newest] = await Promise.all([
-      range.last ? loadNew(this.source, picture, recentBounds(range.last), signal) : picture,
-      this.newest(picture.plan, signal),
+    const bounds = range.last ? recentBounds(range.last) : picture;
+    const [next, present] = await Promise.all([
+      range.last ? loadNew(this.source, picture, bounds, signal) : picture,
+      loadPresent(this.source, this.selection, picture.plan, bounds, signal),
     ]);
     const isZooming = this.chart.picture.to !== picture.to;
-    if (!signal.aborted && !isZooming) this.show({ ...next, newest });
+    if (!signal.aborted && !isZooming) this.show({ ...next, ...present });
   }
 
   poll(refresh, pause) {
@@ -390,11 +365,22 @@ class Explorer {
     if (signature !== this.controls?.signature)
       showBuilder(
         this.builder,
-        { ...state, reporting: this.reporting.element },
+        { ...state, reporting: this.reporting.element, actions: this.actions() },
         this.change.bind(this),
         this.remove.bind(this),
       );
     this.controls = { signature, subject, paging: state.paging };
+  }
+
+  /** Returns the buttons that make an alert or a part of a screen from the selection. */
+  actions() {
+    const reporting = (open) => () => this.source && open().catch((error) => note(error.message, true));
+    const alert = () => openAlertForm(this.source, () => ((this.openedAt = 0), this.stage.isConnected && this.draw()));
+    const add = () => openAddChart(this.selection, this.range, this.picture);
+    return [
+      this.selection.table && button("Alert", reporting(alert), { symbol: "bell", title: "create an alert" }),
+      button("Add to screen", reporting(add), { symbol: "screen" }),
+    ];
   }
 
   markSidebar() {

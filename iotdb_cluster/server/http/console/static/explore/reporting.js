@@ -6,6 +6,15 @@ import { keepCurrent } from "../freshness.js";
 import { futureStart } from "../present.js";
 import { pauseAfter, silenceEnd } from "./silent.js";
 
+/** Returns how many of a source's devices are reporting, as { count, total, period }. `count` is null if unknown. */
+export async function countReporting(source, { silence, until }, signal) {
+  const from = (await silenceEnd(source, until, signal)) - silence;
+  const count = Number.isFinite(from) ? await source.countReporting({ from, to: futureStart() }, signal) : 0;
+  signal.throwIfAborted();
+  const period = until === "now" ? `the last ${span(silence / 1000)}` : `the data's last ${span(silence / 1000)}`;
+  return { count, total: Math.max(count, source.deviceCount), period };
+}
+
 export class Reporting {
   element = make("span", { class: "reporting" });
   dueAt = 0;
@@ -29,15 +38,11 @@ export class Reporting {
     return keepCurrent(refresh, pause, { isLoaded });
   }
 
-  async refresh(source, { silence, until }, signal) {
+  async refresh(source, selection, signal) {
     const startedAt = Date.now();
     try {
       if (source.deviceCount < 2) return this.clear();
-      const from = (await silenceEnd(source, until, signal)) - silence;
-      const count = Number.isFinite(from) ? await source.countReporting({ from, to: futureStart() }, signal) : 0;
-      signal.throwIfAborted();
-      const period = until === "now" ? `the last ${span(silence / 1000)}` : `the data's last ${span(silence / 1000)}`;
-      const total = Math.max(count, source.deviceCount);
+      const { count, total, period } = await countReporting(source, selection, signal);
       const text = count === null ? "too many to check" : `${number(count)} of ${number(total)} reporting in ${period}`;
       const options = { class: `link ${count === total ? "soft" : "warn"}`, title: "list the silent devices" };
       refill(this.element, button(text, this.openList, options));

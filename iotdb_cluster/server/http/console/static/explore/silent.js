@@ -31,8 +31,8 @@ export async function futureWarning(source, signal) {
 }
 
 /**
- * Shows the silent devices of a source. `open(part)` receives the selection of a device that the user clicks. The page
- * is kept in the element, so it survives a refresh.
+ * Shows the silent devices of a source. `open(part)` receives the selection of a device that the user clicks; it may
+ * be null. The page is kept in the element, so it survives a refresh.
  */
 export async function showSilent(parent, source, { silence, until }, open, signal) {
   const end = await silenceEnd(source, until, signal);
@@ -62,7 +62,7 @@ export async function showSilent(parent, source, { silence, until }, open, signa
     const rows = silent
       .slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS)
       .map(({ name, time, selection }) => [
-        button(name, () => open(selection), { class: "link" }),
+        open ? button(name, () => open(selection), { class: "link" }) : name,
         ...(time === null ? ["no data", "–"] : [formatTime(time), span((end - time) / 1000)]),
       ]);
     const pages = pager({ page, size: PAGE_ROWS, total: silent.length }, showPage);

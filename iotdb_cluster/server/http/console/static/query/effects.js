@@ -8,15 +8,16 @@ const LISTING = /^(?:show|list|count|desc|describe|preview) /;
 const SESSION = /^(?:use|set sql_dialect) /;
 const HARMLESS = [
   /^create (?!or )/,
-  /^(?:grant|comment|flush|kill|clear|verify|replay|load configuration|set storage group) /,
+  /^(?:grant|comment|flush|kill|clear|verify|replay|load configuration|set storage group|test receiver) /,
   /^refresh (?!.* where )/,
   /^alter table (?:if exists )?\S+ add column /,
-  /^alter link \S+ (?:pause|resume) $/,
+  /^alter (?:link|receiver) \S+ (?:pause|resume) $/,
+  /^alter alert \S+ (?:mute|resume) /,
 ];
 const BOUNDED = [/^insert /, /^(?:update|delete from|delete devices from) .* where /];
 const IMMEDIATE = /^execute\s+immediate\s+'((?:''|[^'])*)'/i;
 const OTHER_START =
-  /^(?:alter|create|deactivate|delete|discard|drop|execute|purge|refresh|revoke|set|undo|unset|update) /;
+  /^(?:alter|create|deactivate|delete|discard|drop|execute|purge|refresh|revoke|set|share|undo|unset|unshare|update) /;
 
 /**
  * Returns the words of a statement that are outside parentheses, in lower case and each followed by a space. Literals,

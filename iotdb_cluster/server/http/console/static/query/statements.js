@@ -48,9 +48,11 @@ const withoutComments = (sql, ofTables) =>
 // Also matches mistyped statements, whose passwords are just as real.
 const PASSWORD =
   /\b(?:(?:create|alter)\s+user\b|password\b|user\s+(?!like\b)[\w`"]\S*\s+['"]|(?:create|alter)\s+link\b[^;]*['"])/i;
+const SECRET = /\b(?:(?:create|alter|replace)\s+receiver\b[^;]*['"]|url\s*['"]|isk1_)/i; // a receiver's URL, or a token
 
 /** Returns whether the text may contain a password, even in a comment. */
-export const hasPassword = (text) => PASSWORD.test(text) || PASSWORD.test(withoutComments(text));
+export const hasPassword = (text) =>
+  [text, withoutComments(text)].some((form) => PASSWORD.test(form) || SECRET.test(form));
 
 /** Returns the database that is selected after a statement. Undefined selects the tree. */
 export function databaseAfter({ sql, database }) {

@@ -46,7 +46,7 @@ export async function listTables(database, signal) {
   const tables = (await readCatalog(sql, signal)).map(([database, name, type]) => ({
     database,
     name,
-    kind: { "BASE TABLE": "table", "MATERIALIZED VIEW": "rollup" }[type] ?? "view",
+    kind: { "BASE TABLE": "table", "MATERIALIZED VIEW": "rollup", ALERT: "alert" }[type] ?? "view",
     isSavedQuery: type === "VIEW",
   }));
   return tables.sort((a, b) => byName(a.database, b.database) || byName(a.name, b.name));

@@ -1,0 +1,160 @@
+// The Alerts view: open and recent episodes, the state of each alert, and for the administrator the receivers.
+
+import { linkTo } from "../address.js";
+import { showCard } from "../cluster/data.js";
+import { openForm } from "../dialog.js";
+import { button, empty, fill, make, note } from "../dom.js";
+import { DAY } from "../explore/ranges.js";
+import { pauseAfter } from "../explore/silent.js";
+import { countOf, number, span } from "../formats.js";
+import { keepCurrent } from "../freshness.js";
+import { SYSTEM_DATABASE } from "../schema/tables.js";
+import { executeUpdate, isAdministrator, perMs, toTimestamp } from "../server.js";
+import { EPISODE_HEADINGS, IS_OPEN, collectEpisodes, episodeCells } from "./episode_list.js";
+import { listAlerts, sqlName, withSourceTags, withTags } from "./episodes.js";
+import { canMute, openMuting } from "./muting.js";
+import { listReceivers, openReceiverForm, testReceiver } from "./receivers.js";
+
+const EPISODES_PER_ALERT_MAX = 240;
+const RECENT_DAYS = 7;
+const LAG_SECONDS_SHOWN_MIN = 60;
+const STATE_STYLES = { CURRENT: "good", FAILING: "bad", PAUSED: "warn" };
+
+const small = (text, kind = "") => text && make("small", { class: kind }, text);
+const actions = (...buttons) => make("span", { class: "actions" }, buttons);
+
+export function showAlerts(view) {
+  const page = new AlertsPage(view);
+  return { leave: () => page.stop() };
+}
+
+class AlertsPage {
+  cards = Object.fromEntries(
+    ["open", "definitions", "recent", "receivers"].map((name) => [
+      name,
+      make("section", { class: `card ${name}`, hidden: true }),
+    ]),
+  );
+
+  constructor(view) {
+    const advice = ["Chart a field of a table in ", make("a", { href: "#explore" }, "Explore"), ", and choose Alert."];
+    this.none = empty("There are no alerts yet", make("p", {}, "An alert reports a wrong reading or a silent device."));
+    this.none.append(make("p", {}, advice));
+    this.none.hidden = true;
+    fill(view, this.none, Object.values(this.cards));
+    this.restart();
+  }
+
+  restart = () => {
+    this.stop?.();
+    let tookMs = 0;
+    const refresh = async (signal) => {
+      const startedAt = Date.now();
+      await this.load(signal);
+      tookMs = Date.now() - startedAt;
+    };
+    this.stop = keepCurrent(refresh, () => pauseAfter(tookMs));
+  };
+
+  /** Awaits an action, reports its failure, and shows its effect. */
+  async run(action) {
+    await action.catch((error) => note(error.message, true));
+    if (this.none.isConnected) this.restart();
+  }
+
+  async load(signal) {
+    const alerts = [];
+    for (const alert of await listAlerts(signal))
+      alerts.push(await withSourceTags(await withTags(alert, signal), signal));
+    const since = toTimestamp(Date.now() - RECENT_DAYS * DAY, await perMs());
+    const [open, recent, receivers] = await Promise.all([
+      collectEpisodes(alerts, IS_OPEN, EPISODES_PER_ALERT_MAX, signal),
+      collectEpisodes(alerts, `end_time >= ${since}`, EPISODES_PER_ALERT_MAX, signal),
+      isAdministrator() ? listReceivers(signal) : null,
+    ]);
+    signal.throwIfAborted();
+    this.none.hidden = alerts.length > 0;
+    for (const card of Object.values(this.cards)) card.hidden = !alerts.length;
+    this.cards.receivers.hidden = !receivers;
+    this.showEpisodes(open, recent, alerts);
+    showCard(this.cards.definitions, {
+      title: "Alerts",
+      headings: ["Alert", "State", "Notifies", "Open", ""],
+      items: alerts,
+      render: (alert) => this.alertCells(alert, open.totals.get(alert)),
+    });
+    if (receivers) this.showReceivers(receivers);
+  }
+
+  showEpisodes(open, recent, alerts) {
+    const footnote = ({ episodes, total }) =>
+      total > episodes.length &&
+      `Only the latest ${EPISODES_PER_ALERT_MAX} of each alert are listed. Query it for all.`;
+    const mute = (episode) => button("Mute", () => openMuting(episode.alert, episode, this.restart));
+    const areRunning = alerts.every((alert) => open.totals.has(alert) && !["FAILING", "PAUSED"].includes(alert.state));
+    this.cards.open.dataset.state = open.total ? "bad" : areRunning ? "good" : "warn";
+    showCard(this.cards.open, {
+      title: open.total ? countOf(open.total, "open episode") : "No open episodes",
+      headings: [...EPISODE_HEADINGS, ""],
+      items: open.episodes,
+      render: (episode) => [...episodeCells(episode), actions(canMute(episode) && mute(episode))],
+      whenEmpty: areRunning ? "No device meets the condition of an alert." : "But not every alert could be checked.",
+      footnote: footnote(open),
+    });
+    showCard(this.cards.recent, {
+      title: `Episodes that ended in the last ${RECENT_DAYS} days`,
+      headings: [...EPISODE_HEADINGS, ""],
+      items: recent.episodes,
+      render: (episode) => [...episodeCells(episode), ""],
+      whenEmpty: "None.",
+      footnote: footnote(recent),
+    });
+  }
+
+  alertCells(alert, openCount) {
+    const { source_database: database, source_table: table, field, state, lag_seconds: lag } = alert;
+    const name = `${alert.database}.${alert.table_name}`;
+    const href = alert.sourceTags && linkTo("explore", { database, table, field: field ?? undefined });
+    const execute = (sql) => executeUpdate(sql, SYSTEM_DATABASE);
+    const warning = make("p", {}, "Its episodes are dropped with it, and no more messages are sent.");
+    const drop = () => execute(`DROP ALERT ${sqlName(alert)}`).then(this.restart);
+    return [
+      [href ? make("a", { href }, name) : name, small(table ? `${table}: ${alert.condition}` : alert.condition)],
+      [
+        make("span", { class: STATE_STYLES[state] }, state.toLowerCase()),
+        lag >= LAG_SECONDS_SHOWN_MIN && small(`${span(Number(lag))} behind`),
+        small(alert.last_error),
+      ],
+      [
+        alert.receivers || make("span", { class: "soft" }, "nobody"),
+        alert.muted && small(`muted: ${alert.muted}`, "warn"),
+      ],
+      openCount === undefined ? "no access" : number(openCount),
+      actions(
+        alert.muted ? button("Unmute", () => this.run(execute(`ALTER ALERT ${sqlName(alert)} RESUME`))) : null,
+        button("Mute", () => openMuting(alert, null, this.restart)),
+        button(`Drop ${name}`, () => openForm(`Drop ${name}?`, "Drop alert", warning, drop), {
+          symbol: "close",
+          bare: true,
+          class: "quiet",
+        }),
+      ),
+    ];
+  }
+
+  showReceivers(receivers) {
+    const card = this.cards.receivers;
+    showCard(card, {
+      title: "Receivers",
+      headings: ["Receiver", "State", ""],
+      items: receivers,
+      render: (receiver) => [
+        [receiver.Receiver, small(receiver.Address)],
+        [make("span", { class: receiver.Error ? "bad" : "" }, receiver.State.toLowerCase()), small(receiver.Error)],
+        actions(button("Send a test", () => this.run(testReceiver(receiver.Receiver)))),
+      ],
+      whenEmpty: "A receiver is a webhook, a mailbox or a chat that gets the messages of alerts.",
+      action: button("New receiver", () => openReceiverForm(this.restart), { symbol: "add" }),
+    });
+  }
+}

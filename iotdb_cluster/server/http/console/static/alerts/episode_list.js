@@ -1,0 +1,40 @@
+// Loads the episodes of several alerts, and formats them as the rows of a list.
+
+import { make } from "../dom.js";
+import { formatSecond, hasValue, number, span } from "../formats.js";
+import { chartLink, deviceName, readEpisodes, unlessDenied } from "./episodes.js";
+
+export const IS_OPEN = "end_time IS NULL";
+
+/** Returns the latest episodes that satisfy a condition, at most `limit` for each alert, and their `total`. */
+export async function collectEpisodes(alerts, condition, limit, signal) {
+  const all = { episodes: [], total: 0, totals: new Map() }; // `totals` lacks the alerts that the user may not read
+  for (const alert of alerts) {
+    const own = await unlessDenied(readEpisodes(alert, [condition], limit, signal), null);
+    if (!own) continue;
+    all.episodes.push(...own.episodes);
+    all.total += own.total;
+    all.totals.set(alert, own.total);
+  }
+  all.episodes.sort((a, b) => b.from - a.from);
+  return all;
+}
+
+export const durationText = ({ from, to }) => span(Math.max(0, (to ?? Date.now()) - from) / 1000);
+
+export const worstText = ({ worst }) => (!hasValue(worst) ? "–" : typeof worst === "string" ? worst : number(worst));
+
+export const EPISODE_HEADINGS = ["Device", "Alert", "Start", "Duration", "Worst"];
+
+/** Returns the cells below EPISODE_HEADINGS. The device links to its chart, if the alert has `sourceTags`. */
+export function episodeCells(episode) {
+  const { alert, from, to } = episode;
+  const [name, href] = [deviceName(episode) || alert.source_table, chartLink(episode)];
+  return [
+    href ? make("a", { href, title: "show the chart" }, name) : make("b", {}, name),
+    [alert.table_name, make("small", {}, alert.condition)],
+    formatSecond(from),
+    to === null ? make("b", { class: "bad" }, `${durationText(episode)} so far`) : durationText(episode),
+    worstText(episode),
+  ];
+}

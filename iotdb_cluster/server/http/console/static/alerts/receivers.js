@@ -1,0 +1,49 @@
+// Lists, creates and tests the receivers of alerts. A receiver's URL is a secret, so it is only sent to the node.
+
+import { labeled, openForm, textInput } from "../dialog.js";
+import { make, note } from "../dom.js";
+import { SYSTEM_DATABASE, quoteName, quoteString } from "../schema/tables.js";
+import { executeUpdate, records } from "../server.js";
+
+const RECEIVERS_MAX = 1_000;
+const URL_EXAMPLES = [
+  ["https://example.com/hook", "a webhook"],
+  ["mailtos://user:password@example.com?to=ops@example.com", "email"],
+  ["ntfys://ntfy.sh/topic", "a phone, with ntfy"],
+];
+
+export const listReceivers = (signal) => records("SHOW RECEIVERS", RECEIVERS_MAX, signal, SYSTEM_DATABASE);
+
+/** Sends a test message, and throws if it was not delivered. */
+export async function testReceiver(name) {
+  await executeUpdate(`TEST RECEIVER ${quoteName(name)}`, SYSTEM_DATABASE);
+  note(`A test message was sent to ${name}.`);
+}
+
+/** Asks for a new receiver, and calls `done(name)` once it exists. If its test fails, the URL can be corrected. */
+export function openReceiverForm(done) {
+  const name = textInput({ required: true, placeholder: "night_shift" });
+  const url = textInput({ required: true, autocomplete: "off" });
+  const sendsTest = make("input", { type: "checkbox", checked: true });
+  const examples = URL_EXAMPLES.map(([example, use]) => make("li", {}, make("code", {}, example), ` for ${use}`));
+  const content = [
+    labeled("Name", name),
+    labeled("URL", url),
+    make("ul", { class: "soft hints" }, examples),
+    make("label", { class: "check" }, sendsTest, "Send a test message"),
+  ];
+  openForm("New receiver", "Create receiver", content, async () => {
+    const target = `RECEIVER ${quoteName(name.value)} URL ${quoteString(url.value.trim())}`;
+    const address = quoteString(new URL("..", location.href).href.replace(/\/\/[^/]*@/, "//").replace(/\/$/, ""));
+    await executeUpdate(
+      name.readOnly ? `ALTER ${target}` : `CREATE ${target} WITH (console=${address})`,
+      SYSTEM_DATABASE,
+    );
+    name.readOnly = true;
+    done(name.value.toLowerCase());
+    if (!sendsTest.checked) return;
+    await testReceiver(name.value).catch((error) => {
+      throw new Error(`The receiver exists, but its test failed: ${error.message}. Correct the URL, or cancel.`);
+    });
+  });
+}

@@ -1,0 +1,108 @@
+// Shows a screen: its open episodes and the numbers of reporting devices, and below them its charts.
+
+import { EPISODE_HEADINGS, IS_OPEN, collectEpisodes, episodeCells } from "../alerts/episode_list.js";
+import { listAlerts, watches, withSourceTags, withTags } from "../alerts/episodes.js";
+import { fill, grid, make, refill } from "../dom.js";
+import { selectionOf } from "../explore/selection.js";
+import { countOf, number } from "../formats.js";
+import { Tile } from "./tile.js";
+
+export const POLL_MS = 10_000;
+const EPISODES_SHOWN_MAX = 6;
+const COLUMNS_MAX = 3;
+
+function reportingLine({ subject, reporting }) {
+  const line = (kind, figure, text) =>
+    make(
+      "div",
+      { class: "count" },
+      make("b", { class: kind }, figure),
+      make("span", {}, text, make("small", {}, subject)),
+    );
+  if (reporting === undefined) return line("soft", "…", "counting devices");
+  if (reporting === null) return line("warn", "?", "devices cannot be counted");
+  const { count, total, period } = reporting;
+  if (count === null) return line("soft", number(total), "devices, too many to check");
+  const kind = count === 0 ? "bad" : count < total ? "warn" : "good";
+  return line(kind, `${number(count)} of ${number(total)}`, `reporting in ${period}`);
+}
+
+export class Board {
+  episodes = make("section", { class: "card open", "aria-label": "Open episodes", hidden: true });
+  counts = make("section", { class: "card counts", "aria-label": "Reporting devices", hidden: true });
+  charts = make("div", { class: "tiles" });
+  elements = [make("div", { class: "status" }, this.episodes, this.counts), this.charts];
+  tiles = new Map(); // by the URL parameters of their charts
+
+  /** Creates an empty board. `controlsOf(chart)` returns the buttons of a chart; without it, the board has no links. */
+  constructor(controlsOf = null) {
+    this.controlsOf = controlsOf;
+  }
+
+  /** Shows these charts, and reloads the episodes. Charts that are already shown keep running. */
+  async refresh(charts, signal) {
+    signal.throwIfAborted();
+    this.showCharts([...new Set(charts)]);
+    const tables = charts.flatMap((chart) => selectionOf(new URLSearchParams(chart)).table ?? []);
+    const alerts = [];
+    for (const listed of tables.length ? await listAlerts(signal) : []) {
+      if (!tables.some((table) => watches(listed, table))) continue;
+      const alert = await withTags(listed, signal);
+      alerts.push(this.controlsOf ? await withSourceTags(alert, signal) : alert);
+    }
+    const open = await collectEpisodes(alerts, IS_OPEN, EPISODES_SHOWN_MAX, signal);
+    signal.throwIfAborted();
+    this.showEpisodes(alerts, open);
+  }
+
+  close() {
+    this.showCharts([]);
+    this.episodes.hidden = true;
+  }
+
+  showCharts(charts) {
+    if (JSON.stringify(charts) === JSON.stringify([...this.tiles.keys()])) return;
+    const earlier = this.tiles;
+    const create = (chart) => new Tile(chart, this.controlsOf?.(chart), () => this.showCounts());
+    this.tiles = new Map(charts.map((chart) => [chart, earlier.get(chart) ?? create(chart)]));
+    for (const [chart, tile] of earlier) if (!this.tiles.has(chart)) tile.close();
+    this.charts.style.setProperty("--columns", Math.min(COLUMNS_MAX, Math.ceil(Math.sqrt(charts.length))));
+    fill(
+      this.charts,
+      [...this.tiles.values()].map(({ element }) => element),
+    );
+    for (const [chart, tile] of this.tiles) if (!earlier.has(chart)) tile.start();
+    this.showCounts();
+  }
+
+  showCounts() {
+    const keyOf = ({ subject, selection }) =>
+      JSON.stringify([subject, selection.table, selection.silence, selection.until]);
+    const distinct = new Map([...this.tiles.values()].map((tile) => [keyOf(tile), tile]));
+    this.counts.hidden = !distinct.size;
+    fill(this.counts, [...distinct.values()].map(reportingLine));
+  }
+
+  /** Shows the open episodes. Their absence is good news only if there are alerts, and all of them run. */
+  showEpisodes(alerts, { episodes, total, totals }) {
+    const problemOf = (alert) =>
+      !totals.has(alert)
+        ? "cannot be read"
+        : ["FAILING", "PAUSED"].includes(alert.state) && `is ${alert.state.toLowerCase()}`;
+    const problems = alerts.filter(problemOf).map((alert) => `The alert ${alert.table_name} ${problemOf(alert)}.`);
+    const title = total ? countOf(total, "open episode") : alerts.length ? "No open episodes" : "No alerts";
+    const names = alerts.map(({ table_name: name }) => name).join(", ");
+    const shown = episodes.slice(0, EPISODES_SHOWN_MAX);
+    this.episodes.hidden = !this.tiles.size;
+    this.episodes.dataset.state = total ? "bad" : problems.length ? "warn" : alerts.length ? "good" : "none";
+    refill(
+      this.episodes,
+      make("h2", {}, title),
+      problems.length > 0 && make("p", { class: "warn" }, problems.join(" ")),
+      total > 0
+        ? grid(EPISODE_HEADINGS, shown.map(episodeCells))
+        : make("p", { class: "soft" }, names ? `Alerts: ${names}` : "No readable alert watches these charts."),
+      total > shown.length && make("p", { class: "soft" }, `and ${number(total - shown.length)} that began earlier`),
+    );
+  }
+}

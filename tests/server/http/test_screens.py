@@ -1,0 +1,211 @@
+"""A screen's link on a real node: the routes that accept it, and the page that it opens in a browser."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from tests.support.browser import MARKUP, NEEDS_CHROMIUM, chromium, expect_texts, log_in, new_page
+from tests.support.http_calls import HttpCaller
+from tests.support.processes import Processes
+
+pytestmark = [pytest.mark.slow, NEEDS_CHROMIUM]
+
+MINUTE_MS = 60_000
+POLL_MS = 10_000  # of the pages
+ROOMS = "database=cold&table=rooms&field=temp&last=2h"
+CUSTOMER = "north", "secret-1843"
+# The minutes before now in which a room is too warm.
+WARM_MINUTES = {("north", MARKUP): range(20), ("north", "n2"): range(40, 60), ("south", "s1"): range(30)}
+
+
+class Plant:
+    """A node with three rooms at two sites, an alert on them, and a customer who may read one site."""
+
+    def __init__(self, cluster: Processes) -> None:
+        self.cluster, self.port = cluster, cluster.member(1).web_port
+        self.origin = f"http://127.0.0.1:{self.port}"
+        now_ms = time.time_ns() // 1_000_000
+        rows = ", ".join(
+            f"({now_ms - age * MINUTE_MS}, '{site}', '{room}', {4 if age in warm else -20})"
+            for (site, room), warm in WARM_MINUTES.items()
+            for age in range(90)
+        )
+        for statement in (
+            "CREATE DATABASE cold",
+            "CREATE TABLE rooms (site TAG, room TAG, temp DOUBLE)",
+            f"INSERT INTO rooms (time, site, room, temp) VALUES {rows}",
+            "CREATE ALERT warm ON rooms WHEN temp > 0 FOR 5m",
+            "REFRESH ALERT warm",
+            "CREATE USER {} '{}'".format(*CUSTOMER),
+            "GRANT SELECT ON DATABASE cold WHERE site = 'north' TO USER north",
+        ):
+            self.sql(statement)
+        self.sql(f"INSERT INTO root.hall.p1(time, temp) VALUES ({now_ms}, 1.5)", "/rest/v2/nonQuery")
+        self.sql(f"INSERT INTO root.hall.p2(time, temp) VALUES ({now_ms}, 2.5)", "/rest/v2/nonQuery")
+
+    def sql(self, statement: str, route: str = "/rest/table/v1/nonQuery") -> Any:
+        with closing(HttpCaller(self.port)) as caller:
+            response = caller.call("POST", route, json.dumps({"sql": statement, "database": "cold"}))[1]
+        assert response.get("code", 200) == 200, response
+        return response
+
+    def rows(self, query: str) -> Any:
+        return self.sql(query, "/rest/table/v1/query")["values"]
+
+    def share(self, screen: str, *charts: str) -> str:
+        self.sql(f"CREATE OR REPLACE SCREEN {screen} CHARTS ({', '.join(map(repr, charts))})")
+        return self.origin + self.rows(f"SHARE SCREEN {screen}")[0][0]
+
+
+@pytest.fixture(scope="module")
+def plant(new_cluster: Callable[..., Processes]) -> Iterator[Plant]:
+    with new_cluster(nodes=1) as cluster:
+        yield Plant(cluster)
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Any]:
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture
+def page(browser: Any) -> Iterator[Any]:
+    """A tab without a login, whose clock can skip to the next poll. A script error or a dialog fails the test."""
+    errors: list[str] = []
+    with closing(new_page(browser)) as tab:
+        tab.on("pageerror", lambda error: errors.append(str(error)))
+        tab.on("dialog", lambda dialog: (errors.append(f"a dialog: {dialog.message}"), dialog.dismiss()))
+        tab.clock.install()
+        yield tab
+    assert not errors, errors
+
+
+def poll_until(page: Any, locator: Any) -> None:
+    """Skip the pauses between the page's polls until an element is visible."""
+    deadline = time.monotonic() + 60
+    while not locator.first.is_visible():
+        assert time.monotonic() < deadline, page.inner_text("body")
+        page.clock.fast_forward(POLL_MS)
+        page.clock.set_system_time(time.time())
+        page.wait_for_timeout(300)
+
+
+def click(page: Any, name: str) -> None:
+    page.get_by_role("button", name=name, exact=True).last.click()
+
+
+def test_only_the_routes_of_screens_accept_a_token(plant: Plant) -> None:
+    token = plant.share("routes", ROOMS).partition("token=")[2]
+    body = json.dumps({"sql": "SELECT count(*) FROM rooms", "database": "cold"})
+    with closing(HttpCaller(plant.port)) as caller:
+
+        def post(route: str, who: str = "") -> tuple[int, Any]:
+            return caller.call("POST", route, body, who, Authorization=f"Bearer {token}")
+
+        assert post("/console/screen/definition")[1] == {"name": "routes", "charts": [ROOMS], "precision": "ms"}
+        for route in ("/console/table-query", "/console/overview", "/rest/table/v1/query", "/write?db=cold"):
+            assert post("/console/screen/table-query")[1]["values"] == [[270]]
+            assert post(route)[0] in (400, 401), route  # although this connection has just used the token
+        assert post("/rest/table/v1/query", f"root:{token}")[0] == 401
+        assert post("/console/screen/table-query", "root:root")[0] == 401
+        plant.sql("DROP SCREEN routes")
+        assert post("/console/screen/table-query")[0] == 401
+    logs = "".join(path.read_text() for path in (plant.cluster.member(1).directory / "logs").iterdir())
+    assert "screen=routes" in logs
+    assert token not in logs
+
+
+def test_a_customers_link_shows_only_their_devices_until_it_is_revoked(plant: Plant, page: Any) -> None:
+    page.goto(plant.share("wall FOR USER north", ROOMS))
+    expect_texts(page.locator(".open td:first-child"), [f"north · {MARKUP}"])
+    expect_texts(page.locator(".count b"), ["2 of 2"])
+    page.locator('.plot[data-episodes="2"]').wait_for()
+    assert "south" not in page.inner_text("body")
+
+    plant.sql(f"CREATE OR REPLACE SCREEN wall FOR USER north CHARTS ('{ROOMS}', 'database=cold&table=missing')")
+    poll_until(page, page.get_by_text("This chart cannot be shown"))
+    expect_texts(page.locator(".count b"), ["2 of 2", "?"])
+
+    plant.sql("UNSHARE SCREEN wall FOR USER north")
+    poll_until(page, page.get_by_text("This link no longer opens a screen"))
+    assert "north" not in page.inner_text("body")
+
+
+def test_a_link_can_show_every_kind_of_chart(plant: Plant, page: Any) -> None:
+    modes = "devices", "mean", "top", "silent"
+    charts = [f"{subject}&mode={mode}" for subject in (ROOMS, "s=root.hall.*.temp&all=") for mode in modes]
+    page.goto(plant.share("kinds", *charts, f"{ROOMS}&mode=increase", f"{ROOMS}&mode=mean&by=site", "s=root.hall.**"))
+    expect_texts(page.locator(".tile .title .soft"), [re.compile(".")] * 11)
+    expect_texts(page.locator(".open h2"), ["2 open episodes"])
+    assert not page.locator(".wrong, .stale").count()
+    page.set_viewport_size({"width": 360, "height": 700})
+    page.wait_for_function("() => document.documentElement.scrollWidth <= innerWidth")
+
+
+def test_a_display_says_that_it_is_out_of_date_and_recovers_after_a_restart(plant: Plant, page: Any) -> None:
+    page.goto(plant.share("restart", ROOMS))
+    expect_texts(page.locator(".count b"), ["3 of 3"])
+    plant.cluster.kill(1)
+    poll_until(page, page.get_by_text("Out of date since"))
+    plant.cluster.launch(1)
+    plant.cluster.wait()
+    poll_until(page, page.locator("body:not(.stale) .plot"))
+    page.reload()
+    expect_texts(page.locator(".count b"), ["3 of 3"])
+
+
+def test_a_chart_becomes_a_shared_screen(plant: Plant, page: Any) -> None:
+    page.goto(f"{plant.origin}/console/#explore?{ROOMS}")
+    log_in(page, *CUSTOMER)
+    page.locator('.plot[data-episodes="2"]').wait_for()
+    click(page, "Add to screen")
+    page.get_by_role("dialog").wait_for()
+    if (choice := page.get_by_role("combobox", name="Screen")).count():
+        choice.select_option(label="a new screen")
+    page.get_by_label("Name").fill("Night Shift's")
+    click(page, "Add chart")
+    page.get_by_role("link", name="Night Shift's").click()
+    click(page, "Share")
+    click(page, "Create link")
+    link = page.get_by_role("textbox", name="Link").input_value()
+    click(page, "Close")
+    click(page, "Remove chart")
+    page.get_by_text("This screen has no charts").wait_for()
+    page.goto(link)
+    expect_texts(page.locator(".wall h1"), ["Night Shift's"])
+
+
+def test_an_alert_is_created_from_a_chart_and_its_episodes_lead_back_to_it(plant: Plant, page: Any) -> None:
+    page.goto(f'{plant.origin}/console/#explore?{ROOMS}&where=["site","south"]')
+    log_in(page, "root", "root")
+    page.locator('.plot[data-episodes="1"]').wait_for()
+    click(page, "Alert")
+    page.get_by_role("combobox", name="Condition").select_option(label="is below")
+    page.get_by_label("Limit").fill("-10")
+    expect_texts(page.locator(".preview td:first-child"), ["south · s1"])
+    click(page, "Create alert")
+    page.get_by_text("The alert temp_low was created").wait_for()
+    plant.sql("REFRESH ALERT temp_low")
+
+    page.get_by_role("link", name="Alerts", exact=True).click()
+    expect_texts(page.locator(".open td:first-child"), [f"north · {MARKUP}", "south · s1"])
+    expect_texts(page.locator(".recent td:first-child"), ["north · n2", "south · s1"])
+    page.locator(".open tr", has_text=MARKUP).get_by_role("button", name="Mute").click()
+    page.get_by_role("dialog").get_by_role("button", name="Mute").click()
+    expect_texts(page.locator(".definitions small.warn"), [re.compile(re.escape(MARKUP))])
+    click(page, "Unmute")
+    expect_texts(page.locator(".definitions small.warn"), [])
+    click(page, "Drop cold.temp_low")
+    click(page, "Drop alert")
+    expect_texts(page.locator(".definitions td a"), ["cold.warm"])
+    page.get_by_role("link", name="north · n2").click()
+    expect_texts(page.locator(".chip.filter"), ["site = north", "room = n2"])
+    page.locator('.plot[data-episodes="1"]').wait_for()
