@@ -147,13 +147,14 @@ def _load_and_query(node: LoopbackNode) -> None:
             tree.execute(statement)
     shell = Shell(login.connect, sys.stdout, sys.stderr, dialect=CURRENT_DIALECT, fallback=False, tables=True)
     with closing(shell):
-        for statement in demo_data.table_statements(time.time_ns() // 1_000_000):
+        for statement in (*demo_data.table_statements(time.time_ns() // 1_000_000), *demo_data.alert_statements()):
             shell.connection.execute(statement)
         series = len(demo_data.DEVICES) * len(demo_data.SERIES)
         points = series * demo_data.ROWS_PER_DEVICE
         shell.print_lines(
             f"Loaded the readings of {demo_data.METERS} meters into the table {demo_data.TABLE} (the last 24 hours)",
             f"Loaded {points:,} points into {series} series under {demo_data.DATABASE}",
+            f"The console has the alerts {' and '.join(demo_data.ALERTS)}, and the screen {demo_data.SCREEN}",
         )
         shell.print_lines("", PROMPT + QUERY)
         if not shell.run(QUERY):

@@ -20,6 +20,17 @@ METERS = 24
 METER_STEP_MS = 300_000
 SILENT_MS = 3 * HOUR_MS  # the last meter stopped this long ago, so that there is a silent device to find
 
+ALERTS = {
+    "overload": "power > 62 FOR 15m UNTIL power < 58",  # the harbor's largest meters, at their daily peak
+    "quiet": "SILENT(power) FOR 1h",
+}
+SCREEN = "Plant"
+SCREEN_CHARTS = (
+    f"database={TABLE_DATABASE}&table=meters&field=power&mode=mean&by=site&last=1d",
+    f"database={TABLE_DATABASE}&table=meters&field=power&mode=top&count=3&last=1d",
+    f"s={DATABASE}.*.temperature&last=6h",
+)
+
 
 def create_statements() -> Iterator[tuple[str, str]]:
     """Yield the path of each series and the statement that creates it."""
@@ -53,6 +64,14 @@ def table_statements(now_ms: int) -> Iterator[str]:
         last = now_ms - SILENT_MS if number == METERS - 1 else now_ms
         rows = ", ".join(_meter_row(number, time) for time in range(first, last + 1, METER_STEP_MS))
         yield f"INSERT INTO {TABLE}(time, site, meter, power, voltage, energy) VALUES {rows}"
+
+
+def alert_statements() -> Iterator[str]:
+    """Yield the statements that create the alerts and the screen if necessary, and bring the episodes up to date."""
+    for name, condition in ALERTS.items():
+        yield f"CREATE ALERT IF NOT EXISTS {TABLE_DATABASE}.{name} ON {TABLE} WHEN {condition}"
+        yield f"REFRESH ALERT {TABLE_DATABASE}.{name}"
+    yield f'CREATE SCREEN IF NOT EXISTS "{SCREEN}" CHARTS ({", ".join(map(repr, SCREEN_CHARTS))})'
 
 
 def _meter_row(number: int, time: int) -> str:

@@ -96,6 +96,12 @@ def test_demo_loads_a_table_that_its_printed_command_reads(started: Demo, capsys
     assert re.search(r"\| +3\| +24\|", capsys.readouterr().out)
 
 
+def test_demo_has_an_alert_with_episodes_and_a_screen(started: Demo, capsys: pytest.CaptureFixture[str]) -> None:
+    (arguments,) = re.findall(r"^Table SQL: +\S*iotdb (.*)$", started.output, re.MULTILINE)
+    assert main([*arguments.split(), "-e", "SELECT DISTINCT site FROM overload; SHOW SCREENS"]) == 0
+    assert re.search(r"(?s)\|harbor\|.*\| *Plant\|", capsys.readouterr().out)
+
+
 def test_second_demo_run_reuses_node_and_keeps_data(started: Demo) -> None:
     port, pid = started.node.client_port, started.node.pid
     (last,) = first_column(port, "SELECT max_time(pressure) FROM root.demo.press1")
