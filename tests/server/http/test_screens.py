@@ -143,7 +143,7 @@ def test_a_link_can_show_every_kind_of_chart(plant: Plant, page: Any) -> None:
     modes = "devices", "mean", "top", "silent"
     charts = [f"{subject}&mode={mode}" for subject in (ROOMS, "s=root.hall.*.temp&all=") for mode in modes]
     page.goto(plant.share("kinds", *charts, f"{ROOMS}&mode=increase", f"{ROOMS}&mode=mean&by=site", "s=root.hall.**"))
-    expect_texts(page.locator(".tile .title .soft"), [re.compile(".")] * 11)
+    expect_texts(page.locator(".pane .title .soft"), [re.compile(".")] * 11)
     expect_texts(page.locator(".open h2"), ["2 open episodes"])
     assert not page.locator(".wrong, .stale").count()
     page.set_viewport_size({"width": 360, "height": 700})

@@ -29,8 +29,13 @@ function deviceTest(alert, { devices, tags }, { filters }) {
   return ({ values }) => selected.has(JSON.stringify(values));
 }
 
-async function bandsOfAlert(listed, source, selection, plan, { from, to }, signal) {
-  const alert = await withTags(listed, signal);
+async function alertsOn(source, signal) {
+  const isCharted = ({ field }) => field === null || source.fieldNames.includes(field);
+  const alerts = (await listAlerts(signal)).filter((alert) => watches(alert, source.table) && isCharted(alert));
+  return Promise.all(alerts.map((alert) => withTags(alert, signal)));
+}
+
+async function bandsOfAlert(alert, source, selection, plan, { from, to }, signal) {
   const [start, end] = [from, to].map((ms) => toTimestamp(ms, source.unitsPerMs));
   const conditions = [
     `"time" < ${end}`,
@@ -47,9 +52,7 @@ async function bandsOfAlert(listed, source, selection, plan, { from, to }, signa
 export async function bandsOf(source, selection, plan, bounds, signal) {
   if (!source.table || !plan.series.length) return [];
   // A source is opened again every few minutes, which finds the new alerts.
-  source.alerts ??= (await listAlerts(signal)).filter(
-    (alert) => watches(alert, source.table) && (alert.field === null || source.fieldNames.includes(alert.field)),
-  );
+  source.alerts ??= await alertsOn(source, signal);
   const bands = [];
   try {
     for (const alert of source.alerts)

@@ -6,7 +6,7 @@ import { css } from "./colors.js";
 
 const BAND_PX_MIN = 3;
 const EDGE_PX = 3;
-const LABEL_MARGIN_PX = 5;
+const LABEL_PX = 10; // it fits above the plot, where it hides no line
 const NAMED_MAX = 3; // episodes in a tooltip
 
 const endOf = ({ to }) => to ?? Date.now();
@@ -38,18 +38,17 @@ function labelsOf({ episodes }) {
 
 export function drawEpisodes(plot, episodes = []) {
   const { ctx, bbox } = plot;
-  const [edge, margin] = [EDGE_PX * devicePixelRatio, LABEL_MARGIN_PX * devicePixelRatio];
   ctx.save();
-  const font = `600 ${11 * devicePixelRatio}px ${css("--font")}`;
-  Object.assign(ctx, { fillStyle: css("--bad"), font, textAlign: "left", textBaseline: "top" });
+  const font = `600 ${LABEL_PX * devicePixelRatio}px ${css("--font")}`;
+  Object.assign(ctx, { fillStyle: css("--bad"), font, textAlign: "left", textBaseline: "bottom" });
   for (const band of bandsIn(plot, episodes)) {
     const width = band.right - band.left;
     ctx.globalAlpha = 0.11;
     ctx.fillRect(band.left, bbox.top, width, bbox.height);
     ctx.globalAlpha = 1;
-    ctx.fillRect(band.left, bbox.top, width, edge);
-    const label = labelsOf(band).find((text) => ctx.measureText(text).width + 2 * margin <= width);
-    if (label) ctx.fillText(label, band.left + margin, bbox.top + edge + margin);
+    ctx.fillRect(band.left, bbox.top, width, EDGE_PX * devicePixelRatio);
+    const label = labelsOf(band).find((text) => ctx.measureText(text).width <= width);
+    if (label) ctx.fillText(label, band.left, bbox.top);
   }
   ctx.restore();
 }

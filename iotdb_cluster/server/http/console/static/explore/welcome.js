@@ -28,6 +28,7 @@ export async function welcome(select, signal) {
       "div",
       { class: "devices" },
       tables
+        .filter(({ kind }) => kind !== "alert")
         .slice(0, SUGGESTIONS_MAX)
         .map((table) => button(`${table.database}.${table.name}`, () => select({ table }), { symbol: "table" })),
     ),

@@ -18,7 +18,9 @@ export function databaseBranch(database, host, isOnlyChild) {
   const id = databaseRowId(database);
   return branch({ id, name: database, symbol: "database", isOpen: isOnlyChild || host.isOpen(id) }, async (below) => {
     const tables = await listTables(database);
-    await appendPages(below, fixedListing(tables), (table) => tableBranch(table, host, tables.length === 1));
+    const sources = tables.filter(({ kind }) => kind !== "alert");
+    const isOnly = (table) => sources.length === 1 && table === sources[0];
+    await appendPages(below, fixedListing(tables), (table) => tableBranch(table, host, isOnly(table)));
     return tables.length;
   });
 }

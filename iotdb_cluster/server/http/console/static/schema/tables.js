@@ -40,7 +40,7 @@ export async function listDatabases(signal) {
 const inDatabase = (database) =>
   database === undefined ? `database <> '${SYSTEM_DATABASE}'` : `database = ${quoteString(database)}`;
 
-/** Returns the tables and views of one database or of all, each with its `kind`. */
+/** Returns the tables and views of one database or of all, each with its `kind`. Alerts come last. */
 export async function listTables(database, signal) {
   const sql = `SELECT database, table_name, table_type FROM tables WHERE ${inDatabase(database)}`;
   const tables = (await readCatalog(sql, signal)).map(([database, name, type]) => ({
@@ -49,7 +49,8 @@ export async function listTables(database, signal) {
     kind: { "BASE TABLE": "table", "MATERIALIZED VIEW": "rollup", ALERT: "alert" }[type] ?? "view",
     isSavedQuery: type === "VIEW",
   }));
-  return tables.sort((a, b) => byName(a.database, b.database) || byName(a.name, b.name));
+  const rank = ({ kind }) => Number(kind === "alert");
+  return tables.sort((a, b) => byName(a.database, b.database) || rank(a) - rank(b) || byName(a.name, b.name));
 }
 
 /** Returns whether a name denotes a view with a query, which has no devices. */

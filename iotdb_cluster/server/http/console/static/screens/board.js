@@ -9,7 +9,7 @@ import { Tile } from "./tile.js";
 
 export const POLL_MS = 10_000;
 const EPISODES_SHOWN_MAX = 6;
-const COLUMNS_MAX = 3;
+const COLUMNS_MAX = 4;
 
 function reportingLine({ subject, reporting }) {
   const line = (kind, figure, text) =>
@@ -30,7 +30,7 @@ function reportingLine({ subject, reporting }) {
 export class Board {
   episodes = make("section", { class: "card open", "aria-label": "Open episodes", hidden: true });
   counts = make("section", { class: "card counts", "aria-label": "Reporting devices", hidden: true });
-  charts = make("div", { class: "tiles" });
+  charts = make("div", { class: "panes" });
   elements = [make("div", { class: "status" }, this.episodes, this.counts), this.charts];
   tiles = new Map(); // by the URL parameters of their charts
 

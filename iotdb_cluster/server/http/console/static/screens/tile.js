@@ -43,7 +43,7 @@ export class Tile {
     const heading = make("div", { class: "title" }, make("h2", { title: this.subject }, this.subject), this.details);
     this.element = make(
       "section",
-      { class: "stage tile card", data: { shows: "message" }, "aria-label": this.subject },
+      { class: "stage pane card", data: { shows: "message" }, "aria-label": this.subject },
       make("div", { class: "tools" }, heading, controls),
       this.message,
       this.chart.elements,
