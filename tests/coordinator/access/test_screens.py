@@ -153,6 +153,20 @@ def test_a_token_reads_only_the_charted_tables_even_if_the_plan_is_cached(trial:
     assert wall.code("SELECT * FROM missing") == 803
 
 
+def test_a_token_reads_the_alerts_on_its_tables_but_not_who_gets_them(trial: Trial) -> None:
+    root = SqlSession(trial)
+    root("CREATE DATABASE watch")
+    root("CREATE ALERT watch.warm ON rooms WHEN temp > 1")
+    root("CREATE ALERT watch.costly ON wages WHEN paid > 1")
+    root("ALTER ALERT watch.warm MUTE FOR 1h")
+    root("REFRESH ALERT watch.warm")
+    wall = display(trial, share(root, "wall", ROOMS))
+    assert wall("SELECT table_name, owner, muted FROM information_schema.alerts") == [("warm", None, None)]
+    assert wall("SELECT site FROM watch.warm") == [("south",)]
+    for statement in ("SELECT * FROM watch.costly", "SHOW RECEIVERS", "PREVIEW ALERT ON rooms WHEN temp > 1"):
+        assert wall.code(statement) == 803, statement
+
+
 def test_a_token_reads_only_the_charted_series(trial: Trial) -> None:
     root = SqlSession(trial, tables=False)
     wall = display(trial, share(SqlSession(trial), "wall", PRESSES), tables=False)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import re
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from threading import Thread
 from typing import Any
 
 import pytest
@@ -65,8 +67,8 @@ class Plant:
 
 
 @pytest.fixture(scope="module")
-def plant(new_cluster: Callable[..., Processes]) -> Iterator[Plant]:
-    with new_cluster(nodes=1) as cluster:
+def plant(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Plant]:
+    with Processes(tmp_path_factory.mktemp("screens") / "cluster", nodes=1) as cluster:
         yield Plant(cluster)
 
 
@@ -181,6 +183,39 @@ def test_a_chart_becomes_a_shared_screen(plant: Plant, page: Any) -> None:
     page.get_by_text("This screen has no charts").wait_for()
     page.goto(link)
     expect_texts(page.locator(".wall h1"), ["Night Shift's"])
+
+
+def test_a_receiver_is_created_and_corrected_without_keeping_its_url(plant: Plant, page: Any) -> None:
+    paths: list[str] = []
+
+    class Webhook(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            self.rfile.read(int(self.headers["Content-Length"]))
+            paths.append(self.path)
+            self.send_response(200 if self.path == "/opensesame" else 404)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Webhook) as server:
+        Thread(target=server.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}/opensesame"
+        page.goto(f"{plant.origin}/console/#alerts")
+        log_in(page, "root", "root")
+        click(page, "New receiver")
+        page.get_by_label("Name").fill("night")
+        page.get_by_label("URL").fill(f"{url}2")
+        click(page, "Create receiver")
+        page.get_by_text("its test failed").wait_for()
+        page.get_by_label("URL").fill(url)
+        click(page, "Create receiver")
+        page.get_by_text("A test message was sent to night").wait_for()
+        server.shutdown()
+    assert paths == ["/opensesame2", "/opensesame"]
+    assert plant.rows("SHOW RECEIVERS")[0][-1] == f"console='{plant.origin}'"
+
+    page.get_by_role("link", name="Query", exact=True).click()
+    page.locator("textarea").fill(f"ALTER RECEIVER missing URL '{url}'")
+    page.keyboard.press("Control+Enter")
+    assert "opensesame" not in page.url + page.evaluate("JSON.stringify([localStorage, sessionStorage])")
 
 
 def test_an_alert_is_created_from_a_chart_and_its_episodes_lead_back_to_it(plant: Plant, page: Any) -> None:

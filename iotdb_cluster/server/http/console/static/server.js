@@ -6,6 +6,7 @@ import { timeZone } from "./zone.js";
 
 const LOGIN = "iotdb.login";
 export const DENIED = 803; // the code of a missing privilege
+export const PLAIN_SUCCESS = "SUCCESS_STATUS"; // the message of a statement that has nothing to say
 const TIMESTAMP_MAX = 9n * 10n ** 18n; // leaves space for a window below the limit of 64 bits
 const TIMEOUT_MS = 120_000; // longer than the default timeout of a query
 const UNITS_PER_MS = { ms: 1, us: 1000, ns: 1_000_000 };

@@ -4,7 +4,7 @@ import { labeled, openForm, textInput } from "../dialog.js";
 import { button, dropDown, fill, grid, make, note } from "../dom.js";
 import { countOf, formatSecond, isNumeric } from "../formats.js";
 import { quoteName } from "../schema/tables.js";
-import { executeUpdate, isAdministrator, tuples } from "../server.js";
+import { PLAIN_SUCCESS, executeUpdate, isAdministrator, tuples } from "../server.js";
 import { debounce } from "../ticking.js";
 import { durationText, worstText } from "./episode_list.js";
 import { deviceName, episodeOf } from "./episodes.js";
@@ -154,7 +154,8 @@ export async function openAlertForm(source, done) {
     make("details", {}, make("summary", {}, "SQL"), form.sql),
   ];
   const dialog = openForm("New alert", "Create alert", content, async () => {
-    await executeUpdate(form.statement(), source.database);
+    const { message, warnings = [] } = await executeUpdate(form.statement(), source.database);
+    for (const warning of [message, ...warnings]) if (warning !== PLAIN_SUCCESS) note(warning, true);
     note(`The alert ${form.name.value} was created. The Alerts page lists its episodes.`);
     done();
   });

@@ -18,7 +18,7 @@ import { listReceivers, openReceiverForm, testReceiver } from "./receivers.js";
 const EPISODES_PER_ALERT_MAX = 240;
 const RECENT_DAYS = 7;
 const LAG_SECONDS_SHOWN_MIN = 60;
-const STATE_STYLES = { CURRENT: "good", FAILING: "bad", PAUSED: "warn" };
+const STATE_STYLES = { CURRENT: "good", READY: "good", FAILING: "bad", PAUSED: "warn" };
 
 const small = (text, kind = "") => text && make("small", { class: kind }, text);
 const actions = (...buttons) => make("span", { class: "actions" }, buttons);
@@ -131,7 +131,9 @@ class AlertsPage {
       ],
       openCount === undefined ? "no access" : number(openCount),
       actions(
-        alert.muted ? button("Unmute", () => this.run(execute(`ALTER ALERT ${sqlName(alert)} RESUME`))) : null,
+        alert.muted?.includes("until")
+          ? button("Unmute", () => this.run(execute(`ALTER ALERT ${sqlName(alert)} RESUME`)))
+          : null,
         button("Mute", () => openMuting(alert, null, this.restart)),
         button(`Drop ${name}`, () => openForm(`Drop ${name}?`, "Drop alert", warning, drop), {
           symbol: "close",
@@ -150,7 +152,7 @@ class AlertsPage {
       items: receivers,
       render: (receiver) => [
         [receiver.Receiver, small(receiver.Address)],
-        [make("span", { class: receiver.Error ? "bad" : "" }, receiver.State.toLowerCase()), small(receiver.Error)],
+        [make("span", { class: STATE_STYLES[receiver.State] }, receiver.State.toLowerCase()), small(receiver.Error)],
         actions(button("Send a test", () => this.run(testReceiver(receiver.Receiver)))),
       ],
       whenEmpty: "A receiver is a webhook, a mailbox or a chat that gets the messages of alerts.",

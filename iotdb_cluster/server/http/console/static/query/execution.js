@@ -1,13 +1,12 @@
 // Sends statements to the node, and lists the outcome of each write.
 
 import { make, note } from "../dom.js";
-import { DENIED, RequestError, executeUpdate, rows, user } from "../server.js";
+import { DENIED, PLAIN_SUCCESS, RequestError, executeUpdate, rows, user } from "../server.js";
 import { effectOf, isWrite } from "./effects.js";
 import { MORE_ROWS } from "./result.js";
 import { setTimeSent, timesSent } from "./sent_writes.js";
 
 const NOT_A_QUERY = "Statement is not a query statement."; // other errors have its code, also after a change
-const PLAIN_SUCCESS = "SUCCESS_STATUS";
 const REFUSALS = [500, 550, 700, DENIED]; // an unknown database or table, bad syntax, a missing privilege
 const INTERRUPTIBLE = /^(?:replay|verify)\b/i; // other writes are awaited, so that their outcome is known
 const SHOWN_CHARS_MAX = 500;
