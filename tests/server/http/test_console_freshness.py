@@ -269,7 +269,7 @@ def test_a_customer_can_use_every_view_and_receives_no_other_device(page: Any, n
     finished: list[Any] = []
     page.on("requestfinished", lambda request: request.method == "POST" and finished.append(request))
     log_in(page, "acme", "secret-2468")
-    expect_texts(page.locator("nav a:visible"), ["Explore", "Query"])
+    expect_texts(page.locator("nav a:visible"), ["Explore", "Query", "Alerts", "Screens"])
     press(page, "cold.rooms")
     expect_texts(page.locator(".legend td.at"), ["3", "8"])
     assert (page.locator(".total").inner_text(), page.locator(".message").inner_text()) == ("2 devices", "")

@@ -10,14 +10,20 @@ import { countOf, number, span } from "../formats.js";
 import { keepCurrent } from "../freshness.js";
 import { SYSTEM_DATABASE } from "../schema/tables.js";
 import { executeUpdate, isAdministrator, perMs, toTimestamp } from "../server.js";
-import { EPISODE_HEADINGS, IS_OPEN, collectEpisodes, episodeCells } from "./episode_list.js";
+import {
+  EPISODE_HEADINGS,
+  IS_OPEN,
+  LATE_SECONDS_MIN,
+  collectEpisodes,
+  episodeCells,
+  problemOf,
+} from "./episode_list.js";
 import { listAlerts, sqlName, withSourceTags, withTags } from "./episodes.js";
 import { canMute, openMuting } from "./muting.js";
 import { listReceivers, openReceiverForm, testReceiver } from "./receivers.js";
 
 const EPISODES_PER_ALERT_MAX = 240;
 const RECENT_DAYS = 7;
-const LAG_SECONDS_SHOWN_MIN = 60;
 const STATE_STYLES = { CURRENT: "good", READY: "good", FAILING: "bad", PAUSED: "warn" };
 
 const small = (text, kind = "") => text && make("small", { class: kind }, text);
@@ -91,7 +97,7 @@ class AlertsPage {
       total > episodes.length &&
       `Only the latest ${EPISODES_PER_ALERT_MAX} of each alert are listed. Query it for all.`;
     const mute = (episode) => button("Mute", () => openMuting(episode.alert, episode, this.restart));
-    const areRunning = alerts.every((alert) => open.totals.has(alert) && !["FAILING", "PAUSED"].includes(alert.state));
+    const areRunning = alerts.every((alert) => !problemOf(alert, open.totals));
     this.cards.open.dataset.state = open.total ? "bad" : areRunning ? "good" : "warn";
     showCard(this.cards.open, {
       title: open.total ? countOf(open.total, "open episode") : "No open episodes",
@@ -122,7 +128,7 @@ class AlertsPage {
       [href ? make("a", { href }, name) : name, small(table ? `${table}: ${alert.condition}` : alert.condition)],
       [
         make("span", { class: STATE_STYLES[state] }, state.toLowerCase()),
-        lag >= LAG_SECONDS_SHOWN_MIN && small(`${span(Number(lag))} behind`),
+        lag >= LATE_SECONDS_MIN && small(`${span(Number(lag))} behind`),
         small(alert.last_error),
       ],
       [

@@ -5,6 +5,7 @@ import { formatSecond, hasValue, number, span } from "../formats.js";
 import { chartLink, deviceName, readEpisodes, unlessDenied } from "./episodes.js";
 
 export const IS_OPEN = "end_time IS NULL";
+export const LATE_SECONDS_MIN = 60; // a shorter lag of an alert is normal
 
 /** Returns the latest episodes that satisfy a condition, at most `limit` for each alert, and their `total`. */
 export async function collectEpisodes(alerts, condition, limit, signal) {
@@ -18,6 +19,13 @@ export async function collectEpisodes(alerts, condition, limit, signal) {
   }
   all.episodes.sort((a, b) => b.from - a.from);
   return all;
+}
+
+/** Returns why an alert's episodes may be incomplete, or null. `totals` are those of `collectEpisodes`. */
+export function problemOf(alert, totals) {
+  if (!totals.has(alert)) return "cannot be read";
+  if (!["CURRENT", "REFRESHING"].includes(alert.state)) return `is ${alert.state.toLowerCase()}`;
+  return alert.lag_seconds >= LATE_SECONDS_MIN ? `is ${span(alert.lag_seconds)} behind` : null;
 }
 
 export const durationText = ({ from, to }) => span(Math.max(0, (to ?? Date.now()) - from) / 1000);

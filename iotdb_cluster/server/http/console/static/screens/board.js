@@ -1,6 +1,6 @@
 // Shows a screen: its open episodes and the numbers of reporting devices, and below them its charts.
 
-import { EPISODE_HEADINGS, IS_OPEN, collectEpisodes, episodeCells } from "../alerts/episode_list.js";
+import { EPISODE_HEADINGS, IS_OPEN, collectEpisodes, episodeCells, problemOf } from "../alerts/episode_list.js";
 import { listAlerts, watches, withSourceTags, withTags } from "../alerts/episodes.js";
 import { fill, grid, make, refill } from "../dom.js";
 import { selectionOf } from "../explore/selection.js";
@@ -85,11 +85,9 @@ export class Board {
 
   /** Shows the open episodes. Their absence is good news only if there are alerts, and all of them run. */
   showEpisodes(alerts, { episodes, total, totals }) {
-    const problemOf = (alert) =>
-      !totals.has(alert)
-        ? "cannot be read"
-        : ["FAILING", "PAUSED"].includes(alert.state) && `is ${alert.state.toLowerCase()}`;
-    const problems = alerts.filter(problemOf).map((alert) => `The alert ${alert.table_name} ${problemOf(alert)}.`);
+    const problems = alerts
+      .filter((alert) => problemOf(alert, totals))
+      .map((alert) => `The alert ${alert.table_name} ${problemOf(alert, totals)}.`);
     const title = total ? countOf(total, "open episode") : alerts.length ? "No open episodes" : "No alerts";
     const names = alerts.map(({ table_name: name }) => name).join(", ");
     const shown = episodes.slice(0, EPISODES_SHOWN_MAX);
