@@ -3,6 +3,7 @@
 import { labeled, openForm, textInput } from "../dialog.js";
 import { button, dropDown, fill, grid, make, note } from "../dom.js";
 import { countOf, formatSecond, isNumeric } from "../formats.js";
+import { sqlName } from "../query/vocabulary.js";
 import { quoteName } from "../schema/tables.js";
 import { PLAIN_SUCCESS, executeUpdate, isAdministrator, tuples } from "../server.js";
 import { debounce } from "../ticking.js";
@@ -29,8 +30,8 @@ const hint = (text) => make("p", { class: "soft" }, text);
 /** Returns the clauses from ON to FOR, or null without a limit. A limit that is no number names a column. */
 function definitionOf(source, { field, kind, limit, delay }) {
   if (kind !== "silent" && !limit) return null;
-  const operand = NUMBER.test(limit) ? limit : limit && quoteName(limit);
-  const name = quoteName(field);
+  const operand = NUMBER.test(limit) ? limit : sqlName(limit);
+  const name = sqlName(field); // messages show the condition, so it has no needless quotes
   const test = kind === "silent" ? `SILENT(${name})` : `${name} ${kind === "high" ? ">" : "<"} ${operand}`;
   const table = `${quoteName(source.database)}.${quoteName(source.table.name)}`;
   return `ON ${table} WHEN ${[test, ...source.conditions].join(" AND ")}${delay && ` FOR ${delay}`}`;
