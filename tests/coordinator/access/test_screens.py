@@ -6,6 +6,7 @@ import json
 import logging
 from collections.abc import Iterator
 from itertools import product
+from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -294,6 +295,13 @@ def test_a_restore_brings_back_screens_and_their_links() -> None:
         assert "result" in run_job(target, "restore")
         assert [display(target, token)("SELECT count(*) FROM rooms") for token in tokens] == [[(2,)], [(1,)]]
         assert_revoked(target, replaced)
+
+
+def test_the_example_of_the_manual_returns_a_link() -> None:
+    example = (Path(__file__).parents[3] / "docs" / "screens.md").read_text().split("```")[1].removeprefix("text")
+    with Trial(6, nodes=1, replication=1) as trial:
+        *_, ((link,),) = map(SqlSession(trial), example.strip().splitlines())
+        assert display(trial, link.partition("token=")[2])("SELECT count(*) FROM cold.rooms") == [(0,)]
 
 
 def test_screens_wait_for_the_upgrade() -> None:
