@@ -188,7 +188,7 @@ class Composer:
             *alert.chart.items(),
             *(("where", json.dumps(test, separators=(",", ":"), ensure_ascii=False)) for test in tests),
             ("from", episode.start_ms - margin_ms),
-            ("to", end_ms + margin_ms),
+            ("to", min(end_ms + margin_ms, max(end_ms, self.now_ms) + HOUR_MS)),
         ]
         return self._page(f"explore?{urlencode(parameters)}")
 

@@ -12,6 +12,7 @@ from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
 from iotdb_cluster.coordinator.access.screen_limits import covers_object, screen_denial
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.tables.alert_statements import definition_of
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, KEPT_DATABASE, Database, SavedQuery, Table
 from iotdb_cluster.tables.column_quota import without_sender
 from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
@@ -155,6 +156,19 @@ class TableAccess:
         if self.permits(TablePrivilege.SELECT, scope) or not self.limited_privileges(scope):
             return table
         return structs.replace(table, columns=tuple(map(without_sender, table.columns)))
+
+    def sees_all_devices(self, alert: Table) -> bool:
+        scope = ObjectName(alert.database, alert.name)
+        return self.permits(TablePrivilege.SELECT, scope) or self.permits(TablePrivilege.ALTER, scope)
+
+    def sees_condition(self, alert: Table) -> bool:
+        """Return whether the user may read an alert's condition. One with a text or a tag can name other customers."""
+        if alert.rollup is None or self.sees_all_devices(alert):
+            return True
+        source = self._node.meta.state.tables.source_of(alert)
+        _, when, _, until = definition_of(alert)
+        used = {column_id for _, column_id in alert.rollup.source_columns}
+        return source is not None and "'" not in when + until and used.isdisjoint(tag.id for tag in source.tags)
 
     def sees(self, table: Table) -> bool:
         """Return whether a message to the user may name a table or view, and quote its definition."""

@@ -68,6 +68,8 @@ def catalog_result(
         raise semantic_error(f"'{table.full_name}' is built in")
     st.check_kind(table, statement.kind)
     if table.alert:
+        if not access.sees_condition(table):
+            raise access.denial(TablePrivilege.SELECT.value, statement.scope)
         return rows_result(("Alert", "Create Alert"), [(table.name, system.alert_definition(table, precision))])
     kind = "Table" if table.is_base_table else "View"
     return rows_result((kind, f"Create {kind}"), [(table.name, system.definition(table))])

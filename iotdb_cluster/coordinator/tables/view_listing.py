@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagTest
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import RefreshFailure, RollupStatus
@@ -66,9 +65,8 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
     for alert, rollup, status in (yield from _with_statuses(access, are_alerts=True)):
         if (rule := alert.alert) is None:
             continue
-        source, scope = node.meta.state.tables.source_of(alert), ObjectName(alert.database, alert.name)
+        source = node.meta.state.tables.source_of(alert)
         fields = [field.name for field in source.fields if field.id == rule.charted_column] if source else []
-        sees_all = access.permits(TablePrivilege.SELECT, scope) or access.permits(TablePrivilege.ALTER, scope)
         rows.append(
             (
                 alert.database,
@@ -76,10 +74,10 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
                 source and source.database,
                 source and source.name,
                 next(iter(fields), None),
-                condition_text(alert, node.settings.timestamp_precision),
+                condition_text(alert, node.settings.timestamp_precision) if access.sees_condition(alert) else None,
                 rule.is_silence,
                 ", ".join(rule.receivers) or None,
-                _exemptions_text(node, alert, rule) if sees_all else None,
+                _exemptions_text(node, alert, rule) if access.sees_all_devices(alert) else None,
                 _owner(node, rollup),
                 status.state,
                 status.lag_ms / 1000,

@@ -148,7 +148,11 @@ def test_a_customer_sees_only_their_devices(trial: AlertTrial) -> None:
     assert episodes(customer) == [("ours", 3)]
     for condition in ("temp > -15", "SILENT() FOR 1m"):
         assert [row[2] for row in customer(f"PREVIEW ALERT ON rooms WHEN {condition}")] == ["ours"]
+    sql("CREATE ALERT named ON rooms WHEN temp > 0 AND unit = 'theirs'")
     assert "theirs" not in str(customer("SHOW ALERTS"))
+    assert customer("SELECT table_name FROM information_schema.alerts WHERE condition IS NULL") == [("named",)]
+    assert customer.code("SHOW CREATE ALERT named") == 803
+    assert "temp >" in customer("SHOW CREATE ALERT warm")[0][1]
     assert customer("SHOW RECEIVERS") == [("hook", None, None, None, None)]
     assert (
         customer.code("CREATE ALERT own ON rooms WHEN temp > 0") == customer.code("ALTER ALERT warm MUTE FOR 1h") == 803

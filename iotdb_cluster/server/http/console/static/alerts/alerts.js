@@ -125,7 +125,7 @@ class AlertsPage {
     const warning = make("p", {}, "Its episodes are dropped with it, and no more messages are sent.");
     const drop = () => execute(`DROP ALERT ${sqlName(alert)}`).then(this.restart);
     return [
-      [href ? make("a", { href }, name) : name, small(table ? `${table}: ${alert.condition}` : alert.condition)],
+      [href ? make("a", { href }, name) : name, small([table, alert.condition].filter(Boolean).join(": "))],
       [
         make("span", { class: STATE_STYLES[state] }, state.toLowerCase()),
         lag >= LATE_SECONDS_MIN && small(`${span(Number(lag))} behind`),
