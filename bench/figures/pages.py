@@ -19,6 +19,7 @@ HEADLINES_BLOCK = "headlines"
 BLOCKS: dict[str, tuple[str, list[Callable[[Figures], list[Row]]]]] = {
     "fleet-queries": ("queries", [tables.fleet_load, tables.fleet_queries]),
     "views": ("views", [tables.views]),
+    "alerts": ("alerts", [tables.alerts, tables.alerts_in_a_failure]),
     "meters": ("meters", [tables.meters]),
     "installation": ("installation", [tables.installation]),
     "installation-size": ("installation", [tables.installation_size]),

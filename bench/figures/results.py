@@ -31,7 +31,7 @@ class Part(NamedTuple):
 PARTS = {
     **{
         name: Part(f"bench.stream --parts {name}", "bench-stream", ("parts", name))
-        for name in ("queries", "views", "meters", "installation")
+        for name in ("queries", "views", "alerts", "meters", "installation")
     },
     "occasional": Part("bench.senders.occasional", "bench-occasional", programs=("etcd",)),
     "plant": Part(

@@ -133,6 +133,26 @@ def views(figures: Figures) -> list[Row]:
     )
 
 
+def alerts(figures: Figures) -> list[Row]:
+    columns = {
+        "cores_alone": "Cores for ingest alone",
+        "cores": "With the alerts",
+        "open_episodes": "Open episodes",
+        "history_s": "Evaluating the history, CPU s",
+    }
+    return [tuple(columns.values()), tuple(figures[key] for key in columns)]
+
+
+def alerts_in_a_failure(figures: Figures) -> list[Row]:
+    columns = {
+        "failed_devices": "Devices that fail at once",
+        "messages": "Messages",
+        "delay_s": "Longest delay of a message, s",
+        "peak_mb": "Peak memory, MB",
+    }
+    return [tuple(columns.values()), tuple(figures[key] for key in columns)]
+
+
 def meters(figures: Figures) -> list[Row]:
     return [("Step", "CPU ms"), *((label, figures[name]) for name, label in METER_STEPS.items())]
 

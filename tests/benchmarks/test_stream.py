@@ -22,7 +22,13 @@ TINY = (
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("part", "figure"),
-    [("queries", "queries"), ("views", "daily_late"), ("meters", "late_meter"), ("installation", "end")],
+    [
+        ("queries", "queries"),
+        ("views", "daily_late"),
+        ("alerts", "messages"),
+        ("meters", "late_meter"),
+        ("installation", "end"),
+    ],
 )
 def test_part_runs_and_checks_its_results(part: str, figure: str) -> None:
     command = [sys.executable, "-m", "bench.stream", "--parts", part, *TINY.split()]
