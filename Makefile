@@ -97,7 +97,7 @@ release-checks: env ## the checks that release adds to test-full; CHECKS="agree 
 		report+=("$$outcome in $$SECONDS s: $${check%%,*}"); \
 	done; printf '%s\n' "$${report[@]}"; exit $$status
 
-figures: env     ## measure the manual's figures that this release lacks, or PARTS="queries views meters installation occasional plant versus hold"; FROM=file records a saved output
+figures: env     ## measure the manual's figures that this release lacks, or PARTS="queries views alerts meters installation occasional plant versus hold"; FROM=file records a saved output
 	@$(if $(FROM),true,$(INSTALL_CLICKHOUSE))
 	$(PY) -m bench.figures $(if $(FROM),record "$(FROM)",measure $(PARTS))
 
