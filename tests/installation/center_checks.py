@@ -35,6 +35,9 @@ async def check_center(installation: Installation, rng: Random) -> None:
             windows = rows_of(view.groups)
             loaded = model.own_view_rows if name == "hourly" else []
             await reader.expect(f"SELECT {view.form.columns} FROM fleet.{name}", windows + loaded)
+        for name, alert in defined.alerts.items():  # the clock may have opened further episodes
+            closed = [episode for episode in alert.episodes if episode.end is not None]
+            await reader.expect(f"SELECT unit, time, end_time, worst FROM fleet.{name} WHERE end_time > 0", closed)
 
 
 def _loaded_states(installation: Installation) -> States:

@@ -7,6 +7,8 @@ import re
 from collections.abc import Sequence
 from random import Random
 
+from tests.installation.alert_checks import check_episodes
+from tests.installation.alerts import RECEIVER
 from tests.installation.cluster import Cluster
 from tests.installation.definition_checks import check_definitions
 from tests.installation.growth import CREATE_GROWTH_VIEW, expected_growth
@@ -63,6 +65,7 @@ async def check_edge(installation: Installation, rng: Random) -> None:
     installation.table.settle(rows)
     await accept_thawed_windows(installation, operator)
     await check_views(operator, edge, "cold", defined, rows, installation.round.states)
+    await check_episodes(installation, "cold", defined, rows)
     await check_database(installation, rng, operator, "cold", defined, rows)
 
     customer = Reader("the customer", edge, "acme")
@@ -161,6 +164,10 @@ async def check_space_is_freed(installation: Installation, rng: Random) -> None:
     await installation.center.execute("DROP SITE IF EXISTS depot")
     for name in reversed(installation.defined.views):
         await edge.execute(f"DROP MATERIALIZED VIEW IF EXISTS cold.{name}")
+    for name in installation.defined.alerts:
+        await edge.execute(f"DROP ALERT IF EXISTS cold.{name}")
+    if installation.defined.alerts:
+        await edge.execute(f"DROP RECEIVER IF EXISTS {RECEIVER}")
     await edge.execute(rng.choice(REMOVALS))
     await edge.execute("PURGE UNDO")
 

@@ -60,7 +60,7 @@ async def check_database_definition(edge: Sessions, database: str, defined: Defi
         return name.partition("_")[0] not in defined.side_tables
 
     table = defined.names_in(database)["table"]
-    expected = {table.partition(".")[2]: defined.ttl_ms, "saved": None}
+    expected = {table.partition(".")[2]: defined.ttl_ms, "saved": None} | dict.fromkeys(defined.alerts)
     expected |= {name: view.ttl_ms for name, view in defined.views.items()}
     tables = {row for row in await edge.select(f"SHOW TABLES FROM {database}") if is_modelled(row[0])}
     expect_listed("tables", tables, {(name, str(ttl_ms or "INF")) for name, ttl_ms in expected.items()})

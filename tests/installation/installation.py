@@ -13,6 +13,7 @@ from tests.installation.cluster import Cluster
 from tests.installation.copies import CopyModel
 from tests.installation.firmware import Firmware
 from tests.installation.forms import Forms
+from tests.installation.inbox import Inbox
 from tests.installation.interfaces import INTERFACES, Batch, Interface
 from tests.installation.line import Line
 from tests.installation.model import DOORS, SITES, TEMPS, Change, Insert, Key, Row, States, TableModel
@@ -21,6 +22,7 @@ from tests.installation.sessions import CLIENTS, Sessions, password_of, retry
 from tests.installation.state import FIRST_NAMES, Backup, CenterModel, Definitions, Round
 from tests.installation.subjects import Subject
 from tests.installation.times import FILLED_BEFORE, HOUR, HOURS, Times, Windows, cutoff_before
+from tests.installation.webhooks import Webhook
 from tests.installation.wire import RequestFailed
 
 HISTORY_HOURS = 6
@@ -33,7 +35,13 @@ class Installation:
     """An edge with the table `cold.rooms`, and a center that receives it as `fleet.rooms`."""
 
     def __init__(
-        self, edge: Cluster, center: Cluster, seed: int, partitions: Sequence[Windows], line: Line | None
+        self,
+        edge: Cluster,
+        center: Cluster,
+        seed: int,
+        partitions: Sequence[Windows],
+        webhook: Webhook,
+        line: Line | None,
     ) -> None:
         self.line = line  # in the simulation
         self.now_ms = edge.world.clock.wall_ms
@@ -56,6 +64,7 @@ class Installation:
         self.table = TableModel()
         self.rows: list[Row] = []  # as of the last check
         self.at_center = CenterModel(copies={"rooms": CopyModel(self.start_ms)})
+        self.inbox = Inbox(webhook)
         self.backup: Backup | None = None
         self.restores = 0  # that have replaced the table
         self.damaged_node = 0  # only one disk is faulty, so that an intact copy survives the loss of another node

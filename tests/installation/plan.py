@@ -17,7 +17,7 @@ from tests.installation.subjects import Subject
 ROUNDS = 4
 TOUR_PARTS = 4  # each has its own forms
 STEPS_PER_ROUND = (3, 5)
-SERIES_SEEDS = 300  # seeds 1 to 300 have all pairs of steps, and so have 301 to 600
+SERIES_SEEDS = 400  # seeds 1 to 400 have all pairs of steps, and so have 401 to 800
 NEW_PAIR_FACTOR = 12  # makes a step more likely for each pair that it adds to its series
 
 
@@ -57,6 +57,12 @@ class Plan:
             "replication": self.choice("replicas_of_two_nodes") if self.nodes == 2 else self.nodes,
             "timestamp_precision": self.precision,
         }
+
+    @property
+    def alerts(self) -> tuple[str, ...]:
+        """The names of the edge's alerts. They make a run more costly, so most plans have none."""
+        has_step = any(Subject.ALERTS in STEPS[step.name].changes for steps in self.rounds for step in steps)
+        return self.choice("alerts") if has_step or self.choice("has_alerts") else ()
 
     @property
     def center_settings(self) -> dict[str, Any]:

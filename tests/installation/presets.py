@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from tests.installation.alerts import ON_SILENCE, ON_VALUES
 from tests.installation.times import HOUR, WEEK
 
 Choices = Mapping[str, Sequence[Any]]  # a repeated value is more likely
@@ -32,6 +33,8 @@ CHOICES: Choices = {
     "round_trip_ms": (2, 2, 20, 200),
     "has_small_groups": (False, False, False, True),
     "has_tiny_views": (False,),
+    "has_alerts": (False,),  # a plan with a step on alerts has them anyway
+    "alerts": ((ON_VALUES,), (ON_VALUES,), (ON_SILENCE,), (ON_VALUES, ON_SILENCE)),
     "has_tiny_shard_caches": (False, True, True, True),  # otherwise a run has too few shards to pack any
     "changed_thresholds": (0.0, 0.05, 0.05, 0.1, 0.2, 0.6),
 }
@@ -89,5 +92,12 @@ PRESETS = {
         "restore_copy drop_and_restore_table restore_cluster shorten_ttl",
         "delete_range backfill flush resize crash blackout power_cut isolate outage lose_files",
         {"center_nodes": (1,)},
+    ),
+    "alerts": Preset(
+        """replace_alert exempt_devices fail_receiver backfill overwrite update delete_range delete_by_value
+        step_all_clocks drop_and_restore_table restore_cluster roll_back_edge""",
+        """delete_device set_attribute rename_column rename_table widen change_grant shorten_ttl mistype_ttl
+        undo_correction undo_drop crash blackout power_cut isolate move_slot read_only back_up restore_copy""",
+        {"has_alerts": (True,), "alerts": ((ON_VALUES, ON_SILENCE),), "center_nodes": (1,)},
     ),
 }

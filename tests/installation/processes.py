@@ -25,7 +25,9 @@ from tests.installation.cluster import Address, Port
 from tests.installation.plan import Plan
 from tests.installation.scenario import LIMIT_MS, Outcome, Scenario
 from tests.installation.sessions import PATIENCE_S
+from tests.installation.webhooks import LoopbackWebhook
 from tests.released.test_rolling_upgrade import PREVIOUS_RELEASE, extract
+from tests.support.message_sinks import WebhookSink
 from tests.support.processes import KEYS, ROOT, free_offset
 
 HOST = "127.0.0.1"
@@ -184,11 +186,12 @@ def run_on_processes(plan: Plan) -> Outcome:
             closing(
                 NodeProcesses(directory / "center", plan.choice("center_nodes"), plan.center_settings, ROOT)
             ) as center,
+            WebhookSink() as sink,
         ):
             for cluster in (edge, center):
                 for node in cluster.members:
                     cluster.start(node)
-            scenario = Scenario(plan, edge, center)
+            scenario = Scenario(plan, edge, center, LoopbackWebhook(sink))
             try:
                 await asyncio.wait_for(scenario.run(), LIMIT_MS / 1000)
             except Exception as error:

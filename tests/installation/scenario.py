@@ -12,7 +12,7 @@ from functools import reduce
 from operator import or_
 from random import Random
 
-from tests.installation import center_checks, checks
+from tests.installation import alert_checks, center_checks, checks
 from tests.installation.cluster import Cluster
 from tests.installation.devices import Device
 from tests.installation.installation import Installation
@@ -21,10 +21,11 @@ from tests.installation.model import Violation
 from tests.installation.pairs import Pairs
 from tests.installation.plan import Plan, PlannedStep
 from tests.installation.presets import CENTER_PARTITION_MS
-from tests.installation.set_up import set_up_center, set_up_edge
+from tests.installation.set_up import set_up_alerts, set_up_center, set_up_edge
 from tests.installation.steps import STEPS
 from tests.installation.steps.kept_messages import repair_and_replay
 from tests.installation.times import Windows
+from tests.installation.webhooks import Webhook
 from tests.installation.wire import RequestFailed
 
 START_DELAYS_S = (0.05, 0.3, 2.0)
@@ -57,10 +58,10 @@ class Outcome:
 
 
 class Scenario:
-    def __init__(self, plan: Plan, edge: Cluster, center: Cluster, line: Line | None = None) -> None:
+    def __init__(self, plan: Plan, edge: Cluster, center: Cluster, webhook: Webhook, line: Line | None = None) -> None:
         self._plan = plan
         partitions = [Windows(plan.choice("partition_interval_ms")), Windows(CENTER_PARTITION_MS)]
-        self._installation = Installation(edge, center, plan.seed, partitions, line)
+        self._installation = Installation(edge, center, plan.seed, partitions, webhook, line)
         self._devices = {unit: Device(self._installation, unit) for unit in plan.devices}
         self._pairs = Pairs()
 
@@ -89,7 +90,7 @@ class Scenario:
 
     async def _run_rounds(self, rng: Random) -> None:
         installation = self._installation
-        await self._check(rng)
+        await self._check(rng, is_upgraded=installation.edge.cluster.machines is not None)
         for number, steps in enumerate(self._plan.rounds, 1):
             installation.note(f"-- round {number}")
             changes = reduce(or_, (STEPS[step.name].changes for step in steps))
@@ -135,13 +136,17 @@ class Scenario:
         with self._pairs.running(step.name):
             await STEPS[step.name].action(self._installation, rng)
 
-    async def _check(self, rng: Random) -> None:
+    async def _check(self, rng: Random, *, is_upgraded: bool = True) -> None:
         installation = self._installation
         installation.note("-- checks")
         await installation.edge.until_serving()
         await checks.check_catch_up(installation.edge.cluster)
+        if self._plan.alerts and is_upgraded and not installation.defined.alerts:  # also on an edge that has lost them
+            await set_up_alerts(installation, Random(f"alerts:{self._plan.seed}"), self._plan.alerts)
         await checks.check_edge(installation, rng)
         await center_checks.check_center(installation, rng)
+        if installation.defined.alerts:
+            await alert_checks.check_messages(installation)
         await checks.check_doctor(installation, installation.edge)
 
     def outcome(self, error: Exception | None, digest: str = "") -> Outcome:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from collections.abc import Iterable
 from random import Random
 
 from tests.installation.accounts import Accounts
+from tests.installation.alerts import ON_SILENCE, RECEIVER, AlertModel, draw_silence_form, draw_value_form
 from tests.installation.firmware import Firmware
 from tests.installation.forms import DEFAULT_TTLS_MS, STAFF
 from tests.installation.grants import ROW_PRIVILEGES
@@ -49,6 +51,24 @@ async def create_drawn_view(installation: Installation, rng: Random, *, has_coun
     installation.counts["drawn_views"] += 1
     form = draw_view(rng, installation.defined.names, has_counter=has_counter)
     await _create_view(installation, rng, f"drawn{installation.counts['drawn_views']}", form)
+
+
+async def define_alert(installation: Installation, name: str) -> None:
+    """Create or replace an alert, with the present names."""
+    alert = installation.defined.alerts[name]
+    statement = f"CREATE OR REPLACE ALERT cold.{name} ON {{table}} WHEN {alert.form.text} NOTIFY {RECEIVER}"
+    await installation.edge.execute(statement, alert.owner)
+    alert.defined_ms = installation.now_ms()
+
+
+async def set_up_alerts(installation: Installation, rng: Random, names: Iterable[str]) -> None:
+    edge = installation.edge
+    await edge.execute(f"CREATE RECEIVER IF NOT EXISTS {RECEIVER} URL '{installation.inbox.webhook.url}'")
+    for name in names:
+        column = rng.choice(("temp", "temp", "temp", "door"))
+        form = draw_silence_form(rng) if name == ON_SILENCE else draw_value_form(rng, column)
+        installation.defined.alerts[name] = AlertModel(form, rng.choice(OWNERS))
+        await define_alert(installation, name)
 
 
 async def define_rule(installation: Installation) -> None:

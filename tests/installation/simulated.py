@@ -22,6 +22,7 @@ from iotdb_cluster.backup.restore.reasons import InsertReason
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved, NotAMember
 from iotdb_cluster.cluster.replicas import CopyFailures
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.coordinator.alerts import channel
 from iotdb_cluster.runtime import job_activity
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.server.http.listener import WebPort
@@ -42,12 +43,14 @@ from tests.installation.model import Violation
 from tests.installation.plan import Plan
 from tests.installation.presets import CENTER_PARTITION_MS
 from tests.installation.scenario import LIMIT_MS, Outcome, Scenario
+from tests.installation.webhooks import SimulatedWebhook
 
 PORTS = {"meta": nodes.META_PORT, "client": nodes.CLIENT_PORT, "web": 18080, "mqtt": 1883, "postgres": 5432}
 CENTER_NODE = 51
 POWER_CUT_SHARE = 0.7  # of the crashes
 FORGET_FAILURES_MS = 30_000  # of maintenance work that is no longer attempted
 ABANDONED_BACKUP_MS = 60_000  # until the files that a crashed backup has pinned are released
+MESSAGE_GAPS_MS = {"GAP_MS": 1_000, "LATE_GAP_MS": 3_000}  # each check waits for the messages of alerts
 SAME_DAMAGE_MAX = 4  # failures of one transfer; the first should make the source verify its file
 SUMMARY_ZONES = ("UTC", "Asia/Kathmandu", "Asia/Dubai")  # the last two have a midnight within the history
 SETTINGS = {"web_plain_passwords": True, "ttl_grace_ms": GRACE_S * 1000, "disk_free_min_bytes": DISK_RESERVE_BYTES}
@@ -83,6 +86,7 @@ class SimulatedNodes:
         self._settings = {**SETTINGS, **settings}
         self._random = Random(f"crashes:{simulation.seed}:{first}")
         self._line = line
+        self.webhook = SimulatedWebhook()
         for node in self.members:
             self._create(node, self.founders)
 
@@ -95,7 +99,9 @@ class SimulatedNodes:
 
         async def main(world: World) -> None:
             linked = replace(world, open_channel=partial(LineChannel, self._line, world)) if self._line else world
-            node = self.machines.nodes[number] = ComparingNode(linked, settings)
+            node = self.machines.nodes[number] = ComparingNode(
+                replace(linked, messenger=self.webhook.messenger), settings
+            )
             await node.run(lambda: _open_ports(world, node))
 
         self._simulation.add_node(name, main)
@@ -226,6 +232,7 @@ def simulate(plan: Plan) -> Outcome:
         _rare_collections(),
         patch.object(job_activity, "FORGET_MS", FORGET_FAILURES_MS),
         patch.object(capture, "COPY_IDLE_MS_MAX", ABANDONED_BACKUP_MS),
+        patch.multiple(channel, **MESSAGE_GAPS_MS),
         use_thresholds(_thresholds(plan)),
         Simulation(plan.seed) as simulation,
         _failing_on_logged_bugs(simulation),
@@ -236,7 +243,7 @@ def simulate(plan: Plan) -> Outcome:
         line = Line(simulation, center, plan.choice("round_trip_ms"))
         edge = SimulatedNodes(simulation, 1, plan.nodes, plan.settings, line)
         simulation.expected = lambda name, error: edge.has_left(name, error) or center.has_left(name, error)
-        scenario = Scenario(plan, edge, center, line)
+        scenario = Scenario(plan, edge, center, edge.webhook, line)
         try:
             with _recording_unknown_layouts(edge.machines, center.machines):
                 simulation.run(scenario.run(), LIMIT_MS)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from tests.installation.alerts import AlertModel
 from tests.installation.copies import CopyModel
 from tests.installation.firmware import Rule
 from tests.installation.grants import AccessModel
@@ -38,6 +39,7 @@ class Definitions:
     comments: dict[str, str | None] = field(default_factory=dict)  # by the keys of `names`
     trial_columns: set[str] = field(default_factory=set)  # may exist, because a backup has overlapped their step
     views: dict[str, ViewModel] = field(default_factory=dict)  # the materialized ones, each after its source
+    alerts: dict[str, AlertModel] = field(default_factory=dict)
     saved_query_owner: str = "root"
     access: AccessModel = field(default_factory=AccessModel)
     rule: Rule | None = None

@@ -28,6 +28,7 @@ class Subject(Flag):
     FROZEN = auto()
     DEFAULTS = auto()
     UNDO = auto()
+    ALERTS = auto()
 
 
 REASONS = {
@@ -52,4 +53,5 @@ REASONS = {
     Subject.FROZEN: "the model must know the rows of a window when it freezes",
     Subject.DEFAULTS: "the model must know the defaults that a backup has",
     Subject.UNDO: "one step would make the mistake final that the other is about to undo",
+    Subject.ALERTS: "the model must know the alerts, mutes and receiver that a statement or a backup has",
 }

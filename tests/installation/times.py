@@ -10,6 +10,7 @@ of an hour, and a TTL ends in the empty time between them:
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import datetime
 from random import Random
 from typing import NamedTuple
 
@@ -44,6 +45,10 @@ TTL_EDGES = (FILLED_STARTS, Windows(HOUR, FILLED_AFTER))
 def cutoff_before(hour: int) -> int:
     """Return where a TTL must end so that the rows around the start of an hour are the oldest live ones."""
     return hour - HOUR + FILLED_AFTER + MINUTE
+
+
+def parse_time(text: str) -> int:
+    return round(datetime.fromisoformat(text).timestamp() * 1000)
 
 
 def is_filled(time: int) -> bool:

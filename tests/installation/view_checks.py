@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from datetime import datetime
 
 from tests.installation.installation import Installation
 from tests.installation.model import Row, States, Violation, merged
@@ -12,7 +11,7 @@ from tests.installation.readers import Reader
 from tests.installation.refusals import NO_PRIVILEGE
 from tests.installation.sessions import Sessions
 from tests.installation.state import Definitions
-from tests.installation.times import HOURS
+from tests.installation.times import HOURS, parse_time
 
 GAP = re.compile(r"(\S+Z) to (\S+Z)")
 
@@ -75,12 +74,8 @@ async def check_gaps(installation: Installation) -> None:
         if listed["state"] != "INCOMPLETE" or listed["last_error"].startswith("its source is INCOMPLETE"):
             continue
         name = listed["table_name"]
-        gaps = [map(_time_ms, gap) for gap in GAP.findall(listed["last_error"])]
+        gaps = [map(parse_time, gap) for gap in GAP.findall(listed["last_error"])]
         if not gaps or not all(_has_cause(installation, name, listed["frozen_before"], *gap) for gap in gaps):
             raise Violation("a view has a gap without a cause", listed)
         installation.counts["gaps"] += 1
         await installation.edge.execute(f"ALTER MATERIALIZED VIEW cold.{name} ACCEPT GAPS")
-
-
-def _time_ms(text: str) -> int:
-    return round(datetime.fromisoformat(text).timestamp() * 1000)

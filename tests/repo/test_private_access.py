@@ -12,6 +12,7 @@ PRIVATE_MAX = 51
 # Names that start with an underscore but are allowed.
 PUBLIC = {
     "_replace": "of named tuples",
+    "_asdict": "of named tuples",
     "_fields": "of named tuples",
     "_run": "of asyncio's Handle: tests use it to observe each loop iteration",
     "_callback": "of asyncio's Handle",

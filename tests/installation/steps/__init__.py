@@ -2,6 +2,7 @@
 
 from tests.installation.steps import (
     access,
+    alerts,
     backups,
     definitions,
     disks,
@@ -24,6 +25,7 @@ from tests.installation.steps.registry import STEPS
 __all__ = [
     "STEPS",
     "access",
+    "alerts",
     "backups",
     "definitions",
     "disks",

@@ -8,6 +8,7 @@ from random import Random
 from typing import Any
 
 from iotdb_cluster.backup.restore.reasons import InsertReason
+from tests.installation.alerts import RECEIVER
 from tests.installation.cluster import Cluster
 from tests.installation.installation import Installation
 from tests.installation.model import Violation
@@ -28,6 +29,7 @@ DEFINITIONS = (
     | Subject.SIDE_TABLES
     | Subject.VIEWS
     | Subject.DEFAULTS
+    | Subject.ALERTS
 )
 INSERTED_SHARE = 0.3  # of the restores; the others install files
 NEW_PARTITIONS_SHARE_MAX = 0.5  # of a backup's points, on real processes, whose partitions are not known
@@ -155,6 +157,17 @@ async def _end_restored_schedule(edge: Sessions, backup: Backup) -> None:
         await edge.nodetool("end-schedule")
 
 
+async def _resume_receiver(installation: Installation) -> None:
+    """Check that a restored cluster has sent nothing although its alerts run, and give its receiver the URL again."""
+    edge, inbox = installation.edge, installation.inbox
+    for name in installation.defined.alerts:
+        await edge.execute(f"REFRESH ALERT cold.{name}")
+    await edge.until_reported(f"the receiver {RECEIVER} gets no messages")
+    if bodies := inbox.webhook.bodies(inbox.message_count):
+        raise Violation("a restored copy sends messages", bodies[0])
+    await edge.execute(f"ALTER RECEIVER {RECEIVER} URL '{inbox.webhook.url}'")
+
+
 @step(1.5, changes=Subject.BACKUP | Subject.TABLE | Subject.CLUSTER, needs=DEFINITIONS)
 async def restore_cluster(installation: Installation, rng: Random) -> None:
     """Lose all nodes, and restore the last backup into new ones, to which the devices connect by themselves."""
@@ -167,9 +180,12 @@ async def restore_cluster(installation: Installation, rng: Random) -> None:
 
     with edge.refusals.predicting(*LOST_CLUSTER):
         await edge.until_serving()
+        installation.inbox.record_loss()
         await restore_latest(installation.edge, rng, "has databases")
     await _end_restored_schedule(edge, backup)
-    await edge.until_reported("paused")
+    await edge.until_reported("the link 'up' is paused")
     await edge.execute(f"ALTER LINK up PASSWORD '{password_of('gateway')}'")
     await edge.execute("ALTER LINK up RESUME")
     await finish_recovery(installation)
+    if installation.defined.alerts:
+        await _resume_receiver(installation)

@@ -16,7 +16,7 @@ from tests.support.simulated_wan import Fate
 @step(changes=Subject.LINK, needs=Subject.CLUSTER)
 async def pause_link(installation: Installation, rng: Random) -> None:
     await installation.edge.execute("ALTER LINK up PAUSE")
-    await installation.edge.until_reported("paused")
+    await installation.edge.until_reported("the link 'up' is paused")
     await asyncio.sleep(rng.uniform(0, 5))
     await installation.edge.execute("ALTER LINK up RESUME")
 

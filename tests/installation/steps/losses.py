@@ -59,7 +59,8 @@ async def roll_back_edge(installation: Installation, _: Random) -> None:
     earlier = installation.snapshot(dict(installation.table.states))
     _roll_back(installation, edge.cluster, await _copy_disks(installation, edge.cluster))
     go_back_to(installation, earlier)
-    await edge.until_reported("paused")
+    installation.inbox.record_loss()
+    await edge.until_reported("the link 'up' is paused")
     await edge.execute("ALTER LINK up RESUME")
     await finish_recovery(installation)
 
@@ -74,6 +75,7 @@ async def replace_edge(installation: Installation, rng: Random) -> None:
     go_back_to(installation, Backup({}, Definitions(installation.defined.oldest_hour)))
     with installation.edge.refusals.predicting(*LOST_CLUSTER):
         await set_up_edge(installation, rng)
+    installation.inbox.record_loss()
     await finish_recovery(installation)
 
 

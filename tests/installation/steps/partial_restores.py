@@ -7,6 +7,7 @@ from copy import deepcopy
 from random import Random
 
 from tests.installation.accounts import Accounts
+from tests.installation.alert_checks import check_episodes
 from tests.installation.checks import check_database
 from tests.installation.definition_checks import check_database_definition, check_table_definition
 from tests.installation.grants import ANY
@@ -14,7 +15,8 @@ from tests.installation.installation import Installation
 from tests.installation.model import ABSENT, Violation, check_rows
 from tests.installation.readers import Reader, check_changing_rows, check_groups
 from tests.installation.refusals import NO_PRIVILEGE, NO_TABLE
-from tests.installation.set_up import define_saved_query, define_view
+from tests.installation.sessions import until
+from tests.installation.set_up import define_alert, define_saved_query, define_view
 from tests.installation.state import FIRST_NAMES, Backup
 from tests.installation.steps.backups import DEFINITIONS, finish_recovery, go_back_to, restore_latest, take_backup
 from tests.installation.steps.registry import step
@@ -52,6 +54,7 @@ async def _copy_database(installation: Installation, rng: Random, backup: Backup
     await _let_maintenance_run(installation)
     check_rows(reader.name, await reader.rows(defined.names_in("rescued")), {row.key: {row} for row in rows})
     await check_views(reader, edge, "rescued", defined, rows, {})
+    await check_episodes(installation, "rescued", defined, rows)
     await check_database(installation, rng, reader, "rescued", defined, rows)
     if pumps := defined.side_tables.get("pumps"):
         states = {key: {row} for key, row in pumps.live.items()}
@@ -132,6 +135,18 @@ async def _resume_view(installation: Installation, name: str, stored: Groups) ->
         await edge.execute(f"REFRESH MATERIALIZED VIEW cold.{name} WHERE time >= {view.frozen_before}")
 
 
+async def _resume_alert(installation: Installation, name: str) -> None:
+    """Replace a stopped alert, once its receiver knows that it has stopped."""
+
+    def is_told() -> bool:
+        installation.inbox.receive()
+        return DROPPED_SOURCE in (installation.inbox.told[f"cold.{name}"].error or "")
+
+    await installation.edge.expect_refusal(f"REFRESH ALERT cold.{name}", "root", DROPPED_SOURCE)
+    await until("the message that an alert has stopped", is_told)
+    await define_alert(installation, name)
+
+
 @step(changes=Subject.BACKUP | Subject.TABLE, needs=DEFINITIONS, needs_upgrade=True)
 async def drop_and_restore_table(installation: Installation, rng: Random) -> None:
     """Drop the table and restore it. The grants and the rule must apply again, and the views wait for the operator."""
@@ -155,4 +170,6 @@ async def drop_and_restore_table(installation: Installation, rng: Random) -> Non
     await define_saved_query(installation)
     for name, groups in stored.items():
         await _resume_view(installation, name, groups)
+    for name in installation.defined.alerts:
+        await _resume_alert(installation, name)
     await finish_recovery(installation, "rooms")
