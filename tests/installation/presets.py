@@ -95,9 +95,9 @@ PRESETS = {
     ),
     "alerts": Preset(
         """replace_alert exempt_devices fail_receiver backfill overwrite update delete_range delete_by_value
-        step_all_clocks drop_and_restore_table restore_cluster roll_back_edge""",
+        undo_drop step_all_clocks drop_and_restore_table restore_cluster roll_back_edge""",
         """delete_device set_attribute rename_column rename_table widen change_grant shorten_ttl mistype_ttl
-        undo_correction undo_drop crash blackout power_cut isolate move_slot read_only back_up restore_copy""",
+        undo_correction crash blackout power_cut isolate move_slot read_only back_up restore_copy""",
         {"has_alerts": (True,), "alerts": ((ON_VALUES, ON_SILENCE),), "center_nodes": (1,)},
     ),
 }
