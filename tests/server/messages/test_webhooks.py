@@ -110,6 +110,7 @@ async def test_an_invalid_url_is_refused_with_advice(messenger, url):
     assert "write" in await failure_of(messenger.check(url))
 
 
+@pytest.mark.slow
 @needs_alertmanager
 async def test_the_real_alertmanager_forwards_an_alert_and_refuses_other_json(messenger, tmp_path):
     labels = {"alertname": "warm", "room": "<7>"}
