@@ -71,6 +71,24 @@ _TIMESCALE_HINT = (
     "Leave out the options of TimescaleDB, and write CREATE MATERIALIZED VIEW name AS SELECT ...: "
     "every materialized view is kept current, and needs no refresh policy"
 )
+# The beginnings of statements, and their forms. The tokens that the parser expected are too many to be of help.
+_FORMS = {
+    r"create\s+(?:or\s+replace\s+)?alert": (
+        "Write CREATE ALERT name ON table WHEN temp > 5 AND site = 'north' [FOR 5m] [UNTIL temp < 4] "
+        "[NOTIFY receiver], in this order; see docs/alert-reference.md"
+    ),
+    r"preview\s+alert": "Write PREVIEW ALERT ON table WHEN temp > 5 [FOR 5m] [UNTIL temp < 4] [SINCE now() - 30d]",
+    r"alter\s+alert": (
+        "Write ALTER ALERT name MUTE FOR 2h, RETIRE or RESUME, with WHERE tag = 'value' for some devices. "
+        "To change its condition or receivers, run CREATE OR REPLACE ALERT"
+    ),
+    r"create\s+receiver": "Write CREATE RECEIVER name URL 'https://host/path', with the URL in single quotes",
+    r"alter\s+receiver": "Write ALTER RECEIVER name URL 'https://host/path', SET (option=value), PAUSE or RESUME",
+    r"create\s+(?:or\s+replace\s+)?screen": (
+        "Write CREATE SCREEN name [FOR USER name] CHARTS ('database=plant&table=meters&field=power&last=1d'); "
+        "see docs/screens.md"
+    ),
+}
 _INSERT = re.compile(rf"{SPACE}insert\b", re.IGNORECASE)
 _LONG_RUNNING = re.compile(rf"{SPACE}(?:verify|replay|discard|preview\s+alert)\b", re.IGNORECASE)
 _EXECUTE = re.compile(rf"{SPACE}(?:(?:explain|analyze|verbose)\b{SPACE}){{0,3}}execute\b", re.IGNORECASE)
@@ -174,6 +192,9 @@ def parse_statement(
 def _hint(text: str) -> str | None:
     if _GRANT_WITH_CONDITION.match(text):
         return _TAG_GRANT_HINT
+    for beginning, form in _FORMS.items():
+        if re.match(rf"{SPACE}{beginning}\b", text, re.IGNORECASE):
+            return form
     return _TIMESCALE_HINT if _TIMESCALE_OPTION.search(text) else account_hint(text)
 
 
