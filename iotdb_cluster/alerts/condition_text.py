@@ -11,7 +11,7 @@ from iotdb_cluster.tables.parsing.lexer import TOKEN
 
 _OPENING = ("(", "CASE")
 _CLOSING = (")", "END")
-_SILENT_FORM = "write SILENT(field) or SILENT() first, optionally followed by AND and a test of tags or attributes"
+SILENT_FORM = "write SILENT(field) or SILENT() first, optionally followed by AND and a test of tags or attributes"
 
 
 class Word(NamedTuple):
@@ -99,5 +99,5 @@ def silence_of(words: Words) -> tuple[Words, Words] | None:
     is_field = len(argument) == 1 and bool(argument[0].name)
     has_only_and = not rest or (rest[0].keyword == "AND" and len(rest) > 1 and not _outermost(rest, ("OR",)))
     if calls != [0] or (argument and not is_field) or not has_only_and:
-        raise semantic_error(_SILENT_FORM)
+        raise semantic_error(SILENT_FORM)
     return argument, rest[1:]

@@ -8,18 +8,19 @@ from itertools import combinations, islice
 
 from msgspec import structs
 
-from iotdb_cluster.alerts.condition_text import Words, comparisons, silence_of, text_of, words_of
+from iotdb_cluster.alerts.condition_text import SILENT_FORM, Words, comparisons, silence_of, text_of, words_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.sql.source import with_hint
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.table_sql.execute.options import TableQueryOptions
 from iotdb_cluster.table_sql.planner import Translation, translate
 from iotdb_cluster.table_sql.views.quoted_names import check_quoted_names
 from iotdb_cluster.tables.alert_statements import AlertDefinition
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Table, TableColumn
-from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error, unknown_column
 
 CONVERSIONS_TRIED_MAX = 256  # sets of tags and attributes that are read as numbers
 MARGINS_MAX = 8
@@ -30,6 +31,8 @@ _ONE_READING = (
     "the condition of an alert tests one reading at a time: compute aggregates and differences in a materialized "
     "view, and create the alert on that"
 )
+_COMPARISON = "write a comparison such as temp > 5, without quotes around it"
+_CONDITION_FORM = "Join comparisons with AND or OR, and put FOR before the duration: WHEN temp > 5 AND door FOR 5m"
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,13 +94,24 @@ class _Binder:
         try:
             translation = translate(workspace, lambda *_: self.source)
         except CallerError as error:
-            raise semantic_error(_ONE_READING) if "not allowed in WHERE" in error.message else error from None
+            raise self._with_advice(error) from None
         check_quoted_names(query, self._options.times, lambda *_: self.source)
         if workspace.uses_now:
             raise semantic_error("the condition of an alert cannot have now(): use FOR, or SILENT for missing readings")
         if len(translation.scans) > 1 or translation.operations:
             raise semantic_error(_ONE_READING)
         return translation
+
+    def _with_advice(self, error: CallerError) -> CallerError:
+        """Reword an error of a generated query for the author of the condition."""
+        if "not allowed in WHERE" in error.message:
+            return semantic_error(_ONE_READING)
+        if error.message.lower() == unknown_column("silent").message:
+            return semantic_error(SILENT_FORM)
+        if error.detailed_code == TableStatus.COLUMN_NOT_EXIST and error.message.endswith("does not exist"):
+            advice = f"see DESC {self.source.full_name}, or put a string in single quotes"
+            return table_error(TableStatus.COLUMN_NOT_EXIST, f"{error.message}: {advice}")
+        return with_hint(error, lambda: _CONDITION_FORM)
 
     def type_of(self, expression: str) -> ClientType | None:
         """Return the type of an expression, or None if it is invalid."""
@@ -118,6 +132,10 @@ class _Binder:
                 return self.bind("1", " AND ".join(map(self.sql, conditions)))
             except CallerError as error:
                 errors.append(error)
+        self.numeric = ()
+        for words in conditions:
+            if (kind := self.type_of(self.sql(words))) not in (ClientType.BOOLEAN, None):
+                raise semantic_error(f"a condition must be a BOOLEAN, not {kind.name}: {_COMPARISON}")
         raise next((error for error in errors if ClientType.STRING.name not in error.message), errors[0])
 
     def fields_in(self, words: Words) -> list[TableColumn]:

@@ -42,6 +42,11 @@ def episodes(sql: SqlSession, columns: str = "unit, worst", alert: str = "warm")
     [
         ("CREATE ALERT x ON rooms WHEN tmp > max_temp", "tmp"),
         ("CREATE ALERT x ON rooms WHEN temp", "BOOLEAN"),
+        ("CREATE ALERT x ON rooms WHEN tmp > 5", "'tmp' does not exist: see DESC plant.rooms"),
+        ("CREATE ALERT x ON rooms WHEN 'temp > 5'", "not STRING: write a comparison"),
+        ("CREATE ALERT x ON rooms WHEN temp > 5 UNTIL 4.5", "not DOUBLE: write a comparison"),
+        ("CREATE ALERT x ON rooms WHEN temp > 5 5m", "put FOR before the duration"),
+        ("CREATE ALERT x ON rooms WHEN SILENT FOR 5m", "write SILENT(field)"),
         ("CREATE ALERT x ON rooms WHEN site = 'north'", "must test a field"),
         ("CREATE ALERT x ON rooms WHEN temp > 5 FOR 5 minutes", "30s, 5m or 2h"),
         ("CREATE ALERT x ON rooms WHEN temp > 5 FOR 2y", "at most 366d"),
