@@ -9,6 +9,7 @@ import numpy as np
 from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common.columns import Column, RowBatch
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.access.list_statements import list_result
@@ -22,6 +23,10 @@ from iotdb_cluster.tables import information_schema as system
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.errors import semantic_error
 
+_HIDDEN_CONDITION = (
+    "No permissions for this operation: the alert's condition can name devices that your grants do not cover. "
+    "Ask an administrator for it"
+)
 _DATABASES = (
     "Database TTL(ms) SchemaReplicationFactor:INT32 DataReplicationFactor:INT32 TimePartitionInterval:INT64",
     " SchemaRegionGroupNum:INT32 DataRegionGroupNum:INT32",
@@ -69,7 +74,7 @@ def catalog_result(
     st.check_kind(table, statement.kind)
     if table.alert:
         if not access.sees_condition(table):
-            raise access.denial(TablePrivilege.SELECT.value, statement.scope)
+            raise CallerError(Status.NO_PERMISSION, _HIDDEN_CONDITION)
         return rows_result(("Alert", "Create Alert"), [(table.name, system.alert_definition(table, precision))])
     kind = "Table" if table.is_base_table else "View"
     return rows_result((kind, f"Create {kind}"), [(table.name, system.definition(table))])

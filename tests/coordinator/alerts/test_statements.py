@@ -165,6 +165,8 @@ def test_a_customer_sees_only_their_devices(trial: AlertTrial) -> None:
     assert "theirs" not in str(customer("SHOW ALERTS"))
     assert customer("SELECT table_name FROM information_schema.alerts WHERE condition IS NULL") == [("named",)]
     assert customer.code("SHOW CREATE ALERT named") == 803
+    with pytest.raises(CallerError, match="condition can name devices"):
+        customer("SHOW CREATE ALERT named")
     assert "temp >" in customer("SHOW CREATE ALERT warm")[0][1]
     assert customer("SHOW RECEIVERS") == [("hook", None, None, None, None)]
     assert (
