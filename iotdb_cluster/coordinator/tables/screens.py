@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import starmap
 
+from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.screens import generate_token
 from iotdb_cluster.common.secrets import hash_secret
 from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.mqtt_records import account_of
-from iotdb_cluster.rpc.handler import ResultSet, Session
+from iotdb_cluster.rpc.handler import Completion, ResultSet, Session
 from iotdb_cluster.tables import screen_statements as st
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.screen_charts import scope_of
 
 LINK_PREFIX = "/console/#screen?token="  # follows the address of any node's web port
 
@@ -32,7 +37,7 @@ class ScreenStatements:
         handlers.add(st.ScreenChange, self._change)
         handlers.add(st.ShowScreens, self._show)
 
-    async def _change(self, call: StatementCall, statement: st.ScreenChange) -> ResultSet | None:
+    async def _change(self, call: StatementCall, statement: st.ScreenChange) -> ResultSet | Completion | None:
         world = self._node.world
         if not self._node.meta.state.features.alerts:
             raise semantic_error("screens are available once all nodes have been upgraded")
@@ -41,6 +46,7 @@ class ScreenStatements:
             case st.CreateScreen():
                 command = commands.CreateScreen(*screen, statement.charts, statement.replace, statement.if_not_exists)
                 await self._propose(command)
+                return self._missing_table_warning(call.session, statement.charts)
             case st.DropScreen():
                 await self._propose(commands.DropScreen(*screen, statement.if_exists))
             case st.UnshareScreen():
@@ -60,6 +66,15 @@ class ScreenStatements:
         if (account := account_of(auth, user)) is None:
             raise semantic_error(f"user {user} does not exist: see LIST USER")
         return "" if user == auth.administrator else user, account
+
+    def _missing_table_warning(self, session: Session, charts: Sequence[str]) -> Completion | None:
+        """Warn of a charted table that the session cannot see. That is no error, because a write may yet create it."""
+        access = TableAccess(self._node, session)
+        for name in starmap(ObjectName, sorted(scope_of(charts).tables)):
+            if access.spelled_table(name) is None:
+                text = f"Warning: the table '{name}' does not exist or is not granted, so its chart will fail"
+                return Completion(f"{text}: see SHOW TABLES.")
+        return None
 
     def _require_password(self, session: Session) -> None:
         """Refuse a session with a secret or an earlier password. If that was stolen, a link would outlast it."""

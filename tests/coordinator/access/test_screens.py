@@ -92,6 +92,19 @@ def test_users_have_screens_of_their_own_and_the_administrator_manages_all(trial
     assert listed(root) == [("root", [])]
 
 
+def test_a_chart_of_a_missing_table_gets_a_warning_that_reveals_no_names(trial: Trial) -> None:
+    root, anna = SqlSession(trial), SqlSession(trial, user="anna")
+    root("CREATE TABLE without_sites (paid DOUBLE)")
+    create = f"CREATE OR REPLACE SCREEN typo CHARTS ('{ROOMS}', '{PRESSES}', 'database=plant&table={{}}')".format
+    assert "Warning" not in root.message(create("without_sites"))
+    missing = anna.message(create("room"))
+    assert "'plant.room' does not exist" in missing
+    assert anna.message(create("without_sites")) == missing.replace("room", "without_sites")
+    anna("DROP SCREEN typo")
+    root("DROP SCREEN typo")
+    root("DROP TABLE without_sites")
+
+
 @pytest.mark.parametrize(
     ("statement", "reason"),
     [
