@@ -218,6 +218,27 @@ def test_a_receiver_is_created_and_corrected_without_keeping_its_url(plant: Plan
     assert "opensesame" not in page.url + page.evaluate("JSON.stringify([localStorage, sessionStorage])")
 
 
+def test_a_login_in_the_consoles_address_stays_out_of_a_receivers_links(plant: Plant, page: Any) -> None:
+    page.goto(f"http://proxy:opensesame@127.0.0.1:{plant.port}/console/#alerts")
+    log_in(page, "root", "root")
+    click(page, "New receiver")
+    page.get_by_label("Name").fill("proxied")
+    page.get_by_label("URL").fill(f"{plant.origin}/unused")
+    page.get_by_label("Send a test message").uncheck()
+    click(page, "Create receiver")
+    page.locator(".receivers").get_by_text("proxied").wait_for()
+    options = {row[0]: row[-1] for row in plant.rows("SHOW RECEIVERS")}
+    plant.sql("DROP RECEIVER proxied")
+    assert options["proxied"] == f"console='{plant.origin}'"
+
+
+def test_a_login_in_the_consoles_address_stays_out_of_the_first_steps(plant: Plant, page: Any) -> None:
+    plant.sql("CREATE USER newcomer 'secret-1843'")
+    page.goto(f"http://proxy:opensesame@127.0.0.1:{plant.port}/console/")
+    log_in(page, "newcomer", "secret-1843")
+    assert f"'{plant.origin}/write?db=factory'" in page.get_by_text("curl -u").inner_text()
+
+
 def test_an_alert_is_created_from_a_chart_and_its_episodes_lead_back_to_it(plant: Plant, page: Any) -> None:
     page.goto(f'{plant.origin}/console/#explore?{ROOMS}&where=["site","south"]')
     log_in(page, "root", "root")

@@ -13,6 +13,9 @@ const UNITS_PER_MS = { ms: 1, us: 1000, ns: 1_000_000 };
 // `fetch` refuses a URL with a login, which the page's own may have.
 const base = Object.assign(new URL("..", document.baseURI), { username: "", password: "" });
 
+/** Returns the URL of a path of the web port, without the login that the page's own address may have. */
+export const nodeUrl = (path = "") => new URL(path, base).href;
+
 /** An error response from the node. `code` is the status code for 1.0+ clients in docs/status-codes.md. */
 export class RequestError extends Error {
   constructor(message, code, status = 200) {
@@ -79,7 +82,7 @@ export const clockOffset = () => offsetMs;
 async function send(path, options) {
   const sentAt = Date.now();
   try {
-    const response = await fetch(new URL(path, base), { credentials: "omit", cache: "no-store", ...options });
+    const response = await fetch(nodeUrl(path), { credentials: "omit", cache: "no-store", ...options });
     // If the clocks agree, the node's time lies between those of the request and the response.
     const nodeTime = Date.parse(response.headers.get("Date"));
     if (nodeTime) offsetMs = Math.max(sentAt, Math.min(Date.now(), nodeTime)) - nodeTime;

@@ -3,7 +3,7 @@
 import { labeled, openForm, textInput } from "../dialog.js";
 import { make, note } from "../dom.js";
 import { SYSTEM_DATABASE, quoteName, quoteString } from "../schema/tables.js";
-import { executeUpdate, records } from "../server.js";
+import { executeUpdate, nodeUrl, records } from "../server.js";
 
 const RECEIVERS_MAX = 1_000;
 const URL_EXAMPLES = [
@@ -34,7 +34,7 @@ export function openReceiverForm(done) {
   ];
   openForm("New receiver", "Create receiver", content, async () => {
     const target = `RECEIVER ${quoteName(name.value)} URL ${quoteString(url.value.trim())}`;
-    const address = quoteString(new URL("..", location.href).href.replace(/\/\/[^/]*@/, "//").replace(/\/$/, ""));
+    const address = quoteString(nodeUrl().replace(/\/$/, ""));
     await executeUpdate(
       name.readOnly ? `ALTER ${target}` : `CREATE ${target} WITH (console=${address})`,
       SYSTEM_DATABASE,

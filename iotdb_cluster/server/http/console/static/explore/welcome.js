@@ -4,7 +4,7 @@ import { linkTo } from "../address.js";
 import { button, empty, make } from "../dom.js";
 import { lastNode, parentPath } from "../schema/paths.js";
 import { listTables } from "../schema/tables.js";
-import { records, user } from "../server.js";
+import { nodeUrl, records, user } from "../server.js";
 
 const SUGGESTIONS_MAX = 6; // of each model
 const SAMPLED_SERIES = 200;
@@ -45,11 +45,7 @@ const firstSteps = () =>
   empty(
     "No data yet",
     make("p", {}, "Line protocol creates a table:"),
-    make(
-      "pre",
-      {},
-      `curl -u ${user()} '${new URL("../write?db=factory", document.baseURI)}' -d 'boilers,unit=b1 temperature=71.5'`,
-    ),
+    make("pre", {}, `curl -u ${user()} '${nodeUrl("write?db=factory")}' -d 'boilers,unit=b1 temperature=71.5'`),
     make("p", {}, "An insert into the tree creates its series:"),
     make("pre", {}, FIRST_INSERT),
     make("a", { href: linkTo("query", { sql: FIRST_INSERT }), class: "button main" }, "Open it in Query"),
