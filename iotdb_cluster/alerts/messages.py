@@ -155,7 +155,9 @@ class Composer:
         counts = Counter(map(_state_text, episodes))
         if len(episodes) == 1:
             return f"{next(iter(counts)).upper()} {alert.full_name}: {_place(alert, episodes[0].tags)}"
-        summary = ", ".join(f"{count:,} {state}" for state, count in counts.items())
+        summary = ", ".join(
+            f"{count:,} {'reported late' if state == 'late' else state}" for state, count in counts.items()
+        )
         by_tag = zip(*(episode.tags for episode in episodes), strict=True)
         shared = [values[0] if len(set(values)) == 1 else None for values in by_tag]
         return f"{alert.full_name}: {summary}" + (f" at {_place(alert, shared)}" if any(shared) else "")

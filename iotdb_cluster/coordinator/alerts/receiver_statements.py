@@ -5,12 +5,14 @@ from __future__ import annotations
 from msgspec import structs
 
 from iotdb_cluster.alerts.messages import Composer
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.receiver_records import Receiver, ReceiverOptions
 from iotdb_cluster.common.wording import duration_literal, format_utc
 from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.tables.statement_handlers import AuditDetails, StatementHandlers
 from iotdb_cluster.meta import commands
@@ -122,6 +124,10 @@ class ReceiverStatements:
     async def _show(self, call: StatementCall, _: st.ShowReceivers) -> ResultSet:
         state = self._node.meta.state
         rows = list(map(_row, state.receivers.all()))
-        if call.session.user != state.auth.administrator:
-            rows = [(name, None, None, None, None) for name, *_ in rows]
+        if call.session.user != state.auth.administrator:  # a name can reveal another customer
+            access = TableAccess(self._node, call.session)
+            may_notify = any(
+                access.permits(TablePrivilege.CREATE, ObjectName(item.name)) for item in access.databases()
+            )
+            rows = [(name, None, None, None, None) for name, *_ in rows if may_notify]
         return rows_result("Receiver Address State Error Options", rows)

@@ -7,7 +7,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import RefreshFailure, RollupStatus
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.common.wording import format_utc
+from iotdb_cluster.common.wording import count_of, format_utc
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
 from iotdb_cluster.meta.records import NO_OWNER
@@ -67,6 +67,9 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
             continue
         source = node.meta.state.tables.source_of(alert)
         fields = [field.name for field in source.fields if field.id == rule.charted_column] if source else []
+        receivers = ", ".join(rule.receivers)
+        if receivers and not access.sees_all_devices(alert):  # a name can reveal another customer
+            receivers = count_of(len(rule.receivers), "receiver")
         rows.append(
             (
                 alert.database,
@@ -76,7 +79,7 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
                 next(iter(fields), None),
                 condition_text(alert, node.settings.timestamp_precision) if access.sees_condition(alert) else None,
                 rule.is_silence,
-                ", ".join(rule.receivers) or None,
+                receivers or None,
                 _exemptions_text(node, alert, rule) if access.sees_all_devices(alert) else None,
                 _owner(node, rollup),
                 status.state,

@@ -8,7 +8,6 @@ import msgspec
 
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.rpc.client_records import login_refusal_reason
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.console_routes import CONSOLE, CONSOLE_CALLS
 from iotdb_cluster.server.http.rest.bodies import HttpError
@@ -28,7 +27,7 @@ async def open_screen(
     try:
         user, credential, screen = await clients.handler.open_screen(token, address, is_repeated=is_repeated)
     except CallerError as error:
-        clients.client_records.add_refusal("HTTP", address, login_refusal_reason(error), error.message, "")
+        clients.client_records.add_refusal("HTTP", address, "other", error.message)
         if error.code is not Status.WRONG_LOGIN_PASSWORD:
             raise
         raise HttpError(401, error.code, error.message) from None

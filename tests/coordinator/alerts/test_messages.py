@@ -119,6 +119,14 @@ def test_a_failed_site_shares_a_message(trial: AlertTrial) -> None:
     assert "And 295 more" in message.text
 
 
+def test_late_episodes_share_a_message(trial: AlertTrial) -> None:
+    trial.sql(WARM)
+    trial.write("truck", (4 * HOUR, 4), (3 * HOUR, -20), (2 * HOUR, 4), (HOUR, -20))
+    trial.until_told(("truck", "ended"), ("truck", "ended"))
+    (message,) = trial.messenger.messages[HOOK]
+    assert message.title == "plant.warm: 2 reported late at site north, unit truck"
+
+
 def test_readings_that_arrive_withdraw_a_silence(trial: AlertTrial) -> None:
     trial.sql("CREATE ALERT quiet ON rooms WHEN SILENT(temp) FOR 10m NOTIFY hook")
     trial.write("truck", (HOUR, -20), (-DAY, -20))  # a wrong clock does not end the silence

@@ -10,6 +10,7 @@ from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
@@ -123,6 +124,10 @@ def test_only_the_routes_of_screens_accept_a_token(plant: Plant) -> None:
     logs = "".join(path.read_text() for path in (plant.cluster.member(1).directory / "logs").iterdir())
     assert "screen=routes" in logs
     assert token not in logs
+    with urlopen(f"{plant.origin}/metrics") as response:
+        assert re.search(
+            r'iotdb_refused_clients_total{interface="HTTP",reason="other".*} [1-9]', response.read().decode()
+        )
 
 
 def test_a_customers_link_shows_only_their_devices_until_it_is_revoked(plant: Plant, page: Any) -> None:
@@ -249,6 +254,7 @@ def test_an_alert_is_created_from_a_chart_and_its_episodes_lead_back_to_it(plant
     expect_texts(page.locator(".preview td:first-child"), ["south · s1"])
     click(page, "Create alert")
     page.get_by_text("The alert temp_low was created").wait_for()
+    page.get_by_text("temp_low", exact=True).wait_for()  # in the sidebar
     plant.sql("REFRESH ALERT temp_low")
 
     page.get_by_role("link", name="Alerts", exact=True).click()

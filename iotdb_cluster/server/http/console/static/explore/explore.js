@@ -375,7 +375,12 @@ class Explorer {
   /** Returns the buttons that make an alert or a part of a screen from the selection. */
   actions() {
     const reporting = (open) => () => this.source && open().catch((error) => note(error.message, true));
-    const alert = () => openAlertForm(this.source, () => ((this.openedAt = 0), this.stage.isConnected && this.draw()));
+    const showCreated = () => {
+      this.openedAt = 0;
+      this.sidebar.reload();
+      if (this.stage.isConnected) this.draw();
+    };
+    const alert = () => openAlertForm(this.source, showCreated);
     const add = () => openAddChart(this.selection, this.range, this.picture);
     return [
       this.selection.table && button("Alert", reporting(alert), { symbol: "bell", title: "create an alert" }),
