@@ -17,7 +17,7 @@ from iotdb_cluster.tables.catalog import Exemption
 
 SHRINKING = 4  # divides the length of a read that has too many rows
 GROWTH = 8  # of the time ranges that are read after the changed one
-SMALL_READ_ROWS = READ_BYTES_MAX // 128  # after `SHRINKING` such reads, the next is longer
+ROOM_BYTES_PER_ROW = 128  # a read that leaves this much is small; after `SHRINKING` such reads, the next is longer
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +133,7 @@ class Sweep:
                 continue
             await self._work(self._advance, rows, is_wanted, low, last)
             low = last + 1
-            small_reads += len(rows.readings.times) <= SMALL_READ_ROWS
+            small_reads += len(rows.readings.times) * ROOM_BYTES_PER_ROW <= READ_BYTES_MAX
             if small_reads >= SHRINKING:
                 length *= SHRINKING
 
