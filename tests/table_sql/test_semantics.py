@@ -245,3 +245,12 @@ def test_a_value_in_double_quotes_gets_advice(db):
                 run(f"SELECT v FROM m WHERE {test}")
         with pytest.raises(CallerError, match=r"column 'key' does not exist$"):
             run("""SELECT v FROM m WHERE "key" = 'a'""")
+
+
+def test_an_unquoted_name_with_a_dot_gets_advice(db):
+    source = """(SELECT v AS "door.open", v AS "dc.pv.power" FROM m) AS t"""
+    for name in ("door.open", "dc.pv.power"):
+        with pytest.raises(CallerError, match=f'put a name with a dot in double quotes, as in "{name}"'):
+            db.query(f"SELECT {name} FROM {source}")
+    with pytest.raises(CallerError, match=r"column 'door\.shut' does not exist$"):
+        db.query(f"SELECT door.shut FROM {source}")

@@ -209,9 +209,12 @@ class ColumnScope:
         qualifier = qualifier_of(node)
         if (match := self.find(node)) is not None:
             return match
+        name = ".".join((*qualifier, node.name))
+        if qualifier and name.lower() in self._by_name:
+            raise unknown_column(shorten(name), f'put a name with a dot in double quotes, as in "{shorten(name)}"')
         may_be_string = node.this.quoted and not qualifier and node.arg_key != "this"
         advice = "put a string in single quotes" if may_be_string and isinstance(node.parent, exp.Predicate) else ""
-        raise unknown_column(shorten(".".join((*qualifier, node.name))), advice)
+        raise unknown_column(shorten(name), advice)
 
     @cached_property
     def _times(self) -> list[RelationField]:
