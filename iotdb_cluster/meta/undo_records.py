@@ -12,13 +12,19 @@ from iotdb_cluster.tables.catalog import Database, Table, TableColumn
 Grantee: TypeAlias = tuple[bool, str]  # whether it is a role, and its name
 
 
-class UndoOrigin(msgspec.Struct, frozen=True):
-    """A destructive statement. It can be undone until `end_ms`, a time without the clock's pending steps."""
+class UndoOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A destructive statement, which can be undone until `end_ms`. Its times include a pending step of `lead_ms`."""
 
     user: str
     text: str
     time_ms: int
     end_ms: int
+    lead_ms: int = 0
+
+    def is_over(self, now_ms: int, trusted_ms: int) -> bool:
+        """Return whether its time has passed. `trusted_ms` is `now_ms` without the pending steps."""
+        was_step_reverted = now_ms < self.time_ms
+        return self.end_ms - self.lead_ms * was_step_reverted <= trusted_ms
 
 
 class _Subject(msgspec.Struct, frozen=True, tag_field="kind", omit_defaults=True):

@@ -40,8 +40,9 @@ class UndoExpiry:
         clock, state = self._node.clock, self._node.meta.state
         if not clock.confirmed.is_set() or state.grace.trusted_ms is None:
             return []
-        now_ms = clock.without_steps(state.grace, clock.wall_ms())
-        return [record for record in state.undo.all() if record.origin.end_ms <= now_ms and record.may_end]
+        now_ms = clock.wall_ms()
+        trusted_ms = clock.without_steps(state.grace, now_ms)
+        return [record for record in state.undo.all() if record.origin.is_over(now_ms, trusted_ms) and record.may_end]
 
     def _evicted(self) -> list[UndoRecord]:
         if not (short_nodes := self._node.undo_space.short_nodes(self._node.settings)):

@@ -59,8 +59,8 @@ class UndoableStatement:
             now_ms = node.clock.wall_ms()
             text = " ".join(without_passwords(self._text[: 4 * TEXT_CHARS_MAX]).split())
             shown = text if len(text) <= TEXT_CHARS_MAX else f"{text[: TEXT_CHARS_MAX - 3]}..."
-            end_ms = node.clock.without_steps(state.grace, now_ms) + retention_ms
-            self._origin = UndoOrigin(self._session.user, shown, now_ms, end_ms)
+            lead_ms = now_ms - node.clock.without_steps(state.grace, now_ms)
+            self._origin = UndoOrigin(self._session.user, shown, now_ms, now_ms + retention_ms, lead_ms)
         self._is_final = self._origin is None
         return self._origin
 

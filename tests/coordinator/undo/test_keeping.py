@@ -56,6 +56,26 @@ def test_a_step_of_the_clock_ends_nothing():
         assert readings(sql) == READINGS
 
 
+@pytest.mark.parametrize("is_reverted", [False, True], ids=["accepted", "reverted"])
+def test_a_statement_after_a_step_of_the_clock_gets_its_whole_time(is_reverted):
+    with Trial(1, nodes=1, replication=1, ttl_grace_ms=30_000, undo_retention_ms=90_000) as trial:
+        sql = create_meters(trial)
+        slip(sql, "DELETE FROM meters WHERE time < 0")  # the cluster now tracks its clock
+        trial.simulation.run_until(2_000)
+        advance_clocks(trial, 3 * DAY)
+        trial.simulation.run_until(5_000)
+        number = slip(sql, "DROP TABLE meters")
+        row = listed(sql)[number]
+        assert row["until"] - row["time"] == 90_000
+        if is_reverted:
+            advance_clocks(trial, -3 * DAY)
+
+        trial.simulation.run_until(80_000)
+        assert number in listed(sql)
+        trial.simulation.run_until(25_000)
+        assert number not in listed(sql)
+
+
 def test_with_no_retention_statements_are_final():
     with Trial(1, nodes=1, replication=1, undo_retention_ms=0) as trial:
         sql = create_meters(trial)
