@@ -88,8 +88,8 @@ def _fail_a_tenth(gateway: Gateway, messages: list[tuple[float, Any]]) -> Figure
             told |= {int(episode["tags"]["device"][1:]): arrived_s for episode in failed if episode["state"] == "open"}
             message_count += bool(failed)
             first_message += 1
-        # A few devices are silent, and a few were out of range before.
-        if len(told) >= 0.97 * len(due_s) and tick > 2 * FAILURE_DELAY_TICKS:
+        # Silent devices send no wrong value, and a few others were out of range before.
+        if len(told) >= 0.97 * np.isfinite(due_s).sum() and tick > 2 * FAILURE_DELAY_TICKS:
             break
     else:
         raise WrongResult(f"the receiver has heard of only {len(told)} of {len(due_s)} failed devices")
