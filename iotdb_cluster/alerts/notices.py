@@ -16,6 +16,11 @@ class Events(NamedTuple):
     episodes: Spans
     were_told: BoolArray
 
+    @property
+    def are_found_closed(self) -> BoolArray:
+        is_ended: BoolArray = self.episodes["notice"] == Notice.ENDED
+        return is_ended & ~self.were_told
+
 
 def _inherit_closed(old: Spans, new: Spans) -> BoolArray:
     """Give new episodes the notice and key of a closed one that they overlap, and return which have got one."""
@@ -79,3 +84,16 @@ def assign_notices(old: Spans, new: Spans, is_newsworthy: BoolArray) -> Events:
     withdrawn["notice"] = Notice.WITHDRAWN
     episodes = np.concatenate([withdrawn, new[opens | ends]])
     return Events(episodes, np.concatenate([np.ones(len(withdrawn), np.bool_), was_told[opens | ends]]))
+
+
+def separate_keys(events: Events, others: Spans) -> None:
+    """Change the keys of newly found closed episodes that an open one among the `others` has.
+
+    An open episode keeps its key when its start moves, and another can then begin at its former start. With the same
+    identifier, the end of that one would close it at the receivers.
+    """
+    still_open = others[others["end"] == OPEN]
+    taken = set(zip(still_open["device"], still_open["key"].tolist(), strict=True))
+    episodes = events.episodes
+    keys = zip(episodes["device"], episodes["key"].tolist(), strict=True)
+    episodes["key"] -= events.are_found_closed & np.fromiter(map(taken.__contains__, keys), np.bool_, len(episodes))

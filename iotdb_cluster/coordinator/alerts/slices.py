@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from iotdb_cluster.alerts.devices import DeviceGroup
-from iotdb_cluster.alerts.notices import Events, assign_notices
-from iotdb_cluster.alerts.spans import OPEN, Spans
+from iotdb_cluster.alerts.notices import Events, assign_notices, separate_keys
+from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, Spans, joined
 from iotdb_cluster.common.columns import BoolArray
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
@@ -100,6 +100,9 @@ class SliceEvaluator:
             return
         is_live = change.high >= self._evaluation.last
         events = await self._evaluation.workers.run(self._events, group, old, new, is_live, is_history, pool=Pool.LONG)
+        if events.are_found_closed.any():
+            latest = await self._store.overlapping(scope, self._evaluation.last, TIME_MAX)
+            await self._evaluation.workers.run(lambda: separate_keys(events, joined([latest, new])), pool=Pool.LONG)
         await self._confirm()
         if len(events.episodes):
             await self._note(events)

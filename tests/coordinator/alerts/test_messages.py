@@ -119,6 +119,24 @@ def test_a_failed_site_shares_a_message(trial: AlertTrial) -> None:
     assert "And 295 more" in message.text
 
 
+def test_an_episode_at_the_former_start_of_an_open_one_has_its_own_identifier(trial: AlertTrial) -> None:
+    trial.sql(WARM)
+    start = trial.now - 3 * HOUR
+
+    def write(*readings: tuple[int, float]) -> None:
+        rows = ", ".join(f"({start + offset_ms}, 'north', 'a', {temp})" for offset_ms, temp in readings)
+        trial.sql(f"INSERT INTO rooms (time, site, unit, temp) VALUES {rows}")
+        trial.sql("REFRESH ALERT warm")
+
+    write((0, 4), (HOUR, 4), (2 * HOUR, 4), (3 * HOUR, 4))
+    trial.until_told(("a", "open"))
+    write((0, -20), (HOUR, -20))
+    write((0, 4))
+    trial.until_told(("a", "open"), ("a", "ended"))
+    opened, ended = trial.messenger.episodes(HOOK)
+    assert opened["id"] != ended["id"]
+
+
 def test_late_episodes_share_a_message(trial: AlertTrial) -> None:
     trial.sql(WARM)
     trial.write("truck", (4 * HOUR, 4), (3 * HOUR, -20), (2 * HOUR, 4), (HOUR, -20))
