@@ -68,6 +68,7 @@ class TableCopy(msgspec.Struct, frozen=True):
     overwrites: int = 0  # the number of OVERWRITE statements; after each, all rows are compared
     kept_deletes: Intervals = ()  # where a horizon has protected rows that the edge deleted
     kept_values: Intervals = ()  # where it has protected values that differ from the edge's
+    revivals: int | UnsetType = UNSET  # of dropped columns, by UNDO; after each, all rows are compared
 
 
 class Link(msgspec.Struct, frozen=True):

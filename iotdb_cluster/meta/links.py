@@ -14,7 +14,7 @@ from iotdb_cluster.common.time_ranges import coarsen, unite
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.named_records import NamedRecords
 from iotdb_cluster.meta.table_catalog import TableCatalog
-from iotdb_cluster.meta.table_copies import with_copy, without_kept_rows
+from iotdb_cluster.meta.table_copies import with_copy, with_revived_column, without_kept_rows
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_database
 
@@ -80,6 +80,12 @@ class Links(NamedRecords[Link]):
         """Count all present tables as older than the links, because some have the rows of a backup."""
         for link in self.all():
             self._store(replace(link, last_older_table=catalog.last_id))
+
+    def record_revived_column(self, table_id: int) -> None:
+        """Make the links compare a table again, because they may have sent its rows without a dropped column."""
+        for link in self.all():
+            if any(record.id == table_id for record in link.tables):
+                self._store(with_revived_column(link, table_id))
 
     def names_to_restore(self, backup: Links, tables: Iterable[Table]) -> Iterator[tuple[int, LinkedTable]]:
         """Yield a link's id and record for each of a backup's `tables` that it sent under other names.

@@ -40,6 +40,13 @@ def with_copy(link: Link, command: commands.CopyCommand, tables: Collection[int]
     return replace(link, copies=tuple(copies[key] for key in sorted(copies) if key in tables) or UNSET)
 
 
+def with_revived_column(link: Link, table_id: int) -> Link:
+    copy = link.copy_of(table_id)
+    copies = {other.table: other for other in link.copies or ()}
+    copies[table_id] = replace(copy, revivals=(copy.revivals or 0) + 1)
+    return replace(link, copies=tuple(copies[key] for key in sorted(copies)))
+
+
 def without_kept_rows(link: Link) -> Link:
     copies = tuple(replace(copy, kept_deletes=(), kept_values=()) for copy in link.copies or ())
     return replace(link, copies=copies or UNSET)

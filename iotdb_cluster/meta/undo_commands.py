@@ -9,6 +9,7 @@ from typing import Any, Protocol
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import commands, tag_grants, undo_accounts, undo_tables
 from iotdb_cluster.meta.grace import ExpiryGrace
+from iotdb_cluster.meta.links import Links
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.meta.undo_log import UndoableState
 from iotdb_cluster.meta.undo_records import (
@@ -31,6 +32,7 @@ from iotdb_cluster.tables.errors import semantic_error
 
 class _State(UndoableState, Protocol):
     grace: ExpiryGrace
+    links: Links
 
     @property
     def restoring(self) -> bool: ...
@@ -163,6 +165,7 @@ def _begin(state: _State, index: int, record: UndoRecord) -> dict[str, int]:
         merges = undo_tables.revive_tables(state, index, record.number, subject)
     elif isinstance(subject, DroppedColumn):
         merges = undo_tables.revive_column(state, subject)
+        state.links.record_revived_column(subject.table_id)
     elif isinstance(subject, DroppedDatabases):
         merges = _revive_databases(state, index, subject)
     else:

@@ -51,8 +51,11 @@ def tracked_table(state: MetaState, link: Link, table: Table) -> TrackedTable:
     view_columns = "" if table.view is None else table.next_column_id
     databases = tuple(sorted(database.id for database in source_databases(state, table)))
     version = f"{link.identity} {center_version} {link.options.since} {view_columns}"
-    if overwrites := link.copy_of(table.id).overwrites:
-        version += f" {overwrites}"
+    copy = link.copy_of(table.id)
+    if copy.overwrites:
+        version += f" {copy.overwrites}"
+    if copy.revivals:
+        version += f" r{copy.revivals}"
     outdated = outdated_before(link, table)
     return TrackedTable(table.id, databases, version, is_buffered=table.view is None, outdated_before=outdated)
 

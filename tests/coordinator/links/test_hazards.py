@@ -199,6 +199,16 @@ def test_drops_are_not_sent_and_a_new_table_or_column_is_a_break(pair: LinkedClu
     assert center_rows(pair) == [*expected, *edge_rows(pair)]
 
 
+def test_rows_that_were_sent_without_a_dropped_column_get_it_after_an_undo(pair: LinkedClusters) -> None:
+    pair.edge("ALTER LINK center PAUSE")
+    insert(pair.edge, [10, 11])
+    pair.edge("ALTER TABLE meters DROP COLUMN kw")
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    pair.edge(f"UNDO {pair.edge('SHOW UNDO')[0][0]}")
+    assert_equal(pair, 24)
+
+
 def test_rows_that_are_loaded_again_into_a_new_table_overwrite(pair: LinkedClusters) -> None:
     pair.edge("ALTER LINK center PAUSE")
     pair.edge("DROP TABLE meters")
