@@ -681,7 +681,8 @@ class Checkpointer:
         """Delete replicas that a snapshot has replaced, once their files are no longer in use."""
         for group_id, machine in list(self._node.machines.items()):
             for data in list(machine.replaced):
-                if group_id not in self._node.machines or not data.store.idle or self._status(group_id).lock.locked():
+                is_used = data.store.is_repairing or not data.store.idle  # a repair would create its directory again
+                if group_id not in self._node.machines or is_used or self._status(group_id).lock.locked():
                     continue
                 async with self._status(group_id).lock:
                     machine.replaced.remove(data)

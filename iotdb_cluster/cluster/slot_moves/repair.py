@@ -203,7 +203,8 @@ class ShardRepair:
         candidates = set(others)
         failure = None
         for node in sorted(others, key=lambda node: (not self._is_healthy(node), node != group.leader_node)):
-            if shard not in data.store.corrupt:  # dropped while it was fetched
+            machine = self._node.machines.get(group.id)
+            if shard not in data.store.corrupt or machine is None or machine.data is not data:  # dropped or replaced
                 return None
             index, directory = data.applied, data.store.begin_repair(shard)
             try:
