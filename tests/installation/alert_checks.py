@@ -50,7 +50,8 @@ def _clocks(installation: Installation, began_ms: int) -> tuple[Clock, Clock]:
     set_back_ms = min(period.clock_step_ms for period in installation.inbox.periods)
     if outages and outages[0][0] < installation.start_ms + min(0, set_back_ms, installation.round.clock_step_ms):
         raise Violation("an outage is older than the cluster", outages)
-    return Clock(earliest, outages), Clock(latest, outages)
+    # The correction of clocks that were set back makes an outage of times whose silences may be stored already.
+    return Clock(earliest, outages), Clock(latest, [each for each in outages if each[0] >= installation.start_ms])
 
 
 async def _read_episodes(installation: Installation, table: str, user: str = "root") -> list[Episode]:
