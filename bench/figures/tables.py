@@ -150,7 +150,8 @@ def alerts_in_a_failure(figures: Figures) -> list[Row]:
         "delay_s": "Longest delay of a message, s",
         "peak_mb": "Peak memory, MB",
     }
-    return [tuple(columns.values()), tuple(figures[key] for key in columns)]
+    cells = {**figures, "messages": str(figures["messages"])}  # a count has no decimals
+    return [tuple(columns.values()), tuple(cells[key] for key in columns)]
 
 
 def meters(figures: Figures) -> list[Row]:
