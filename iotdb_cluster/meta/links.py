@@ -175,7 +175,8 @@ def _for_backup(link: Link) -> Link:
             f"run {alter}{login} PASSWORD '...' and {alter} RESUME, and otherwise drop it"
         )
     options = replace(link.options, proxy=link.options.proxy and without_password(link.options.proxy))
-    return replace(_without_identity(link), password=None, options=options, pause=pause)
+    copies = tuple(replace(copy, revivals=msgspec.UNSET) for copy in link.copies or ()) or msgspec.UNSET
+    return replace(_without_identity(link), password=None, options=options, pause=pause, copies=copies)
 
 
 def _creation(link: Link) -> tuple[str, str, str, int]:

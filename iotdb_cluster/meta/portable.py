@@ -74,6 +74,7 @@ CLUSTER_SPECIFIC = {
     "MqttRules.topics": "an index by topic",
     "ContinuousQuery.id": "a position in this cluster's log",
     "Link.id": "a position in this cluster's log",
+    "TableCopy.revivals": "a restored link compares all rows anyway",
     "Link.password": "a restored copy of a cluster must not start sending",
     "Link.pause": "a restored link is paused",
     **dict.fromkeys(
