@@ -133,6 +133,10 @@ def views(figures: Figures) -> list[Row]:
     )
 
 
+def _single_row(figures: Figures, headings: dict[str, str]) -> list[Row]:
+    return [tuple(headings.values()), tuple(figures[key] for key in headings)]
+
+
 def alerts(figures: Figures) -> list[Row]:
     columns = {
         "cores_alone": "Cores for ingest alone",
@@ -140,7 +144,7 @@ def alerts(figures: Figures) -> list[Row]:
         "open_episodes": "Open episodes",
         "history_s": "Evaluating the history, CPU s",
     }
-    return [tuple(columns.values()), tuple(figures[key] for key in columns)]
+    return _single_row(figures, columns)
 
 
 def alerts_in_a_failure(figures: Figures) -> list[Row]:
@@ -150,8 +154,7 @@ def alerts_in_a_failure(figures: Figures) -> list[Row]:
         "delay_s": "Longest delay of a message, s",
         "peak_mb": "Peak memory, MB",
     }
-    cells = {**figures, "messages": str(figures["messages"])}  # a count has no decimals
-    return [tuple(columns.values()), tuple(cells[key] for key in columns)]
+    return _single_row({**figures, "messages": str(figures["messages"])}, columns)  # a count has no decimals
 
 
 def meters(figures: Figures) -> list[Row]:
