@@ -183,7 +183,7 @@ class MessageJobs:
             if receiver.url is None:
                 what = f"the receiver {name} gets no messages, because it was restored from a backup"
                 yield Finding.advice(
-                    what, f"if this cluster replaces the original, run ALTER RECEIVER {name} URL '...'"
+                    what, f"if this cluster replaces the one that was backed up, run ALTER RECEIVER {name} URL '...'"
                 )
             elif receiver.is_paused:
                 yield Finding.advice(f"the receiver {name} is paused", f"run ALTER RECEIVER {name} RESUME")
@@ -197,4 +197,6 @@ class MessageJobs:
                 yield Finding.problem(what, "create that receiver, or replace the alert")
             elif names and alert.alert and alert.alert.is_paused:
                 what = f"the alert {alert.full_name} sends no messages, because it was restored from a backup"
-                yield Finding.advice(what, f"unless the original is running, run ALTER ALERT {alert.full_name} RESUME")
+                yield Finding.advice(
+                    what, f"unless the alert that was backed up is running, run ALTER ALERT {alert.full_name} RESUME"
+                )

@@ -7,7 +7,7 @@ import threading
 from typing import TYPE_CHECKING
 
 from iotdb_cluster.runtime.messengers import DeliveryError, Message
-from iotdb_cluster.server.messages.library_logs import observed_logs
+from iotdb_cluster.server.messages.apprise_logs import observed_logs
 from iotdb_cluster.server.messages.services import Service
 
 if TYPE_CHECKING:
