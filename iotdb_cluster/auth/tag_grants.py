@@ -137,7 +137,4 @@ class TagGrants:
     @classmethod
     def load(cls, dumped: Any) -> TagGrants:
         """Restore the result of `dump`. Raises ValueError if it is malformed."""
-        try:
-            return cls(msgspec.convert(dumped, list[tuple[TagGrant, bool]]))
-        except msgspec.ValidationError as error:
-            raise ValueError(str(error)) from None
+        return cls(msgspec.convert(dumped, list[tuple[TagGrant, bool]]))

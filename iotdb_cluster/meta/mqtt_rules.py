@@ -19,10 +19,7 @@ class MqttRules:
 
     def __init__(self, dumped: Iterable[Any] = ()) -> None:
         """Load the values of `dump`. Raises ValueError if they are malformed."""
-        try:
-            rules = msgspec.convert(list(dumped), list[MqttRule])
-        except msgspec.ValidationError as error:
-            raise ValueError(str(error)) from None
+        rules = msgspec.convert(list(dumped), list[MqttRule])
         self._by_name = {rule.name: rule for rule in rules}
         self.topics = TopicTree(self.all())
 

@@ -28,10 +28,7 @@ class Screens:
 
     def __init__(self, dumped: Iterable[Any] = ()) -> None:
         """Load the values of `dump`. Raises ValueError if they are malformed."""
-        try:
-            screens = msgspec.convert(list(dumped), list[Screen])
-        except msgspec.ValidationError as error:
-            raise ValueError(str(error)) from None
+        screens = msgspec.convert(list(dumped), list[Screen])
         self._by_name = {(screen.user, screen.name): screen for screen in screens}
 
     def __len__(self) -> int:

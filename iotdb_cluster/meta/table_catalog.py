@@ -580,14 +580,11 @@ class TableCatalog:
     def load(cls, databases: Iterable[Any] = (), tables: Iterable[Any] = (), last_id: int = 0) -> TableCatalog:
         """Restore a catalog from the items of `dump`. Raises KeyError or ValueError if they are malformed."""
         catalog = cls()
-        try:
-            for database in msgspec.convert(list(databases), list[Database]):
-                catalog._databases[database.name], catalog._tables[database.name] = database, {}
-            for table in msgspec.convert(list(tables), list[Table]):
-                catalog._store(table)
-                last_id = last_id if table.id == KEPT_TABLE.id else max(last_id, table.id)
-        except msgspec.ValidationError as error:
-            raise ValueError(str(error)) from None
+        for database in msgspec.convert(list(databases), list[Database]):
+            catalog._databases[database.name], catalog._tables[database.name] = database, {}
+        for table in msgspec.convert(list(tables), list[Table]):
+            catalog._store(table)
+            last_id = last_id if table.id == KEPT_TABLE.id else max(last_id, table.id)
         catalog._last_id = last_id
         return catalog
 
