@@ -20,6 +20,7 @@ from iotdb_cluster.table_sql.planner import Translation, translate
 from iotdb_cluster.table_sql.views.quoted_names import check_quoted_names
 from iotdb_cluster.tables.alert_statements import AlertDefinition
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Table, TableColumn
+from iotdb_cluster.tables.columns import unused_name
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error, unknown_column
 
 CONVERSIONS_TRIED_MAX = 256  # sets of tags and attributes that are read as numbers
@@ -58,16 +59,10 @@ class AlertPlan:
     warnings: tuple[str, ...]
 
 
-def _unused_name(source: Table, stem: str) -> str:
-    while stem in source.by_name:
-        stem += "_"
-    return stem
-
-
 def _with_tag_names(source: Table) -> Table:
     """Return a source in which the tags have names, although the conditions do not use them."""
     columns = (
-        structs.replace(column, name=_unused_name(source, f"tag {column.id}"))
+        structs.replace(column, name=unused_name(f"tag {column.id}", source.by_name))
         if column.category is Category.TAG and not column.name.isprintable()
         else column
         for column in source.columns
@@ -207,7 +202,7 @@ def plan_alert(definition: AlertDefinition, source: Table, times: ParseContext) 
         fields = _silent_field(binder, silence[0], definition, times.precision)
         worst_type, worst = ClientType.DOUBLE, ["CAST(NULL AS DOUBLE)"]
 
-    number = TableColumn(_unused_name(source, "row number"), ClientType.INT64, Category.FIELD, -1)
+    number = TableColumn(unused_name("row number", source.by_name), ClientType.INT64, Category.FIELD, -1)
     rows = Table(INFORMATION_SCHEMA, definition.source.table, (number, *used))
     evaluation = search = ""
     if when:

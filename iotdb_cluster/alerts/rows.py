@@ -13,6 +13,7 @@ from iotdb_cluster.alerts.spans import OPEN, Spans, no_spans
 from iotdb_cluster.common.columns import Array, Column, Int64Array, RowBatch, concat_rows
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, Table, TableColumn
+from iotdb_cluster.tables.columns import unused_name
 from iotdb_cluster.tables.layout import EPISODE_KEY, NOTICE, WORST_MARGIN, WORST_TIME
 
 _FIELD = Category.FIELD
@@ -34,15 +35,11 @@ _EVENT_FIELDS = {
 
 def episode_columns(tag_names: Sequence[str], worst_type: ClientType) -> tuple[TableColumn, ...]:
     """Return the columns of a new alert. A column whose name a tag has gets underscores."""
-
-    def unused(name: str) -> str:
-        return unused(name + "_") if name in tag_names else name
-
     return (
-        TableColumn(unused(TIME_COLUMN), ClientType.TIMESTAMP, Category.TIME),
+        TableColumn(unused_name(TIME_COLUMN, tag_names), ClientType.TIMESTAMP, Category.TIME),
         *(TableColumn(name, ClientType.STRING, Category.TAG) for name in tag_names),
-        TableColumn(unused("end_time"), ClientType.TIMESTAMP, _FIELD),
-        TableColumn(unused("worst"), worst_type, _FIELD),
+        TableColumn(unused_name("end_time", tag_names), ClientType.TIMESTAMP, _FIELD),
+        TableColumn(unused_name("worst", tag_names), worst_type, _FIELD),
     )
 
 

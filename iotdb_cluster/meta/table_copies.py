@@ -35,16 +35,19 @@ def changed_copy(copy: TableCopy, command: commands.CopyCommand) -> TableCopy:
 
 def with_copy(link: Link, command: commands.CopyCommand, tables: Collection[int]) -> Link:
     """Apply a command to a link, and forget the copies of all but these `tables`."""
-    copies = {copy.table: copy for copy in link.copies or ()}
-    copies[command.table] = changed_copy(link.copy_of(command.table), command)
-    return replace(link, copies=tuple(copies[key] for key in sorted(copies) if key in tables) or UNSET)
+    copies = _copies_with(link, changed_copy(link.copy_of(command.table), command))
+    return replace(link, copies=tuple(copy for copy in copies if copy.table in tables) or UNSET)
 
 
 def with_revived_column(link: Link, table_id: int) -> Link:
     copy = link.copy_of(table_id)
-    copies = {other.table: other for other in link.copies or ()}
-    copies[table_id] = replace(copy, revivals=(copy.revivals or 0) + 1)
-    return replace(link, copies=tuple(copies[key] for key in sorted(copies)))
+    return replace(link, copies=_copies_with(link, replace(copy, revivals=(copy.revivals or 0) + 1)))
+
+
+def _copies_with(link: Link, changed: TableCopy) -> tuple[TableCopy, ...]:
+    """Return the copies of a link in the order of their tables, with one added or replaced."""
+    by_table = {copy.table: copy for copy in (*(link.copies or ()), changed)}
+    return tuple(by_table[table_id] for table_id in sorted(by_table))
 
 
 def without_kept_rows(link: Link) -> Link:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Container
 from dataclasses import dataclass
 
 from iotdb_cluster.common.value_types import ClientType
@@ -34,3 +35,10 @@ class ColumnSpec:
         if kind is None:
             kind = ClientType.TIMESTAMP if self.category is Category.TIME else ClientType.STRING
         return TableColumn(self.name, kind, self.category, comment=self.comment, source=self.source)
+
+
+def unused_name(stem: str, taken: Container[str]) -> str:
+    """Return a name with as many underscores appended as it needs to differ from the taken ones."""
+    while stem in taken:
+        stem += "_"
+    return stem

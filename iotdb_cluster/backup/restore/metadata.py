@@ -93,14 +93,11 @@ class MetadataRestore:
                 f"{administrator} is the administrator here but an ordinary user in the backup: "
                 "create the new cluster with another admin_name",
             )
-        if (self._items["receiver"] or self._items["uptime"]) and not target.features.alerts:
-            text = "the previous release cannot restore alerts and receivers: upgrade all nodes of this cluster first"
+        if (self._items["receiver"] or self._items["uptime"] or self._backup.screens) and not target.features.alerts:
+            text = "the previous release cannot restore alerts, receivers or screens: upgrade all nodes first"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         if (target.links or target.sites) and not target.restoring:
             text = "this cluster has links or sites, which would act on incomplete data: drop them first"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
-        if self._backup.screens and not target.features.alerts:
-            text = "the backup has screens, which need all nodes of this cluster to be upgraded: upgrade them first"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         known = dict(self._backup.ttl_rules)  # an earlier attempt may have installed these
         foreign = [path for path, _ in target.ttl_rules if path not in known]
