@@ -143,6 +143,10 @@ class AlertRule(msgspec.Struct, frozen=True):
     def receivers(self) -> tuple[str, ...]:
         return tuple(delivery.receiver for delivery in self.deliveries)
 
+    def charted_field(self, source: Table) -> str | None:
+        """Return the present name of the field that the condition tests first, or None if there is none."""
+        return next((field.name for field in source.fields if field.id == self.charted_column), None)
+
 
 class Rollup(msgspec.Struct, frozen=True):
     """The definition of a materialized view, whose columns are the results of `query` in order, or of an alert.

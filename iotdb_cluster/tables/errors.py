@@ -124,6 +124,10 @@ def unknown_table(database: str, name: str, advice: str = "") -> CallerError:
     return table_error(TableStatus.TABLE_NOT_EXIST, _with_advice(f"table '{database}.{name}' does not exist", advice))
 
 
+def unknown_alert(database: str, name: str) -> CallerError:
+    return table_error(TableStatus.TABLE_NOT_EXIST, f"alert '{database}.{name}' does not exist: see SHOW ALERTS")
+
+
 def unknown_column(name: str, advice: str = "") -> CallerError:
     return table_error(TableStatus.COLUMN_NOT_EXIST, _with_advice(f"column '{name}' does not exist", advice))
 

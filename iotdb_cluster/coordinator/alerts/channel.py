@@ -41,10 +41,8 @@ def facts_of(node: NodeContext, alert: Table) -> AlertFacts:
     source, rule = node.meta.state.tables.source_of(alert), alert.alert
     chart = None
     if source is not None and rule is not None:
-        charted = [field.name for field in source.fields if field.id == rule.charted_column] or [
-            field.name for field in source.fields
-        ]
-        chart = {"database": source.database, "table": source.name} | ({"field": charted[0]} if charted else {})
+        charted = rule.charted_field(source) or next((field.name for field in source.fields), None)
+        chart = {"database": source.database, "table": source.name} | ({"field": charted} if charted else {})
     return AlertFacts(
         alert.database,
         alert.name,

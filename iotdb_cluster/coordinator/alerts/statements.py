@@ -46,7 +46,7 @@ from iotdb_cluster.tables.catalog import (
     TableColumn,
 )
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.statements import RelationKind, check_kind
+from iotdb_cluster.tables.statements import RelationKind
 
 if TYPE_CHECKING:
     from iotdb_cluster.alerts.plan import AlertPlan
@@ -178,8 +178,7 @@ class AlertStatements:
         node = self._node
         if statement.if_exists and node.meta.state.tables.get(*statement.table) is None:
             return None
-        alert = TableAccess(node, call.session).table(statement.table, statement.privilege)
-        check_kind(alert, RelationKind.ALERT)
+        alert = TableAccess(node, call.session).relation(statement.table, statement.privilege, RelationKind.ALERT)
         tests = _device_tests(alert, node.meta.state.tables.source_of(alert), statement.tags)
         if isinstance(statement, st.ResumeDevices):
             await self._change(changes.ResumeDevices(alert.database, alert.id, tests, context.now))

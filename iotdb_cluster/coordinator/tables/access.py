@@ -15,12 +15,13 @@ from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.tables.alert_statements import definition_of
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, KEPT_DATABASE, Database, SavedQuery, Table
 from iotdb_cluster.tables.column_quota import without_sender
-from iotdb_cluster.tables.errors import semantic_error, unknown_database, unknown_table
+from iotdb_cluster.tables.errors import TableStatus, semantic_error, unknown_alert, unknown_database, unknown_table
 from iotdb_cluster.tables.grant_coverage import covering_conditions, names_scope, resolve_grants
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, NO_DEVICES, GrantedDevices, restricted
 from iotdb_cluster.tables.information_schema import SYSTEM_TABLES, Row, database_row
 from iotdb_cluster.tables.saved_queries import REPLACE_ADVICE, SESSION_USER, denied_view, expand_view
 from iotdb_cluster.tables.senders import Sender
+from iotdb_cluster.tables.statements import RelationKind, check_kind
 
 _ONLY_ADMINISTRATOR = "No permissions for this operation: only the administrator may query or delete these messages"
 _NOT_COVERED = (
@@ -199,6 +200,17 @@ class TableAccess:
         table = self._existing(scope)
         if is_limited:
             self.require_devices(privilege, table)
+        return table
+
+    def relation(self, scope: ObjectName, privilege: TablePrivilege | None, kind: RelationKind | None) -> Table:
+        """Return the result of `table`, which must be of the kind that the statement names."""
+        try:
+            table = self.table(scope, privilege)
+        except CallerError as error:
+            if kind is RelationKind.ALERT and error.detailed_code == TableStatus.TABLE_NOT_EXIST:
+                raise unknown_alert(*scope) from None
+            raise
+        check_kind(table, kind)
         return table
 
     def stored_scope(self, written: ObjectName) -> ObjectName:

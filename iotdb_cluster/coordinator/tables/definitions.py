@@ -34,7 +34,14 @@ from iotdb_cluster.sql.ast import statements as tree
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
-from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error, unknown_database, unknown_table
+from iotdb_cluster.tables.errors import (
+    TableStatus,
+    semantic_error,
+    table_error,
+    unknown_alert,
+    unknown_database,
+    unknown_table,
+)
 from iotdb_cluster.tables.views import view_columns
 
 _NO_PERMISSION_TO_GRANT = 817
@@ -90,6 +97,8 @@ class DefinitionStatements:
             columns, warning = await self._columns(call, change, statement)
             change = structs.replace(change, columns=columns)
         before = node.meta.state.tables.get(change.database, getattr(change, "table", ""))
+        if before is None and statement.kind is st.RelationKind.ALERT and not getattr(change, "if_exists", False):
+            raise unknown_alert(change.database, getattr(change, "table", ""))
         if before is not None:
             st.check_kind(before, statement.kind)
             if isinstance(change, changes.AddColumns) and not statement.columns:

@@ -68,10 +68,9 @@ def catalog_result(
         database = access.database(statement.scope.database)
         text = f"CREATE DATABASE {quote_name(database.name)} {system.ttl_clause(database.ttl_ms)}"
         return rows_result(("Database", "Create Database"), [(database.name, text)])
-    table = access.table(statement.scope, None)
+    table = access.relation(statement.scope, None, statement.kind)
     if table.is_system:
         raise semantic_error(f"'{table.full_name}' is built in")
-    st.check_kind(table, statement.kind)
     if table.alert:
         if not access.sees_condition(table):
             raise CallerError(Status.NO_PERMISSION, _HIDDEN_CONDITION)

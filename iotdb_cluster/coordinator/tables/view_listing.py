@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagTest
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import RefreshFailure, RollupStatus
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.wording import count_of, format_utc
+from iotdb_cluster.coordinator.access.grant_reach import scope_of
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
 from iotdb_cluster.meta.records import NO_OWNER
@@ -66,7 +68,6 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
         if (rule := alert.alert) is None:
             continue
         source = node.meta.state.tables.source_of(alert)
-        fields = [field.name for field in source.fields if field.id == rule.charted_column] if source else []
         receivers = ", ".join(rule.receivers)
         if receivers and not access.sees_all_devices(alert):  # a name can reveal another customer
             receivers = count_of(len(rule.receivers), "receiver")
@@ -76,7 +77,7 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
                 alert.name,
                 source and source.database,
                 source and source.name,
-                next(iter(fields), None),
+                source and rule.charted_field(source),
                 condition_text(alert, node.settings.timestamp_precision) if access.sees_condition(alert) else None,
                 rule.is_silence,
                 receivers or None,
@@ -85,6 +86,8 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
                 status.state,
                 status.lag_ms / 1000,
                 None if status.failure is None else failure_text(access, rollup, status.failure),
+                access.permits(TablePrivilege.ALTER, scope_of(alert)),
+                access.permits(TablePrivilege.DROP, scope_of(alert)),
             )
         )
     return rows

@@ -51,9 +51,7 @@ class HistoryStatements:
         handlers.add(st.AcceptGaps, self._accept_gaps)
 
     def _view(self, call: StatementCall, scope: ObjectName, privilege: TablePrivilege | None) -> Table:
-        view = TableAccess(self._node, call.session).table(scope, privilege)
-        st.check_kind(view, st.RelationKind.MATERIALIZED_VIEW)
-        return view
+        return TableAccess(self._node, call.session).relation(scope, privilege, st.RelationKind.MATERIALIZED_VIEW)
 
     def _error(self, call: StatementCall, view: Table, failure: RefreshFailure) -> CallerError:
         _, rollup = current_view(self._node.meta.state, view.database, view.id)
@@ -78,8 +76,7 @@ class HistoryStatements:
 
     async def _refresh(self, call: StatementCall, statement: st.RefreshMaterializedView) -> Completion | None:
         """Wait until a view reflects all earlier changes, including those of the views that it is computed from."""
-        view = TableAccess(self._node, call.session).table(statement.table, None)
-        st.check_kind(view, statement.kind)
+        view = TableAccess(self._node, call.session).relation(statement.table, None, statement.kind)
         chain = refresh_order(self._node, view)
         await self._wait(call, chain)
         warning = await self._defect_warning(view)

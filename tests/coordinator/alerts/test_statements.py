@@ -87,6 +87,11 @@ def episodes(sql: SqlSession, columns: str = "unit, worst", alert: str = "warm")
         ("DROP TABLE warm", "write ALERT instead of TABLE"),
         ("DROP MATERIALIZED VIEW warm", "write ALERT instead of MATERIALIZED VIEW"),
         ("DROP ALERT rooms", "is not an alert"),
+        ("DROP ALERT wram", "alert 'plant.wram' does not exist: see SHOW ALERTS"),
+        ("ALTER ALERT wram MUTE FOR 1h", "alert 'plant.wram' does not exist"),
+        ("ALTER ALERT wram RENAME TO hot", "alert 'plant.wram' does not exist"),
+        ("REFRESH ALERT wram", "alert 'plant.wram' does not exist"),
+        ("SHOW CREATE ALERT wram", "alert 'plant.wram' does not exist"),
         ("REFRESH MATERIALIZED VIEW warm WHERE time > 0", "is an alert"),
         ("INSERT INTO warm (time, worst) VALUES (1, 1)", "cannot be written"),
         ("DELETE FROM warm", "delete from its source"),
@@ -127,6 +132,8 @@ def test_listings_describe_alerts_and_receivers(shared: AlertTrial) -> None:
         "root",
         "CURRENT",
     )
+    assert row[-2:] == (True, True)
+    assert sql("DROP ALERT IF EXISTS wram") == sql("ALTER ALERT IF EXISTS wram RENAME TO hot") == []
     assert sql("SHOW MATERIALIZED VIEWS") == []
     assert ("warm", "ALERT") in sql("SELECT table_name, table_type FROM information_schema.tables")
     ((_, definition),) = sql("SHOW CREATE ALERT warm")
@@ -164,6 +171,7 @@ def test_a_customer_sees_only_their_devices(trial: AlertTrial) -> None:
     sql("CREATE ALERT named ON rooms WHEN temp > 0 AND unit = 'theirs'")
     assert "theirs" not in str(customer("SHOW ALERTS"))
     assert customer("SELECT table_name FROM information_schema.alerts WHERE condition IS NULL") == [("named",)]
+    assert customer("SELECT DISTINCT may_alter, may_drop FROM information_schema.alerts") == [(False, False)]
     assert customer.code("SHOW CREATE ALERT named") == 803
     with pytest.raises(CallerError, match="condition can name devices"):
         customer("SHOW CREATE ALERT named")

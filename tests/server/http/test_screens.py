@@ -271,3 +271,11 @@ def test_an_alert_is_created_from_a_chart_and_its_episodes_lead_back_to_it(plant
     page.get_by_role("link", name="north · n2").click()
     expect_texts(page.locator(".chip.filter"), ["site = north", "room = n2"])
     page.locator('.plot[data-episodes="1"]').wait_for()
+
+
+def test_a_customer_is_offered_no_action_that_would_be_denied(plant: Plant, page: Any) -> None:
+    page.goto(f"{plant.origin}/console/#alerts")
+    log_in(page, *CUSTOMER)
+    expect_texts(page.locator(".open td:first-child"), [f"north · {MARKUP}"])
+    expect_texts(page.locator(".definitions td a"), ["cold.warm"])
+    assert page.locator(".open button, .definitions button").count() == 0

@@ -137,15 +137,16 @@ class AlertsPage {
       ],
       openCount === undefined ? "no access" : number(openCount),
       actions(
-        alert.muted?.includes("until")
-          ? button("Unmute", () => this.run(execute(`ALTER ALERT ${sqlName(alert)} RESUME`)))
-          : null,
-        button("Mute", () => openMuting(alert, null, this.restart)),
-        button(`Drop ${name}`, () => openForm(`Drop ${name}?`, "Drop alert", warning, drop), {
-          symbol: "close",
-          bare: true,
-          class: "quiet",
-        }),
+        alert.may_alter &&
+          alert.muted?.includes("until") &&
+          button("Unmute", () => this.run(execute(`ALTER ALERT ${sqlName(alert)} RESUME`))),
+        alert.may_alter && button("Mute", () => openMuting(alert, null, this.restart)),
+        alert.may_drop &&
+          button(`Drop ${name}`, () => openForm(`Drop ${name}?`, "Drop alert", warning, drop), {
+            symbol: "close",
+            bare: true,
+            class: "quiet",
+          }),
       ),
     ];
   }

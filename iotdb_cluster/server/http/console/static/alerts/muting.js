@@ -15,8 +15,8 @@ const DURATIONS = Object.entries({
 });
 const DEFAULT_DURATION = "2h";
 
-/** Returns whether a statement can select the device of an episode. Its condition cannot test for a missing tag. */
-export const canMute = ({ values }) => values.length > 0 && !values.includes(null);
+/** Returns whether the user can mute the device of an episode. The statement cannot test for a missing tag. */
+export const canMute = ({ alert, values }) => alert.may_alter && values.length > 0 && !values.includes(null);
 
 /** Asks for how long to mute an alert, or only the device of an `episode`. Calls `done()` once it is muted. */
 export function openMuting(alert, episode, done) {
