@@ -1,4 +1,4 @@
-"""The messages between an edge and its center. See docs/design/links.md.
+"""The messages between an edge and its center. See docs/design/link-protocol.md.
 
 A message is a version byte and a MessagePack array. Edges upgrade late, so tags and the order of fields never change,
 and new fields are appended with defaults. Times are in the center's precision, unless their names end in `_ms`.

@@ -1,4 +1,4 @@
-"""The HTTP client with which a link reaches its center. See docs/design/links.md."""
+"""The HTTP client with which a link reaches its center. See docs/design/link-protocol.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The route on which a center receives the requests of its sites. See docs/design/links.md."""
+"""The route on which a center receives the requests of its sites. See docs/design/link-protocol.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Spares files the rewrite for deletions that match nothing in them. See docs/design/storage.md."""
+"""Spares files the rewrite for deletions that match nothing in them. See docs/design/compaction.md."""
 
 from __future__ import annotations
 
