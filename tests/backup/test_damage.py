@@ -84,7 +84,9 @@ def test_a_prune_removes_spares_and_keeps_the_data_of_a_lost_snapshot_file() -> 
 @pytest.mark.slow
 @pytest.mark.parametrize("target", TARGETS)
 @pytest.mark.parametrize("is_lost", [False, True])
-def test_backup_reads_another_replica_and_has_a_corrupt_file_repaired(target: dict[str, str], is_lost: bool) -> None:
+def test_backup_reads_another_replica_and_has_a_corrupt_file_repaired(
+    target: dict[str, str], is_lost: bool, caplog: pytest.LogCaptureFixture
+) -> None:
     with Plant(3, replication=3) as plant:
         plant.write([0])
         plant.sql("FLUSH")
@@ -101,6 +103,8 @@ def test_backup_reads_another_replica_and_has_a_corrupt_file_repaired(target: di
             disk.flip(path, 20)
         assert not run_job(plant, "backup", **target)["failure"]
         plant.until(lambda: not store.corrupt and not disk.exists(path))
+        assert "is corrupt, fetching a copy" in caplog.text
+        assert "scrubbing found damage" not in caplog.text  # the backup did not have to wait for that
         assert not run_job(plant, "restore", database="plant", new_database="copy", **target)["failure"]
         assert plant.rows("copy.m") == plant.model
         assert any(path.endswith(".chunk") for path, _ in files_below(disk, store.directory))
