@@ -30,10 +30,12 @@ SIMULATED_CHECKS := fresh-seeds,SEEDS=30 sim-installation,SEEDS=20 sim-outages,S
 GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUERIES=500 agree-rules,QUERIES=200 \
 	agree-statements,STATEMENTS=500 agree-types,CASES=3000 fuzz fuzz-sql,N=2000 fuzz-postgres,N=2000
 COMPATIBILITY_CHECKS := conformance upgrade compare-releases test-clients test-newest-clients
+COST_CHECKS := bench-catch-up,MB=512 bench-grants,PARTS=cost bench-links,PARTS=outage bench-parameters \
+	bench-rush,PARTS=wall bench-scale,ROWS=share bench-years,PARTS=delete
 LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership,MINUTES=1 soak-steady,MINUTES=7 \
 	soak-fleet,MINUTES=9 soak-mixed,MINUTES=15 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
 RELEASE_CHECKS := check-figures mutants $(SIMULATED_CHECKS) $(GENERATED_CHECKS) $(COMPATIBILITY_CHECKS) \
-	$(LATENCY_CHECKS)
+	$(COST_CHECKS) $(LATENCY_CHECKS)
 .PHONY: $(TARGETS)
 names = $(sort $(patsubst $(1)-%,%,$(filter $(1)-%,$(TARGETS))))
 comma := ,
@@ -248,7 +250,6 @@ bench-links: RUN = bench.links SEED PARTS ## replication from sites to a center:
 bench-load: RUN = bench.harness.load ## send inserts or queries to a running cluster
 bench-occasional: RUN = bench.senders.occasional SEED ## MQTT devices that publish every ten seconds, compared with etcd
 bench-parameters: RUN = bench.requests.parameters ## an INSERT with parameters costs at most twice the same literals
-bench-rebalance: RUN = bench.cluster.rebalance SEED SIDES DATA PREVIOUS REPLICATION ## a join of 2 GB under writes
 bench-rush: RUN = bench.rush SEED PARTS ## more requests than three nodes can serve
 bench-scale: RUN = bench.cluster.scale ROWS BASE SMALL ## one database on 1 to 12 nodes
 bench-stream: RUN = bench.stream SEED PARTS ## 100,000 devices that keep sending, with their views
