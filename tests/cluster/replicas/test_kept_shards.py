@@ -144,6 +144,23 @@ def test_kept_and_fetched_parts_of_shared_files_with_equal_numbers_survive_a_pow
         assert not any(data.store.repairs_finished for data in cluster.replicas(cluster.victim).values())
 
 
+def test_kept_shards_with_own_manifests_survive_a_power_cut(
+    kept: set[ShardId], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Unlike the manifest of shared files, these are not written again when the snapshot is loaded."""
+    monkeypatch.setattr("iotdb_cluster.simulation.disk.PERSISTED", ("none",))
+    with filled(2) as cluster:
+        assert not any(store.uses_shared_files(shard) for store, shard in by_day(cluster))
+        cluster.stop_victim()
+        cluster.outrun_log()
+        cluster.catch_up(limit_ms=10_000)
+        assert kept_days(cluster, kept) == [0, 1]
+        cluster.stop_victim()
+        cluster.simulation.restart(cluster.victim)
+        cluster.verify()
+        assert not any(data.store.repairs_finished for data in cluster.replicas(cluster.victim).values())
+
+
 def test_damage_that_counting_the_points_does_not_touch_is_found(kept: set[ShardId]) -> None:
     with filled(1) as cluster:
         write_noise(cluster, 0, 400)  # a small file would be verified when its index is read
