@@ -71,6 +71,7 @@ def test_old_files_do_not_leave_a_dropped_shard_corrupt() -> None:
         image = take_image(disk)
         fleet.check()
         fleet.sql("DROP TABLE m")
+        fleet.sql("PURGE UNDO")  # or the shards would stay, and could be repaired
         fleet.job("restore", database="plant", table="m")
         fleet.sql("FLUSH")
         fleet.check()
