@@ -84,6 +84,7 @@ def test_conflicting_or_missing_evidence_is_a_question(load, header, form, days,
     ("form", "days"),
     [
         ("%d.%m.%Y", " ".join(f"2025-{month:02}-01" for month in range(1, 13))),
+        ("%d.%m.%Y", "2019-10-02 2019-11-02 2019-12-02 2020-01-02"),
         ("%d.%m.%y", "2015-03-25"),
         ("%d.%m.%y", "2030-06-24"),
         ("%y/%m/%d", "2024-03-28 2024-03-29"),

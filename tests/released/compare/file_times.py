@@ -78,20 +78,24 @@ def _order_of(date_format: str) -> str:
 def are_ambiguous(days: Sequence[date], date_format: str) -> bool:
     """Return whether a writer in another country could mean other dates by the same text.
 
-    Those dates must be valid, sorted, and at most a year after LAST_YEAR. Dots nearly always have the day first, so
-    there the other dates must also form a log of consecutive days, and the true ones must not be firsts of months.
+    Those dates must be valid, sorted, and at most a year after LAST_YEAR. Dots and the name of a month nearly always
+    follow the day, so there the other dates must also form a log of consecutive days, and the true ones must not be
+    firsts of months.
     """
-    if date_format.startswith("%Y") or "%b" in date_format:
+    if date_format.startswith("%Y"):
         return False
-    texts = [re.sub(r"\D", " ", day.strftime(date_format)) for day in days]
-    for rival_format in ("%d %m %Y", "%m %d %Y", "%d %m %y", "%m %d %y", "%y %m %d"):
+    has_month_name = "%b" in date_format
+    has_usual_order = has_month_name or date_format.startswith(("%d.", "%-d."))
+    texts = [re.sub(r"\D", " ", day.strftime(date_format.replace("%b", "%m"))) for day in days]
+    rival_formats = ("%d %m %Y", "%m %d %Y", "%d %m %y", "%m %d %y", "%y %m %d")
+    for rival_format in ("%y %m %d",) if has_month_name else rival_formats:
         try:
             rival = [datetime.strptime(text, rival_format).date() for text in texts]
         except ValueError:
             continue
         logged_days = len(set(rival))
         is_log = 1 < logged_days < len(rival) and (max(rival) - min(rival)).days < 1.5 * logged_days  # with an outage
-        if date_format.startswith(("%d.", "%-d.")) and (not is_log or all(day.day == 1 for day in days)):
+        if has_usual_order and (not is_log or all(day.day == 1 for day in days)):
             continue
         if rival != list(days) and sorted(rival) in (rival, rival[::-1]) and max(rival).year <= LAST_YEAR + 1:
             return True

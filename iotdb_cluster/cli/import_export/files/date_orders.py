@@ -67,11 +67,15 @@ class _Reading:
 
     @property
     def follows_calendar(self) -> bool:
-        """Whether the dates are the first or last days of months, or one day of each month of a year."""
+        """Whether the dates are the first or last days of months, or monthly for a whole year or into the next."""
         before, months, after = (
             (self.days + step).astype("datetime64[D]").astype("datetime64[M]") for step in (-1, 0, 1)
         )
-        return bool((before != after).all()) or (len(np.unique(months)) == _YEAR_MONTHS and self.span < _YEAR_DAYS)
+        if (before != after).all() or (len(np.unique(months)) == _YEAR_MONTHS and self.span < _YEAR_DAYS):
+            return True
+        # Read as days, the months from December to January would be a pause of almost a year.
+        is_monthly = (np.diff(np.sort(months)).astype(int) == 1).all()
+        return bool(is_monthly) and len(np.unique(months.astype("datetime64[Y]"))) > 1
 
     @property
     def midnights(self) -> int:
