@@ -33,7 +33,7 @@ from iotdb_cluster.cli.local_cluster.port_choice import PORT_RANGES, free_substi
 from iotdb_cluster.cli.local_cluster.stop import signal_node
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
-from iotdb_cluster.cluster.config.property_files import PropertyFile, parse_properties, shared_keys
+from iotdb_cluster.cluster.config.property_files import PropertyFile, behavior_keys, parse_properties, shared_keys
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.arguments import read_property_files
@@ -464,7 +464,7 @@ class LoopbackCluster:
         (member.directory / "logs").mkdir(exist_ok=True)
         seeds = join_seeds or [initial_member.seed for initial_member in self.members[: self.initial_member_count]]
         properties = {
-            **(self._cluster_wide_keys(member) if join_seeds else {}),
+            **(_shared_keys(self._model_for(member)) if join_seeds else {}),
             "cluster_rpc_ip": "127.0.0.1",
             "rpc_address": "127.0.0.1",
             **self._addresses(member, seeds),
@@ -475,8 +475,7 @@ class LoopbackCluster:
         }
         file = member.conf / CLUSTER_FILE
         if not file.exists():
-            head = "# Written at the first start. All keys: iotdb docs configuration\n"
-            file.write_text(head + "".join(f"{key}={value}\n" for key, value in properties.items()), encoding="utf-8")
+            _write_property_files(member, properties, self._model_for(member) if join_seeds else None)
         # a file from an earlier release
         elif not any("rpc_address" in property_file.text for property_file in _property_files(member)):
             click.echo(
@@ -507,9 +506,9 @@ class LoopbackCluster:
             _assign_port(member, "MQTT", "mqtt_port", str(MQTT_PORT + member.number - 1 + member.offset))
             _set_key(member, "enable_mqtt_service", "true")
 
-    def _cluster_wide_keys(self, new: LoopbackNode) -> dict[str, str]:
-        """Return an existing node's cluster-wide settings, which the user may have edited since the first start."""
-        return _shared_keys(next(member for member in self.current_members if member.number != new.number))
+    def _model_for(self, new: LoopbackNode) -> LoopbackNode:
+        """Return the node whose settings a new one inherits. The user may have edited them since the first start."""
+        return next(member for member in self.current_members if member.number != new.number)
 
     def _configured_precision(self) -> str:
         """Return the timestamp precision from the property files, or from `cluster.json` if they do not set it."""
@@ -645,6 +644,18 @@ def _assign_port(member: LoopbackNode, protocol: str, key: str, default: str) ->
     if port_taken(int(port)):
         advice = f"change {key} in {member.conf}"
         click.echo(f"warning: port {port} is in use: {member.name} runs without it; {advice}", err=True)
+
+
+def _write_property_files(member: LoopbackNode, properties: Mapping[str, Any], model: LoopbackNode | None) -> None:
+    """Write a new node's `properties`, and add the other limits and switches of `model` to the same files."""
+    keys_by_file: dict[str, dict[str, Any]] = {CLUSTER_FILE: dict(properties)}
+    for file in _property_files(model) if model else ():
+        if inherited := {name: value for name, value in behavior_keys(file).items() if name not in properties}:
+            keys_by_file.setdefault(file.name, {}).update(inherited)
+    head = "# Written at the first start. All keys: iotdb docs configuration\n"
+    for name, keys in keys_by_file.items():
+        if not (path := member.conf / name).exists():  # the user may have prepared one
+            path.write_text(head + "".join(f"{key}={value}\n" for key, value in keys.items()), encoding="utf-8")
 
 
 def _set_key(member: LoopbackNode, name: str, value: str) -> None:

@@ -30,6 +30,12 @@ _FILES = {
     *(f"rpc_tls_{part}" for part in ("certificate", "key")),
 }
 _OPTIONAL = {"internal_security_optional", "rpc_tls_optional"}
+# These kinds of keys cannot name a port, an address or a directory, which two nodes must not share.
+_BEHAVIOR_KINDS = {
+    *("bool", "positive", "count", "megabytes", "proportion", "segment", "text"),
+    *("consistency", "dialect", "shards", "device_removal", "time_zone"),
+}
+_NOT_INHERITED = {"admin_password", "influx_enabled", "mqtt_enabled", "postgres_enabled"}
 SEGMENT_BYTES_MAX = 256 * MIB
 _BYTE_ORDER_MARKS = {  # UTF-32 comes first: its little-endian mark begins with that of UTF-16
     "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
@@ -160,6 +166,19 @@ def shared_keys(files: list[PropertyFile], home: str) -> dict[str, str]:
                 elif key.common or key.setting in _OPTIONAL or key.kind == "label":
                     shared[name] = value
     return shared
+
+
+def behavior_keys(file: PropertyFile) -> dict[str, str]:
+    """Return the limits, timeouts and switches in a file that a new node on the same machine should also have.
+
+    Budgets of memory are left out, because they follow from the new node's share of the machine.
+    """
+    return {
+        name: value
+        for _, name, value in parse_properties(file.text)
+        for key in KEYS.get(name, [])[:1]
+        if key.kind in _BEHAVIOR_KINDS and key.setting not in _NOT_INHERITED and not name.endswith("memory_mb")
+    }
 
 
 def load(files: list[PropertyFile], overrides: Mapping[str, str], home: str) -> LoadedSettings:
