@@ -25,6 +25,7 @@ TIMESTAMP = re.compile(r"\b\d{13}\b")
 PASSING_STATES = re.compile(
     "(system mode|the cluster) is read-only|the link 'up' is paused|the connection was reset"
     "|the center (cannot be reached|has not responded in time|holds the deletion|may have lost rows)"
+    "|the link 'up': .*a restore is incomplete"
 )
 PRINTED_STATUS = re.compile(r"(?:^|: )(\d{3}): (.*)", re.MULTILINE)
 SEPARATORS = (" ", " ", "\n", "\n\n", "\r\n  ", " -- checked\n")  # before a clause in a script

@@ -11,7 +11,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.link_messages import SITE_CONTACTS, SiteContact
-from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.errors import CallerError, Status, incomplete_restore_error
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.link_records import Site, SiteReport, TableVersions
 from iotdb_cluster.common.precision import PER_MS
@@ -82,7 +82,10 @@ class SiteReceiver:
 
     def site_of(self, session: Session) -> Site:
         """Return the site of a session's user. Raises CallerError if it has none."""
-        site = self._node.meta.state.sites.of_user(session.user)
+        state = self._node.meta.state
+        site = state.sites.of_user(session.user)
+        if site is None and state.restoring:  # it brings back the accounts before the sites
+            raise incomplete_restore_error()
         if site is None or session.has_ended:
             text = f"the user {session.user} belongs to no site: run CREATE SITE at the center"
             raise CallerError(Status.NO_PERMISSION, text)

@@ -13,6 +13,7 @@ from iotdb_cluster.links import messages
 from iotdb_cluster.links.messages import Append, Appended, Bundle, Compare, Declare, Hello, Reason, Refusal
 from iotdb_cluster.links.slices import Slice
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.state import MetaState
 from iotdb_cluster.runtime.channels import ChannelError
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.errors import semantic_error
@@ -54,6 +55,16 @@ def test_only_a_live_session_of_a_site_can_write(link: MemoryLink, append: Appen
     with pytest.raises(CallerError, match="belongs to no site"):
         respond(link, append)
     assert not link.rows(link.center)
+
+
+def test_a_site_that_a_restore_has_yet_to_install_is_told_to_wait(
+    link: MemoryLink, append: Append, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    link.center.unapplied = [commands.DropSite("north", False)]
+    monkeypatch.setattr(MetaState, "restoring", True)
+    with pytest.raises(CallerError, match="a restore is incomplete") as refusal:
+        respond(link, append)
+    assert refusal.value.code is Status.STORAGE_GROUP_NOT_READY
 
 
 @pytest.mark.parametrize("cause", ["barrier", "read-only", "loss", "token", "write", "replaced meanwhile"])

@@ -86,12 +86,10 @@ async def restore_center(installation: Installation, rng: Random) -> None:
     await asyncio.sleep(rng.uniform(0, 2))
     await installation.edge.execute("FLUSH LINK up")
     installation.note("the center is lost")
-    # A restore brings back the accounts before the sites.
-    with installation.edge.refusals.predicting("cannot verify the link .* belongs to no site"):
-        lose_all_nodes(center.cluster)
-        await center.until_serving()
-        await restore_latest(center, rng, "has databases")
-        await _refill_center(installation)
+    lose_all_nodes(center.cluster)
+    await center.until_serving()
+    await restore_latest(center, rng, "has databases")
+    await _refill_center(installation)
 
 
 @step(changes=Subject.CENTER | Subject.LINK, needs=Subject.CLUSTER, is_simulated=True)
