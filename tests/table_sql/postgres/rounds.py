@@ -20,6 +20,7 @@ from pathlib import Path
 
 import psycopg
 
+from bench.harness.thrift import RequestFailed
 from iotdb_cluster.simulation.thresholds import draw_thresholds
 from tests.support.postgres_port import postgres_node
 from tests.table_sql.agree import TableClient
@@ -29,6 +30,7 @@ from tests.table_sql.postgres.generator import GeneratedQuery, generate
 from tests.table_sql.postgres.table_sessions import compare_in_session
 
 STATEMENTS_PER_ROUND = 100
+FLUSH_ATTEMPTS_MAX = 5
 PASSWORD = "secret-1843"
 # One user has a random small number of rows, and the other these in turn. DuckDB processes 2,048 rows at a time.
 ROW_COUNTS = (257, 0, 65, 2_049, 1, 64, 1_025, 2, 256, 4_097, 129, 2_048)
@@ -115,6 +117,17 @@ def loaded_user(server, node, name, row_count, zones, seed):
         yield User(f"{row_count} rows", session, port, reference, zones)
 
 
+def _flush(node):
+    """Flush a node. With tiny thresholds, the copies for undo can take longer than one FLUSH waits."""
+    for remaining in reversed(range(FLUSH_ATTEMPTS_MAX)):
+        try:
+            node.execute("FLUSH")
+            return
+        except RequestFailed as error:
+            if not (remaining and "the flush is still in progress" in str(error)):
+                raise
+
+
 def run_round(server, directory, seed, number):
     """Return the number of executions with each verdict, two for each statement, and print those that disagree."""
     round_seed = f"{seed}/{number}"
@@ -133,7 +146,7 @@ def run_round(server, directory, seed, number):
 
         def sometimes_flush():
             if rng.random() < 0.25:
-                node.execute("FLUSH")
+                _flush(node)
 
         for index in range(STATEMENTS_PER_LARGE_ROUND if is_large else STATEMENTS_PER_ROUND):
             dialect = "table" if index % 2 else "postgres"
