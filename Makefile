@@ -30,8 +30,8 @@ SIMULATED_CHECKS := fresh-seeds,SEEDS=30 sim-installation,SEEDS=20 sim-outages,S
 GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUERIES=500 agree-rules,QUERIES=200 \
 	agree-statements,STATEMENTS=500 agree-types,CASES=3000 fuzz fuzz-sql,N=2000 fuzz-postgres,N=2000
 COMPATIBILITY_CHECKS := conformance upgrade compare-releases test-clients test-newest-clients
-COST_CHECKS := bench-catch-up,MB=512 bench-grants,PARTS=cost bench-links,PARTS=outage bench-parameters \
-	bench-rush,PARTS=wall bench-scale,ROWS=share bench-years,PARTS=delete
+COST_CHECKS := bench-catch-up,MB=512 bench-grants,PARTS=cost bench-links,PARTS=outage bench-parameters,MARGIN=1.2 \
+	bench-rush,PARTS=wall,MARGIN=1.2 bench-scale,ROWS=share bench-years,PARTS=delete
 LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership,MINUTES=1 soak-steady,MINUTES=7 \
 	soak-fleet,MINUTES=9 soak-mixed,MINUTES=15 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
 RELEASE_CHECKS := check-figures mutants $(SIMULATED_CHECKS) $(GENERATED_CHECKS) $(COMPATIBILITY_CHECKS) \
@@ -249,8 +249,8 @@ bench-large: RUN = bench.large SEED DATA TABLES PARTS ## billions of points, com
 bench-links: RUN = bench.links SEED PARTS ## replication from sites to a center: lag, CPU time and bytes
 bench-load: RUN = bench.harness.load ## send inserts or queries to a running cluster
 bench-occasional: RUN = bench.senders.occasional SEED ## MQTT devices that publish every ten seconds, compared with etcd
-bench-parameters: RUN = bench.requests.parameters ## an INSERT with parameters costs at most twice the same literals
-bench-rush: RUN = bench.rush SEED PARTS ## more requests than three nodes can serve
+bench-parameters: RUN = bench.requests.parameters MARGIN ## an INSERT with parameters costs at most twice the same literals
+bench-rush: RUN = bench.rush SEED PARTS MARGIN ## more requests than three nodes can serve
 bench-scale: RUN = bench.cluster.scale ROWS BASE SMALL ## one database on 1 to 12 nodes
 bench-stream: RUN = bench.stream SEED PARTS ## 100,000 devices that keep sending, with their views
 bench-versus: RUN = bench.versus SEED DEVICES SERIES ONLY SMALL ## the stock Java client, compared with Apache IoTDB

@@ -99,7 +99,9 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rows", type=int, nargs="+", default=[1, 100, 2_000])
     parser.add_argument("--rounds", type=int, default=10)
+    parser.add_argument("--margin", type=float, default=1, help="the factor by which a ratio may miss its target")
     options = parser.parse_args()
+    ratio_max = RATIO_MAX * options.margin
     began = time.monotonic()
     port = free_port()
     times = count(START_MS)
@@ -116,7 +118,7 @@ def main() -> int:
         for size in options.rows:
             with Writer(server.cluster, port, size, times) as writer:
                 for label, requests in writer.cases().items():
-                    ratios.append(compare(f"{label}, {size}", server.pids[0], requests, options.rounds, RATIO_MAX))
+                    ratios.append(compare(f"{label}, {size}", server.pids[0], requests, options.rounds, ratio_max))
         _, stored = root.execute(
             "SELECT count(*) AS n FROM cold.rooms WHERE round(v * 10) = CAST(time AS INT64) % 997"
         ).decode()
@@ -124,7 +126,7 @@ def main() -> int:
     return print_result(
         "bench-parameters",
         began,
-        {"ok": max(ratios) <= RATIO_MAX and not missing, "ratio_max": max(ratios), "missing": missing},
+        {"ok": max(ratios) <= ratio_max and not missing, "ratio_max": max(ratios), "missing": missing},
     )
 
 

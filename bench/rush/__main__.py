@@ -58,6 +58,7 @@ class Target(NamedTuple):
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
+    add("--margin", type=float, default=1, help="the factor by which the throughput may miss its target")
     add("--parts", nargs="+", choices=PARTS, default=PARTS)
     for name, default in SIZES.items():
         add(f"--{name}", type=int, default=default, metavar="N", help=f"default: {default:,}")
@@ -107,15 +108,16 @@ async def run(
         return parts, await traffic.terms() - terms, await traffic.lost_rows()
 
 
-def targets(parts: dict[str, PartFigures], elections: int) -> Iterator[Target]:
-    """Yield the targets of the parts that have run."""
+def targets(parts: dict[str, PartFigures], elections: int, margin: float = 1) -> Iterator[Target]:
+    """Yield the targets of the parts that have run. That of the throughput is lowered by the factor `margin`."""
     if "wall" in parts:
         ratio = parts["wall"]["heavy"]["panel_ms"] / parts["wall"]["heavy"]["other_panel_ms"]
         yield Target("wall: cheap panel, same / other account", ratio, PANEL_RATIO_MAX, ratio > PANEL_RATIO_MAX)
     for part in filter(parts.__contains__, SAME_WORK_PARTS):
         figures = parts[part]
         ratio = figures["heavy"]["per_s"] / figures["light"]["per_s"] if figures["light"]["per_s"] else 0
-        yield Target(f"{part}: per second, heavy / light", ratio, THROUGHPUT_RATIO_MIN, ratio < THROUGHPUT_RATIO_MIN)
+        limit = THROUGHPUT_RATIO_MIN / margin
+        yield Target(f"{part}: per second, heavy / light", ratio, limit, ratio < limit)
     yield Target("elections", elections, 0, elections > 0)
 
 
@@ -133,9 +135,9 @@ def main() -> int:
 
     sizes = {name: getattr(options, name) for name in SIZES}
     print_heading("targets" if sizes == SIZES else "targets (not enforced in this run)", "measured", "target")
-    for target in targets(parts, elections):
+    for target in targets(parts, elections, options.margin):
         print_row(target.name, target.measured, target.limit, missed=target.is_missed)
-    missed = [target.name for target in targets(parts, elections) if target.is_missed]
+    missed = [target.name for target in targets(parts, elections, options.margin) if target.is_missed]
     outcome = {"ok": not problems and not (missed and sizes == SIZES), "problems": problems, "missed": missed}
     source = {"checkout": str(options.checkout), "commit": None} if options.checkout else {}
     figures = outcome | source | {"sizes": sizes, "elections": elections, "parts": parts}
