@@ -196,19 +196,21 @@ async def run(options: argparse.Namespace) -> dict[str, object]:
     costs: dict[str, Cost] = {}
     missed = []
     print_heading("Format, messages per second", "CPU ms", "median ms", "p99 ms", "ratio", "target")
-    if shutil.which("etcd"):
-        with etcd(NODES) as server:
-            for rate in options.rates:
-                cost = costs[f"etcd, {rate}"] = await measure_etcd(server, rate, options)
-                print_row(f"etcd, {rate}", *cost, note="overloaded" if cost.median_ms > OVERLOADED_MS else "")
-    else:
-        print("etcd is not on the PATH, so there are no ratios to it; Debian's package is etcd-server")
-
     with tempfile.TemporaryDirectory(prefix="iotdb-bench-") as directory:
+        # This reserves the cluster's ports, which the connections to etcd could otherwise take.
         cluster = Processes(Path(directory), NODES, checkout=options.checkout, **SHIPPED_SETTINGS)
         cluster.loopback.enables_mqtt = True
         if any(port_taken(MQTT_PORT + cluster.loopback.offset + node) for node in range(NODES)):
             raise RequestFailed("another program uses one of the cluster's MQTT ports: run the benchmark again")
+
+        if shutil.which("etcd"):
+            with etcd(NODES) as server:
+                for rate in options.rates:
+                    cost = costs[f"etcd, {rate}"] = await measure_etcd(server, rate, options)
+                    print_row(f"etcd, {rate}", *cost, note="overloaded" if cost.median_ms > OVERLOADED_MS else "")
+        else:
+            print("etcd is not on the PATH, so there are no ratios to it; Debian's package is etcd-server")
+
         with cluster:
             fleet = Fleet(cluster, options)
             for rate in sorted(options.rates):
