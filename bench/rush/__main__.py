@@ -135,9 +135,10 @@ def main() -> int:
 
     sizes = {name: getattr(options, name) for name in SIZES}
     print_heading("targets" if sizes == SIZES else "targets (not enforced in this run)", "measured", "target")
-    for target in targets(parts, elections, options.margin):
+    results = list(targets(parts, elections, options.margin))
+    for target in results:
         print_row(target.name, target.measured, target.limit, missed=target.is_missed)
-    missed = [target.name for target in targets(parts, elections, options.margin) if target.is_missed]
+    missed = [target.name for target in results if target.is_missed]
     outcome = {"ok": not problems and not (missed and sizes == SIZES), "problems": problems, "missed": missed}
     source = {"checkout": str(options.checkout), "commit": None} if options.checkout else {}
     figures = outcome | source | {"sizes": sizes, "elections": elections, "parts": parts}

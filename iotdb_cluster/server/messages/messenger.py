@@ -11,7 +11,7 @@ URL_CHARS_MAX = 4_096
 
 
 class NetworkMessenger:
-    """A `Messenger` that connects anew for each message, so it has nothing to close. Use it on one event loop."""
+    """A `Messenger` that opens a connection for each message, so has nothing to close. Use it on one event loop."""
 
     def __init__(
         self,
