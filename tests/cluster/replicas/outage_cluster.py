@@ -45,7 +45,7 @@ class OutageCluster:
         self._client = SimulatedClient(self._world, self.others[0], CLIENT_PORT, STAGE_MS)
         self._values = count(1.0)
         self._busy_days: list[int] = []  # enough for a shard in each group
-        self._log_ends: dict[int, int] = {}  # of the victim's groups when it stopped
+        self._log_ends: dict[int, int] = {}  # of the victim's groups when its outage began
         changes |= {"partition_interval_ms": DAY_MS, "log_entries_max": LOG_ENTRIES_MAX, "write_timeout_ms": STAGE_MS}
         self.settings = {name: node_settings(name, **changes) for name in NAMES}  # of the next start
         for name in NAMES:
@@ -130,8 +130,16 @@ class OutageCluster:
     # --- an outage ----------------------------------------------------------------------------------------------------
 
     def stop_victim(self) -> None:
-        self._log_ends = {group.id: group.raw.last_index for group in self.nodes[self.victim].replicas() if group.id}
+        self._record_log_ends()
         self.simulation.crash(self.victim)
+
+    def isolate_victim(self) -> None:
+        self._record_log_ends()
+        self.simulation.network.partition([self.victim], self.others)
+        self.simulation.run_until(STAGE_MS)  # open connections would deliver the entries later
+
+    def _record_log_ends(self) -> None:
+        self._log_ends = {group.id: group.raw.last_index for group in self.nodes[self.victim].replicas() if group.id}
 
     def write_to_all_groups(self) -> None:
         """Overwrite a point in each data group."""
@@ -142,7 +150,7 @@ class OutageCluster:
         self.write(BUSY, self._busy_days, "a")
 
     def outrun_log(self) -> None:
-        """Write until no log of a data group has the entries that the stopped victim needs."""
+        """Write until no log of a data group has the entries that the absent victim needs."""
         for _ in range(LOG_ENTRIES_MAX + 1):
             self.write_to_all_groups()
         self.flush(self.others)

@@ -75,6 +75,14 @@ def end_outage(cluster: OutageCluster) -> None:
     cluster.verify()
 
 
+def verify_after_power_cut(cluster: OutageCluster) -> None:
+    """Check that the victim has all points after a power cut. A repair would hide a loss, so none may be needed."""
+    cluster.stop_victim()
+    cluster.simulation.restart(cluster.victim)
+    cluster.verify()
+    assert not any(data.store.repairs_finished for data in cluster.replicas(cluster.victim).values())
+
+
 def write_noise(cluster: OutageCluster, day: int, rows: int) -> None:
     """Write incompressible values to `COLD`."""
     rng = random.Random(day)
@@ -138,10 +146,7 @@ def test_kept_and_fetched_parts_of_shared_files_with_equal_numbers_survive_a_pow
         cluster.outrun_log()
         cluster.catch_up(limit_ms=10_000)
         assert kept_days(cluster, kept) == list(range(6, 12))
-        cluster.stop_victim()
-        cluster.simulation.restart(cluster.victim)
-        cluster.verify()
-        assert not any(data.store.repairs_finished for data in cluster.replicas(cluster.victim).values())
+        verify_after_power_cut(cluster)
 
 
 def test_kept_shards_with_own_manifests_survive_a_power_cut(
@@ -155,10 +160,7 @@ def test_kept_shards_with_own_manifests_survive_a_power_cut(
         cluster.outrun_log()
         cluster.catch_up(limit_ms=10_000)
         assert kept_days(cluster, kept) == [0, 1]
-        cluster.stop_victim()
-        cluster.simulation.restart(cluster.victim)
-        cluster.verify()
-        assert not any(data.store.repairs_finished for data in cluster.replicas(cluster.victim).values())
+        verify_after_power_cut(cluster)
 
 
 def test_damage_that_counting_the_points_does_not_touch_is_found(kept: set[ShardId]) -> None:

@@ -1,0 +1,47 @@
+"""A snapshot replaces a replica while one of its shards is being repaired."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.cluster.slot_moves.repair import ShardRepair
+from iotdb_cluster.simulation.nodes import NAMES
+from iotdb_cluster.simulation.swarm import cheap_passwords
+from iotdb_cluster.simulation.world import Simulation
+from tests.cluster.replicas.outage_cluster import WARM, OutageCluster
+
+pytestmark = pytest.mark.slow
+
+
+def test_a_repair_that_a_snapshot_overtakes_leaves_no_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    may_fetch = asyncio.Event()
+    fetch = ShardRepair._fetch
+
+    async def delayed_fetch(*args: Any) -> None:
+        await may_fetch.wait()
+        await fetch(*args)
+
+    monkeypatch.setattr(ShardRepair, "_fetch", delayed_fetch)
+    with cheap_passwords(), Simulation(1) as simulation:
+        cluster = OutageCluster(simulation)
+        cluster.write(WARM, [0])
+        cluster.flush(NAMES)
+        ((old, shard),) = cluster.shards(cluster.victim, WARM)
+        (file,) = old.store.files_of(shard)
+        cluster.disk.flip(file.path, file.bytes // 2)
+        old.store.mark_corrupt(shard, "a flipped bit")
+        cluster.until(lambda: old.store.is_repairing)
+
+        cluster.isolate_victim()
+        cluster.outrun_log()
+        simulation.network.heal()
+        cluster.until(lambda: old not in cluster.replicas(cluster.victim).values())
+        simulation.run_until(10_000)  # several rounds of maintenance, which removes replaced replicas
+        assert old.store.is_repairing
+
+        may_fetch.set()
+        cluster.until(lambda: not old.store.is_repairing)
+        cluster.catch_up()
+        assert not cluster.disk.exists(old.directory)
+        cluster.verify()
