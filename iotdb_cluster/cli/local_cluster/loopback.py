@@ -463,8 +463,9 @@ class LoopbackCluster:
         member.conf.mkdir(exist_ok=True)
         (member.directory / "logs").mkdir(exist_ok=True)
         seeds = join_seeds or [initial_member.seed for initial_member in self.members[: self.initial_member_count]]
+        model = self._model_for(member) if join_seeds else None
         properties = {
-            **(_shared_keys(self._model_for(member)) if join_seeds else {}),
+            **(_shared_keys(model) if model else {}),
             "cluster_rpc_ip": "127.0.0.1",
             "rpc_address": "127.0.0.1",
             **self._addresses(member, seeds),
@@ -475,7 +476,7 @@ class LoopbackCluster:
         }
         file = member.conf / CLUSTER_FILE
         if not file.exists():
-            _write_property_files(member, properties, self._model_for(member) if join_seeds else None)
+            _write_property_files(member, properties, model)
         # a file from an earlier release
         elif not any("rpc_address" in property_file.text for property_file in _property_files(member)):
             click.echo(
