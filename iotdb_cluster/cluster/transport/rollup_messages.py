@@ -46,12 +46,16 @@ class AwaitRefresh(PeerMessage, frozen=True):
     ticket: RefreshTicket | None
 
 
-class RefreshOutcome(PeerMessage, frozen=True):
-    """The outcome so far of the refreshes that began after `ticket` was issued."""
+class RefreshOutcome(PeerMessage, frozen=True, omit_defaults=True):
+    """The outcome so far of the refreshes that began after `ticket` was issued.
+
+    If `is_first_failure`, the refresh before the failed one did not fail. Releases before 0.9.0 never set it.
+    """
 
     ticket: RefreshTicket
     is_current: bool
     failure: RefreshFailure | None
+    is_first_failure: bool = False
 
 
 class RollupStatus(PeerMessage, frozen=True):

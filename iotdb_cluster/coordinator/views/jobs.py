@@ -97,6 +97,7 @@ class ViewProgress:
     rested_ms: float = 0  # when its last work is within its share
     is_taking_over: bool = True  # until this leader has refreshed a current window
     failure: RefreshFailure | None = None
+    is_first_failure: bool = False  # the refresh before the failed one did not fail
     failing_since_ms: float = 0  # on the monotonic clock
     refresher: Refresher | None = None
     counters: Counter[str] = field(default_factory=Counter)
@@ -161,6 +162,7 @@ class RollupJobs:
                 logger.warning("%s %s is not current: %s", progress.view.noun, progress.view.full_name, failure.message)
             if progress.failure is None:
                 progress.failing_since_ms = self._clock.monotonic_ms()
+            progress.is_first_failure = failure is not None and progress.failure is None
             progress.failure, progress.finished = failure, number
             await self._record(progress)
             progress.ended.set()
@@ -298,7 +300,7 @@ class RollupJobs:
             self._services.scheduler.start_due()
             await completes_within(progress.ended.wait(), min(AWAIT_MS, deadline.left_ms / 2))
         failure = progress.failure if progress.finished > ticket[2] else None
-        return RefreshOutcome(ticket, progress.completed > ticket[2], failure)
+        return RefreshOutcome(ticket, progress.completed > ticket[2], failure, progress.is_first_failure)
 
     async def _serve_status(self, _: None, deadline: Deadline) -> list[RollupStatus]:
         await self._services.scheduler.require_leadership(deadline)

@@ -39,9 +39,10 @@ async def wait_until_current(
             ticket = outcome.ticket
             if outcome.is_current:
                 return None
+            is_hopeless = retry_deadline.passed and not outcome.is_first_failure  # one retry can outlast the deadline
             if outcome.failure is None:
                 retry_deadline = node.write_deadline()
-            elif outcome.failure.is_lasting or lacks_disk_space(outcome.failure) or retry_deadline.passed:
+            elif outcome.failure.is_lasting or lacks_disk_space(outcome.failure) or is_hopeless:
                 return outcome.failure
 
     return await executor.compute(replace(call, timeout_ms=call.timeout_ms or REFRESH_TIMEOUT_MS), wait)

@@ -189,6 +189,8 @@ def test_refresher_ends_with_its_definition_and_with_the_leadership(node, leader
         ([(150, REJECTED), (3_000, DONE)], 3_050, None),
         ([(10, DONE), (9_000, BACKLOG), (10, BACKLOG), (10, DONE)], 9_210, None),
         ([(10, DONE), (99_000, BACKLOG), (10, LOST), (10, DONE)], 100_020, None),
+        ([(10, DONE), (10, LOST), (99_000, DONE)], 100_010, None),
+        ([(10, DONE), (10, LOST), (99_000, LOST)], 100_010, LOST.message),
         ([(10, DONE), (20, REJECTED)], 20, "rejected"),
         ([(10, DONE), (20, FULL)], 20, DISK_FULL_ADVICE),
     ],
