@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -24,7 +25,7 @@ RETRY_PAUSE_S = 0.5
 
 
 class TableSession:
-    """A table session. For up to `retry_s`, it repeats a failed request on the next node."""
+    """A table session. For up to `retry_s` after a request first fails, it repeats it on the next node."""
 
     def __init__(self, server: Server, retry_s: float = 0) -> None:
         self._cluster = server.processes
@@ -38,7 +39,7 @@ class TableSession:
         self._session = None
 
     def request(self, send: Callable[[Session], T]) -> T:
-        deadline = time.monotonic() + self._retry_s
+        deadline = math.inf
         while True:
             try:
                 if self._session is None:
@@ -48,6 +49,7 @@ class TableSession:
                         self._session.execute(sql.format(DATABASE))
                 return send(self._session)
             except FAILURES:
+                deadline = min(deadline, time.monotonic() + self._retry_s)
                 if time.monotonic() >= deadline:
                     raise
                 self.close()
