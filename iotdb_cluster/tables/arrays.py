@@ -66,6 +66,13 @@ def boolean_array(flags: BoolArray) -> pa.Array:
     return pa.Array.from_buffers(pa.bool_(), len(flags), [None, _pack_bits(flags)], 0)
 
 
+def single_array(column: pa.ChunkedArray) -> pa.Array:
+    """Return a column's chunks as one array. Unlike `combine_chunks`, this does not import pandas if there are none."""
+    if not column.num_chunks:
+        return pa.nulls(0, column.type)
+    return column.chunk(0) if column.num_chunks == 1 else column.combine_chunks()
+
+
 def to_int64(array: pa.Array | pa.ChunkedArray) -> Int64Array:
     """Return the values of an array of integers without nulls."""
     kind = ClientType.INT32 if isinstance(array, pa.Int32Array) else ClientType.INT64  # Arrow's cast is slow to call
@@ -110,7 +117,7 @@ def equal_strings(left: TextColumn, right: TextColumn) -> BoolArray:
 def from_arrow(array: pa.Array | pa.ChunkedArray, kind: ClientType) -> Column:
     """Return an array that can be cast to `ARROW_TYPES[kind]` as a stored column."""
     if isinstance(array, pa.ChunkedArray):
-        array = array.chunk(0) if array.num_chunks == 1 else array.combine_chunks()
+        array = single_array(array)
     if array.type != ARROW_TYPES[kind]:
         array = array.cast(ARROW_TYPES[kind])
     count, first, buffers = len(array), array.offset, array.buffers()

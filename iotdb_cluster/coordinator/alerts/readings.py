@@ -18,7 +18,7 @@ from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS
-from iotdb_cluster.tables.arrays import column_of, integer_array, to_arrow, to_int64
+from iotdb_cluster.tables.arrays import column_of, integer_array, single_array, to_arrow, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.scans.interface import DeviceList, LatestScan, RowScan, TableReader
 
@@ -93,9 +93,7 @@ class ReadingSource:
             size += batch.nbytes
             if size > READ_BYTES_MAX and low < high:
                 return None
-        times, *fields, entries = (
-            part.combine_chunks() for part in pa.Table.from_batches(batches, cursor.schema).columns
-        )
+        times, *fields, entries = map(single_array, pa.Table.from_batches(batches, cursor.schema).columns)
         return (yield from self._filled(reader, devices, positions, to_int64(entries), to_int64(times), fields, low))
 
     def _filled(
@@ -183,8 +181,8 @@ def _previous(
     while (batch := (yield from cursor.next())) is not None:
         batches.append(batch)
     table = pa.Table.from_batches(batches, cursor.schema)
-    values, found = table["last_0"].combine_chunks(), to_int64(table["device"].combine_chunks())
-    found_times = column_of(table["last_time_0"].combine_chunks()) if len(table) else Column.nulls(DataType.INT64, 0)
+    values, found = single_array(table["last_0"]), to_int64(table["device"])
+    found_times = column_of(single_array(table["last_time_0"])) if len(table) else Column.nulls(DataType.INT64, 0)
     indexes, times = np.full(len(distinct), -1), np.full(len(distinct), INT64_MIN)
     indexes[found] = np.arange(len(found))
     times[found] = np.where(found_times.mask(), np.asarray(found_times.values), INT64_MIN)

@@ -36,7 +36,7 @@ from iotdb_cluster.table_sql.expressions.types import (
 )
 from iotdb_cluster.table_sql.parse.names import decode_names
 from iotdb_cluster.table_sql.postgres.type_names import postgres_type, type_of_oid
-from iotdb_cluster.tables.arrays import ARROW_TYPES
+from iotdb_cluster.tables.arrays import ARROW_TYPES, single_array
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.scans.interface import TableReader
 
@@ -68,7 +68,7 @@ class PostgresExecution(Execution):
             "ns" if precision == "ns" and self._options.target_id is not None else "us"
         )  # a stored result stays exact
         arrays = [
-            _result_array(column.chunk(0) if column.num_chunks == 1 else column.combine_chunks(), kind, precision, unit)
+            _result_array(single_array(column), kind, precision, unit)
             for column, kind in zip(table.columns, self.types, strict=True)
         ]
         batch = pa.RecordBatch.from_arrays(arrays, names=[decode_names(name) for name, _ in self.columns])
