@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import combinations, islice
+from itertools import accumulate, combinations, islice
 
 from msgspec import structs
 
 from iotdb_cluster.alerts.condition_text import SILENT_FORM, Words, comparisons, silence_of, text_of, words_of
-from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType
@@ -70,6 +70,13 @@ def _with_tag_names(source: Table) -> Table:
     return structs.replace(source, columns=tuple(columns))
 
 
+def _up_to_condition_end(message: str) -> str:
+    """Cut the excerpt in a syntax error at the parenthesis with which the generated query encloses the condition."""
+    depths = list(accumulate((character == "(") - (character == ")") for character in message))
+    excerpt = message[: depths.index(-1)].rstrip() if -1 in depths else message
+    return f"{excerpt} the end of the condition" if excerpt.endswith(":") else excerpt
+
+
 class _Binder:
     """Binds expressions over the source of an alert. The labels in `numeric` are read as numbers."""
 
@@ -106,6 +113,8 @@ class _Binder:
         if error.detailed_code == TableStatus.COLUMN_NOT_EXIST and error.message.endswith("does not exist"):
             advice = f"see DESC {self.source.full_name}, or put a string in single quotes"
             return table_error(TableStatus.COLUMN_NOT_EXIST, f"{error.message}: {advice}")
+        if error.code is Status.SQL_PARSE_ERROR:
+            error = CallerError(error.code, _up_to_condition_end(error.message), detailed_code=error.detailed_code)
         return with_hint(error, lambda: _CONDITION_FORM)
 
     def type_of(self, expression: str) -> ClientType | None:

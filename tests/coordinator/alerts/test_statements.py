@@ -46,6 +46,8 @@ def episodes(sql: SqlSession, columns: str = "unit, worst", alert: str = "warm")
         ("CREATE ALERT x ON rooms WHEN 'temp > 5'", "not STRING: write a comparison"),
         ("CREATE ALERT x ON rooms WHEN temp > 5 UNTIL 4.5", "not DOUBLE: write a comparison"),
         ("CREATE ALERT x ON rooms WHEN temp > 5 5m", "put FOR before the duration"),
+        ("CREATE ALERT x ON rooms WHEN temp > 5 5m UNTIL temp < 4", "at or near: 5m. Join"),
+        ("CREATE ALERT x ON rooms WHEN temp > FOR 5m", "at or near: the end of the condition. Join"),
         ("CREATE ALERT x ON rooms WHEN SILENT FOR 5m", "write SILENT(field)"),
         ("CREATE ALERT x ON rooms WHEN site = 'north'", "must test a field"),
         ("CREATE ALERT x ON rooms WHEN temp > 5 FOR 5 minutes", "30s, 5m or 2h"),
