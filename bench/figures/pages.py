@@ -71,7 +71,10 @@ def _java_call(name: str, figures: Figures) -> Row:
 
 
 HEADLINES: dict[str, tuple[str, Callable[[Figures], Row]]] = {
-    "100,000 devices every 10 s: three replicas, two views and a dashboard": ("installation", _installation_cores),
+    "100,000 devices every 10 s: three replicas, two views, six alerts and a dashboard": (
+        "installation",
+        _installation_cores,
+    ),
     "Mean of a product over that fleet's last 105 minutes": ("queries", _fleet_product),
     "Daily means of 1,000 devices, in 2.4 billion points": ("plant", _plant_daily_means),
     "Writing 100 rows of 48 values from Java": ("versus", partial(_java_call, "tablet_100")),
