@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.cluster.slot_moves.repair import ShardRepair
+from iotdb_cluster.cluster.slot_moves import repair
 from iotdb_cluster.simulation.nodes import NAMES
 from iotdb_cluster.simulation.swarm import cheap_passwords
 from iotdb_cluster.simulation.world import Simulation
@@ -16,13 +16,15 @@ pytestmark = pytest.mark.slow
 
 def test_a_repair_that_a_snapshot_overtakes_leaves_no_files(monkeypatch: pytest.MonkeyPatch) -> None:
     may_fetch = asyncio.Event()
-    fetch = ShardRepair._fetch
+    watched = repair.watched
 
-    async def delayed_fetch(*args: Any) -> None:
+    async def delayed(*args: Any) -> Any:
+        """Hold the repair between the source's list of files and the creation of their directory."""
+        response = await watched(*args)
         await may_fetch.wait()
-        await fetch(*args)
+        return response
 
-    monkeypatch.setattr(ShardRepair, "_fetch", delayed_fetch)
+    monkeypatch.setattr(repair, "watched", delayed)
     with cheap_passwords(), Simulation(1) as simulation:
         cluster = OutageCluster(simulation)
         cluster.write(WARM, [0])
