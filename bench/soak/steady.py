@@ -92,7 +92,7 @@ class CallStatistics:
 
 @dataclass
 class PacedWriter:
-    """A client that writes its own devices. Each tablet ends at the current time, so tablets do not overlap."""
+    """A client that writes its own devices. A tablet ends at the current time, or later to avoid an overlap."""
 
     connection: AsyncSession
     devices: list[int]
@@ -107,6 +107,9 @@ class PacedWriter:
         while time.monotonic() < until_s:
             name = device(self.devices[len(self.sent) % len(self.devices)])
             end = time.time_ns() // 1_000_000
+            if len(self.sent) >= len(self.devices):  # an overwritten row would count as missing
+                previous_first, _ = self.sent[-len(self.devices)]
+                end = max(end, previous_first + 2 * ROWS)
             times = np.arange(end - ROWS, end, dtype=">i8")
             offset = int(times[0]) % (self.values.shape[1] - ROWS)
             cells = self.values[:, offset : offset + ROWS].tobytes()
