@@ -14,7 +14,7 @@ from iotdb_cluster.alerts.spans import Readings
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS
@@ -182,7 +182,7 @@ def _previous(
         batches.append(batch)
     table = pa.Table.from_batches(batches, cursor.schema)
     values, found = single_array(table["last_0"]), to_int64(table["device"])
-    found_times = column_of(single_array(table["last_time_0"])) if len(table) else Column.nulls(DataType.INT64, 0)
+    found_times = column_of(single_array(table["last_time_0"]))
     indexes, times = np.full(len(distinct), -1), np.full(len(distinct), INT64_MIN)
     indexes[found] = np.arange(len(found))
     times[found] = np.where(found_times.mask(), np.asarray(found_times.values), INT64_MIN)

@@ -37,7 +37,7 @@ from iotdb_cluster.table_sql.expressions.temporal.zone_calls import (
     has_row_zones,
 )
 from iotdb_cluster.table_sql.functions.callbacks import BYTE_CODECS, VariationState, sort_lists
-from iotdb_cluster.tables.arrays import array_of, from_arrow, integer_array, to_int64
+from iotdb_cluster.tables.arrays import array_of, from_arrow, integer_array, single_array, to_int64
 from iotdb_cluster.tables.errors import TableStatus, postgres_error, semantic_error, table_error
 
 _SETTINGS: dict[str, Any] = {
@@ -256,7 +256,7 @@ def _exact_numeric(operations: pa.ChunkedArray, left: pa.ChunkedArray, right: pa
 def _convert_bytes(names: pa.ChunkedArray, data: pa.ChunkedArray, keys: pa.ChunkedArray) -> pa.Array:
     """Apply one of `BYTE_CODECS` to a vector. DuckDB calls this as a SQL function."""
     if not len(names):  # DuckDB leaves out the rows with a null
-        return data.combine_chunks()
+        return single_array(data)
     with _current_connection.get().keeping_errors():
         try:
             results = list(map(BYTE_CODECS[names[0].as_py()], data.to_pylist(), keys.to_pylist()))
@@ -268,13 +268,13 @@ def _convert_bytes(names: pa.ChunkedArray, data: pa.ChunkedArray, keys: pa.Chunk
 def _convert_time(modes: pa.ChunkedArray, zones: pa.ChunkedArray, micros: pa.ChunkedArray) -> pa.Array:
     """Convert a vector of times between UTC and local time. DuckDB calls this as a SQL function."""
     if not len(modes):  # DuckDB leaves out the rows with a null
-        return micros.combine_chunks()
+        return single_array(micros)
     connection = _current_connection.get()
     mode = modes[0].as_py()
     with connection.keeping_errors():
         if not has_row_zones(mode):
             return integer_array(converted_in_region(mode, zones[0].as_py(), to_int64(micros), connection.zone_rules))
-        names = zones.combine_chunks().dictionary_encode()
+        names = single_array(zones).dictionary_encode()
         indexes = to_int64(names.indices)
         return integer_array(converted_in_row_zones(mode, names.dictionary.to_pylist(), indexes, to_int64(micros)))
 

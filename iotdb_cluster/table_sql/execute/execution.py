@@ -45,7 +45,7 @@ from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.plan.query import NO_FALLBACKS, Fallbacks
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.table_sql.planner import Translation
-from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, to_arrow, to_int64
+from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, single_array, to_arrow, to_int64
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.scans.interface import DeviceList, TableReader
@@ -279,7 +279,7 @@ def evaluate_devices(
     return to_int64(positions), [
         (
             None if value.type is None else client_type(value.type),
-            result.combine_chunks().cast(ARROW_TYPES[client_type(value.type)]),
+            single_array(result).cast(ARROW_TYPES[client_type(value.type)]),
         )
         for value, result in zip(values, results, strict=True)
     ]
