@@ -4,6 +4,6 @@ import sys
 
 from iotdb_cluster.common.processor import ProcessorCheck
 
-__version__ = "0.9.0"  # clients see the version of the IoTDB protocol instead
+__version__ = "0.10.0"  # clients see the version of the IoTDB protocol instead
 
 sys.meta_path.insert(0, ProcessorCheck())

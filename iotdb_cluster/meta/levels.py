@@ -15,7 +15,8 @@ Every release supports a level. The level of a cluster is the highest one that a
    restores of files, partial snapshots, spills of corrupt shards and receipts of batches.
 10. Release 0.8.0: secrets, kept MQTT messages, earlier names of tags, views over HOLD and of tolerant counters, changes
     by device, exclusive restores, exact counts of points and quotas of columns.
-11. Release 0.9.0: the flags of that level in `FEATURE_LEVELS`.
+11. Release 0.9.0: alerts, undo, the backup schedule, backups in sections and the last readings of views.
+12. Release 0.10.0: the flags of that level in `FEATURE_LEVELS`.
 
 `FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
 remains for one of two reasons. It changes how a meta command is applied, and old logs must replay to the same state.
@@ -27,7 +28,7 @@ from __future__ import annotations
 from functools import cache
 from typing import Final, NamedTuple
 
-LEVEL = 11  # the level of this release
+LEVEL = 12  # the level of this release
 PREVIOUS_LEVEL = 10  # the level of the oldest release that can run alongside this one
 
 
