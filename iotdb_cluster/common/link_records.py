@@ -14,11 +14,6 @@ DELETES_PER_DAY: Final = 100_000  # the default limit for the rows that a site r
 DEFAULT_SITE_TAG: Final = "site"
 
 
-def sql_name(name: str) -> str:
-    """Return the name of a link or site as a statement needs it."""
-    return name if name.isidentifier() else f'"{name}"'
-
-
 class Connection(msgspec.Struct, frozen=True, array_like=True):
     """One connection of a link. The center assigns ascending numbers, and the edge a random `token`."""
 

@@ -9,7 +9,8 @@ import msgspec
 from msgspec.structs import replace
 
 from iotdb_cluster.common.link_addresses import without_password
-from iotdb_cluster.common.link_records import DEFAULT_SITE_TAG, Link, LinkedTable, sql_name
+from iotdb_cluster.common.link_records import DEFAULT_SITE_TAG, Link, LinkedTable
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_ranges import coarsen, unite
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.named_records import NamedRecords

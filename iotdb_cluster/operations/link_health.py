@@ -8,7 +8,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.link_messages import LinkState
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.findings import Finding
-from iotdb_cluster.common.link_records import sql_name
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.wording import count_of, rounded_duration
 from iotdb_cluster.coordinator.links.kept_rows import kept_rows
 from iotdb_cluster.coordinator.links.reports import (

@@ -9,6 +9,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable
 
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.times import semantic_error
 
@@ -67,7 +68,7 @@ def display_node(node: str) -> str:
     name = re.sub(r"\\(.)", r"\1", node[1:-1]) if node.startswith('"') else node
     if _PLAIN_SHOWN.fullmatch(name) and not _NUMBER.fullmatch(name):
         return name
-    return "`" + name.replace("`", "``") + "`"
+    return backquoted(name)
 
 
 def display_path(path: str) -> str:

@@ -10,6 +10,7 @@ import msgspec
 
 from iotdb_cluster.cli.import_export.import_session import ImportSession
 from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import split_device
 from iotdb_cluster.sql.names import display_path
@@ -94,7 +95,7 @@ class ImportCatalog:
         """The series of each template, by the paths that it is set on."""
         templates: dict[str, DeviceSeriesTypes] = {}
         for (name,) in self.session.query("SHOW DEVICE TEMPLATES"):
-            template = "`" + name.decode().replace("`", "``") + "`"
+            template = backquoted(name.decode())
             series = {}
             for node, data_type, *_ in self.session.query(f"SHOW NODES IN DEVICE TEMPLATE {template}"):
                 measurement = parse_path(node.decode())

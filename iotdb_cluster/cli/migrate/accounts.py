@@ -9,10 +9,11 @@ from typing import Any, NamedTuple
 
 from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
 from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
-from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
+from iotdb_cluster.cli.migrate.servers import MigrationSession, first_cell
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.tsfile.paths import split_nodes
 from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.sql_names import backquoted, tree_name
 from iotdb_cluster.dialects import Dialect, with_numbered_privileges
 from iotdb_cluster.tables.parsing.rules import GLOBAL_PRIVILEGES
 
@@ -109,7 +110,7 @@ class AccountCopier:
                         self._state.note(f"{title}: it exists on the target and was left unchanged")
                     continue
                 if kind == USER:
-                    user = name if name.isidentifier() else backquoted(name)
+                    user = tree_name(name)
                     self._state.note(f"password of {title}: to unlock it, run ALTER USER {user} SET PASSWORD '...'")
                 if not dry_run:
                     self._copy(kind, name, name in existing, usable_roles)

@@ -9,11 +9,12 @@ from typing import Any, NamedTuple
 
 from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.cli.migrate.inventory import AT_OR_BELOW, list_databases, list_target
-from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
+from iotdb_cluster.cli.migrate.servers import MigrationSession, first_cell
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.target import MigrationTarget, TargetCall
 from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, name_of, split_nodes
 from iotdb_cluster.common.postgres.quoting import quote_string
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.codec.idl import client

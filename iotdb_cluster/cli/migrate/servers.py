@@ -15,6 +15,7 @@ from iotdb_cluster.cli.import_export.import_session import (
     is_refusal,
 )
 from iotdb_cluster.cli.tsfile.paths import name_of, split_nodes
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect, dialect_of_release, with_older_login
 
 QUERY_S_MAX = 1_800
@@ -99,10 +100,6 @@ class MigrationSession(ReconnectingSession):
 
 def first_cell(row: dict[str, Any]) -> Any:
     return next(iter(row.values()))
-
-
-def backquoted(name: str) -> str:
-    return "`" + name.replace("`", "``") + "`"
 
 
 def dialect_of_version(version: str) -> Dialect:

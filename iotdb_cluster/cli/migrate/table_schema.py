@@ -8,10 +8,11 @@ from typing import Any, NamedTuple
 from iotdb_cluster.cli.client.connection import RequestRefused
 from iotdb_cluster.cli.migrate.batches import MigrationEndpoints
 from iotdb_cluster.cli.migrate.inventory import PathSelection
-from iotdb_cluster.cli.migrate.servers import MigrationSession, backquoted, first_cell
+from iotdb_cluster.cli.migrate.servers import MigrationSession, first_cell
 from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.ttls import parse_ttl
 from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.common.value_types import ClientType
 
 NO_TABLE_MODEL = 205  # the login status if the server has no table model

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from iotdb_cluster.common.findings import Finding
-from iotdb_cluster.common.link_records import Link, TableCopy, sql_name
+from iotdb_cluster.common.link_records import Link, TableCopy
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.meta import MetaState
 
 

@@ -18,7 +18,8 @@ from iotdb_cluster.cluster.transport.link_messages import (
 )
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
-from iotdb_cluster.common.link_records import Link, Site, sql_name
+from iotdb_cluster.common.link_records import Link, Site
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.wording import count_of, rounded_duration
 from iotdb_cluster.coordinator.links.site_completeness import is_from_the_future, proven_complete_until
 from iotdb_cluster.meta import META_GROUP

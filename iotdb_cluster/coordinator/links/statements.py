@@ -10,7 +10,8 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.link_messages import AWAIT_LINK, AwaitLink, LinkOutcome
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.link_addresses import check_address
-from iotdb_cluster.common.link_records import Link, LinkOptions, sql_name
+from iotdb_cluster.common.link_records import Link, LinkOptions
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.wording import count_of

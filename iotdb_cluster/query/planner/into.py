@@ -13,6 +13,7 @@ from iotdb_cluster.common.blocks import Tablet, client_shape
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
@@ -117,7 +118,7 @@ def _substitute(template: str, source: Sequence[str]) -> str:
 
 
 def _name_to_node(name: str) -> str:
-    return node_of(f"`{name.replace('`', '``')}`")
+    return node_of(backquoted(name))
 
 
 def _node_to_name(node: str) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 from iotdb_cluster.common.columns import TextColumn
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_MAX
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.rpc.clients.calls import CallContext, login_of, require_equal_lengths, success_status
 from iotdb_cluster.rpc.clients.replies import status
@@ -21,10 +22,6 @@ _QUERY_STATEMENTS = {  # by query type of querySchemaTemplate; Apache IoTDB 1.0 
     5: "SHOW PATHS SET DEVICE TEMPLATE {name}",
     6: "SHOW PATHS USING DEVICE TEMPLATE {name}",
 }
-
-
-def _quote(name: str) -> str:
-    return "`" + name.replace("`", "``") + "`"
 
 
 class _Reader:
@@ -58,12 +55,12 @@ def create_statement(data: bytes) -> str:
             if reader.text():
                 raise CallerError(Status.UNSUPPORTED_OPERATION, "multi-level templates are not supported")
             reader.byte()  # whether the level is aligned, which repeats the template's flag
-            column, kind = _quote(reader.text()), ClientType(reader.byte()).name
+            column, kind = backquoted(reader.text()), ClientType(reader.byte()).name
             encoding, compressor = Encoding(reader.byte()).name, Compressor(reader.byte()).name
             columns.append(f"{column} {kind} ENCODING={encoding} COMPRESSOR={compressor}")
     except (struct.error, IndexError, ValueError) as error:
         raise CallerError(Status.ILLEGAL_PARAMETER, f"the template cannot be read: {error}") from None
-    head = f"CREATE DEVICE TEMPLATE {_quote(name)}{' ALIGNED' if aligned else ''}"
+    head = f"CREATE DEVICE TEMPLATE {backquoted(name)}{' ALIGNED' if aligned else ''}"
     return f"{head} ({', '.join(columns)})" if columns else head
 
 
@@ -85,19 +82,19 @@ async def set_on(caller: CallContext, req: Any) -> Any:
     session = login_of(caller, req.sessionId).session
     if not session.dialect.named_templates:
         return await _set_legacy(caller, req)
-    text = f"SET DEVICE TEMPLATE {_quote(req.templateName)} TO {require_path(req.prefixPath)}"
+    text = f"SET DEVICE TEMPLATE {backquoted(req.templateName)} TO {require_path(req.prefixPath)}"
     await _run(caller, session, text)
     return success_status()
 
 
 async def unset(caller: CallContext, req: Any) -> Any:
-    text = f"UNSET DEVICE TEMPLATE {_quote(req.templateName)} FROM {require_path(req.prefixPath)}"
+    text = f"UNSET DEVICE TEMPLATE {backquoted(req.templateName)} FROM {require_path(req.prefixPath)}"
     await _run(caller, login_of(caller, req.sessionId).session, text)
     return success_status()
 
 
 async def drop(caller: CallContext, req: Any) -> Any:
-    text = f"DROP DEVICE TEMPLATE {_quote(req.templateName)}"
+    text = f"DROP DEVICE TEMPLATE {backquoted(req.templateName)}"
     await _run(caller, login_of(caller, req.sessionId).session, text)
     return success_status()
 
@@ -114,7 +111,7 @@ async def query(caller: CallContext, req: Any) -> Any:
     text = _QUERY_STATEMENTS.get(req.queryType)
     if text is None:
         raise CallerError(Status.UNSUPPORTED_OPERATION, f"query {req.queryType} of a template is not supported")
-    result = await _run(caller, login_of(caller, req.sessionId).session, text.format(name=_quote(req.name)))
+    result = await _run(caller, login_of(caller, req.sessionId).session, text.format(name=backquoted(req.name)))
     names: list[str] = []
     if isinstance(result, Completion) or result is None:
         raise CallerError(Status.QUERY_PROCESS_ERROR, "the templates could not be listed")

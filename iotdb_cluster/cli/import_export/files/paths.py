@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.schema import ROOT, check_series_path, join_path, split_path
 from iotdb_cluster.sql.names import display_node, node_of
 from iotdb_cluster.sql.request_names import parse_path
@@ -41,7 +42,7 @@ def is_series_path(text: str) -> bool:
 
 def exact_node(text: str) -> str:
     """Return the path node with exactly this name, which may be in backquotes. An illegal name is simplified."""
-    node = node_of(text if _BACKQUOTED.fullmatch(text) else "`" + text.replace("`", "``") + "`")
+    node = node_of(text if _BACKQUOTED.fullmatch(text) else backquoted(text))
     try:
         check_series_path(f"{ROOT}.database.{node}")
     except CallerError:
