@@ -215,7 +215,7 @@ class Capturer:
 
     async def _pin(self, group: int, pinned: AsyncExitStack, job: Job, *, is_local: bool, preferred: int) -> PinnedCopy:
         node = self._node
-        request = OpenBackup(group, node.id, in_sections=node.meta.state.features.backup_sections)
+        request = OpenBackup(group, node.id, in_sections=True)
 
         async def attempt(leader: int, deadline: Deadline) -> PinnedCopy:
             return PinnedCopy(group, leader, await node.calls.call(leader, BACKUP_OPEN, request, deadline))
@@ -277,10 +277,7 @@ class Capturer:
             if may_merge and await self._merge_for_backup(request.group, copy):
                 copy, corrections, shardings = await self._checkpoint(request.group, until_released)
             shard_maps = await blocking(world, shard_maps_of, shardings)
-            offer = await blocking(world, OfferedGroup, copy, request.in_sections)
-            without_overwrites: tuple[ShardId, ...] = ()
-            if not request.in_sections:
-                without_overwrites = await blocking(world, offer.without_overwrites, offer.section_indexes)
+            offer = await blocking(world, OfferedGroup, copy)
             held = until_released.pop_all()
         copy_id = self._shared.share_unlisted(offer.find_file, held.close, COPY_IDLE_MS_MAX)
         self._offers[copy_id] = offer
@@ -292,7 +289,6 @@ class Capturer:
             term=copy.term,
             corrections=corrections,
             shard_maps=shard_maps,
-            without_overwrites=without_overwrites,
             sections=offer.listed_sections,
         )
 

@@ -94,7 +94,7 @@ class BackupCreation:
 
     async def _record(self, backup: CompletedBackup) -> None:
         node = self._node
-        may_share_disk = node.meta.state.features.backup_schedule and not is_shared(backup.location)
+        may_share_disk = not is_shared(backup.location)
         is_on_data_disk = may_share_disk and await blocking(node.world, self._is_on_data_disk, backup.location)
         record = commands.RecordBackup(cluster_id_of(node.meta.state), backup, is_on_data_disk)
         try:

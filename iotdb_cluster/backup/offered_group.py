@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 
 from iotdb_cluster.backup.archive import ArchivedFile, ArchivedShard, pack
 from iotdb_cluster.backup.dead_values import find_without_overwrites
@@ -21,28 +21,19 @@ DECODED_SECTIONS_MAX = 2 * TRANSFERS_MAX
 class OfferedGroup:
     """A pinned copy of a group. The constructor and all methods block.
 
-    The `listed` files have the directory index 0. If the copy is offered `in_sections`, those are only the files of the
-    checkpoint, and the others have the index of a section that uses them. Sections are counted from 1.
+    The `listed` files are those of the checkpoint, and have the directory index 0. The others have the index of a
+    section that uses them. Sections are counted from 1.
     """
 
-    def __init__(self, copy: GroupCopy, in_sections: bool) -> None:
+    def __init__(self, copy: GroupCopy) -> None:
         self._sections = [section for section in copy.sections if len(section)]
         self._decoded = Cache[int, dict[str, CopiedFile]]("backup_sections", entries_max=DECODED_SECTIONS_MAX)
         self._files = {file.path: file for file in copy.checkpoint}
-        self.listed_sections: list[ListedSection] | None = None
-        if in_sections:
-            self.listed_sections = [ListedSection(*section.key, section.digest()) for section in self._sections]
-        else:
-            for section in self._sections:
-                self._files.update(_files_of(section))
+        self.listed_sections = [ListedSection(*section.key, section.digest()) for section in self._sections]
         self.listed = [(0, file.path, file.size, file.crc32c) for file in self._files.values()]
 
-    @property
-    def section_indexes(self) -> Sequence[int]:
-        return range(1, len(self._sections) + 1)
-
     def _section(self, index: int) -> PinnedSection:
-        if index not in self.section_indexes:
+        if not 1 <= index <= len(self._sections):
             raise CallerError(Status.ILLEGAL_PARAMETER, f"the copy has no section {index}")
         return self._sections[index - 1]
 

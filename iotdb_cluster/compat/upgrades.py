@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from iotdb_cluster.meta import MetaState, NodeRecord
 from iotdb_cluster.meta.levels import LEVEL, PREVIOUS_LEVEL
 
-PREVIOUS_RELEASE = "0.8.0"
+PREVIOUS_RELEASE = "0.9.0"
 
 
 def needs_full_restart(state: MetaState) -> bool:

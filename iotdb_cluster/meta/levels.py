@@ -29,7 +29,7 @@ from functools import cache
 from typing import Final, NamedTuple
 
 LEVEL = 12  # the level of this release
-PREVIOUS_LEVEL = 10  # the level of the oldest release that can run alongside this one
+PREVIOUS_LEVEL = 11  # the level of the oldest release that can run alongside this one
 
 
 class Features(NamedTuple):
@@ -49,17 +49,8 @@ class Features(NamedTuple):
     exclusive_restores: bool  # clients cannot write until a full restore is complete
     changes_by_device: bool  # the trackers of materialized views record which devices have changed
     earlier_labels: bool  # a table records the earlier names of its tags and attributes
-    counter_ranges: bool  # fragments look for counter readings below 0 or above the rollover
-    window_cuts: bool  # all nodes cut the spans of HOLD at bounds in FILTER and CASE, and within windows
     kept_readings: bool  # a view with counters has a table of last readings, and records the rows that have stalled
-    held_records: bool  # a kept MQTT message can have both read and unread records, and marks those that collide
-    login_history: bool  # a node remembers logins across restarts, and reports which ones the cluster may lack
-    certified_hosts: bool  # a node reports whether its certificate for clients lists its host
     link_site_tags: bool  # a link records the column in which its center stores the site's name
-    backup_sections: bool  # a backup reads pinned groups section by section, and divides their indexes likewise
-    backup_schedule: bool  # the meta state has a backup schedule, and knows whether a backup is on the data's disk
-    undo: bool  # drops, deletes and corrections keep what they remove
-    alerts: bool  # the meta state has alerts, receivers, screens and a record of the cluster's outages
 
 
 FEATURE_LEVELS: Final = {
@@ -77,17 +68,8 @@ FEATURE_LEVELS: Final = {
     "exclusive_restores": 10,
     "changes_by_device": 10,
     "earlier_labels": 10,
-    "counter_ranges": 11,
-    "window_cuts": 11,
     "kept_readings": 11,
-    "held_records": 11,
-    "login_history": 11,
-    "certified_hosts": 11,
     "link_site_tags": 11,
-    "backup_sections": 11,
-    "backup_schedule": 11,
-    "undo": 11,
-    "alerts": 11,
 }
 
 

@@ -21,9 +21,8 @@ from iotdb_cluster.backup.repository.writer import SnapshotWriter
 from iotdb_cluster.backup.schedule import timing
 from iotdb_cluster.common.retention import Retention
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
-from iotdb_cluster.meta import META_GROUP, MetaState
+from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.meta.backup_schedule import BackupSchedule, ScheduledRun
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from tests.backup.scenario import REPOSITORY, WEEK_MS, Bucket, Fleet
 from tests.support.silent_loss import doctor, lose_files, shard_of
@@ -109,11 +108,7 @@ def test_a_bad_schedule_is_refused_and_changes_nothing() -> None:
         ):
             assert error in site.set_schedule(**arguments)["error"]
         assert "has no backup schedule" in site.send_command(1, "resume-schedule")["error"]
-        with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
-            assert "upgrade all nodes" in site.set_schedule()["error"]
-            assert site.send_command(1, "end-schedule")["schedule"] is None
-            assert not run_job(site, "backup")["failure"]
-            assert len(site.state().backups.dump()) == 2  # as the previous release has it
+        assert site.send_command(1, "end-schedule")["schedule"] is None
         assert (site.state().backup_schedule, site.disk(1).exists(REPOSITORY)) == (None, False)
 
         defaults = {"keep_daily": 7, "keep_weekly": 4, "keep_monthly": 12, "keep_within_ms": 48 * HOUR_MS}

@@ -12,7 +12,6 @@ from unittest.mock import AsyncMock, patch
 import msgspec
 import pytest
 
-from iotdb_cluster.backup import capture
 from iotdb_cluster.backup.archive import ArchivedFile, ArchivedShard, ArchiveIndex, pack
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.offered_group import OfferedGroup
@@ -23,15 +22,14 @@ from iotdb_cluster.backup.repository.index_writer import IndexWriter
 from iotdb_cluster.backup.repository.layout import SNAPSHOTS, BackupSnapshot, Repository
 from iotdb_cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.slot_moves import CopyServer
-from iotdb_cluster.cluster.transport.messages import ListedSection, OpenBackup
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
+from iotdb_cluster.cluster.transport.messages import ListedSection
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo, ShardId
 from iotdb_cluster.storage.disk.manifest import ManifestState, manifest_bytes
 from iotdb_cluster.storage.sections import SECTION_SHARDS, SectionKey, section_of
 from tests.backup.scenario import REPOSITORY, WEEK_MS, Plant
 from tests.support.raft_drivers import run_virtual, world_of
-from tests.support.simulated_backups import files_below, run_job
+from tests.support.simulated_backups import files_below
 from tests.support.stored_values import stored_doubles
 
 WEEKS = [section * SECTION_SHARDS + week for section in (-1, 0, 2) for week in (0, 1, SECTION_SHARDS - 1)]
@@ -82,8 +80,19 @@ def counted_work() -> Iterator[Counter[str]]:
 
 
 def without_sections() -> AbstractContextManager[Any]:
-    """Return a context in which leaders list all of their files, as those of release 0.8.0 do."""
-    return patch.object(capture, "OpenBackup", lambda group, coordinator, **_: OpenBackup(group, coordinator))
+    """Return a context in which the root of an index has all shards, as in the snapshots of 0.8.0 and earlier."""
+
+    def finish(writer: IndexWriter, head: ArchiveIndex) -> ArchivedFile:
+        entries = [entry for _, entry in sorted(writer._entries.items())]
+        root = IndexObject(head.schemas, [], head.corrections, head.shard_maps)
+        for section in (writer._repository.index_object(entry.file) for entry in entries):
+            root.shards += section.shards
+            root.without_overwrites += section.without_overwrites
+        file = writer._put(root, ())
+        writer.inventories = [*(entry.inventory for entry in entries), Inventory.encode([file, *root.schemas.values()])]
+        return file
+
+    return patch.object(IndexWriter, "finish", finish)
 
 
 @SHARING
@@ -186,13 +195,13 @@ def test_an_unchanged_section_gives_up_a_stored_file_that_another_has_left() -> 
         group.sections = {n: ListedSection(*section_of(shard.id), shard.manifest) for n, shard in enumerate(shards)}
         group.packed_shards.side_effect = lambda index: pack([shards[index]])
         group.without_overwrites.return_value = ()
-        plans = await Comparison(repository.world, base, Job(1, "backup", 0)).run([group], [1], may_skip=True)
+        plans = await Comparison(repository.world, base, Job(1, "backup", 0)).run([group], [1])
         stored = {
             path: ArchivedFile(file.size, 0, (repository.put_object(bytes(file.size), 0, ())[0],))
             for shard in shards
             for path, file in shard.files.items()
         }
-        writer = IndexWriter(repository, base, 0, is_divided=True)
+        writer = IndexWriter(repository, base, 0)
         outcomes = []
         for plan in plans:
             if plan.unchanged:
@@ -217,17 +226,6 @@ def test_an_unchanged_section_gives_up_a_stored_file_that_another_has_left() -> 
         assert await back_up(repository, compacted[1:]) == ["unread"]
 
     run_virtual(main, debug=False)
-
-
-def test_an_index_is_divided_only_from_cluster_level_11() -> None:
-    with patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL), Years(0) as plant:
-        ((file, root),) = plant.newest_index().items()
-        stored = Repository(plant.nodes[1].context.world, REPOSITORY, RetryPolicy()).get_compressed(file)
-        assert (stored, len(root.shards)) == (msgspec.msgpack.encode(root.content()), len(WEEKS))
-        assert dict(files_below(plant.disk(1), REPOSITORY))[f"{REPOSITORY}/format"] == b"iotdb backup repository 1\n"
-        assert not run_job(plant, "backup")["failure"]
-        assert not run_job(plant, "restore", directory="/backup", database="plant", new_database="copy")["failure"]
-        assert plant.rows("copy.m") == plant.model
 
 
 @SHARING

@@ -1,4 +1,4 @@
-"""Fragment messages, meta logs and backup repositories, against the bytes that release 0.8.0 produced."""
+"""Fragment messages, meta logs and backup repositories, against the bytes that release 0.9.0 produced."""
 
 from ast import literal_eval
 from collections.abc import Iterator
@@ -22,7 +22,7 @@ from tests.released.test_samples import extract
 from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_sessions import SqlSession
 
-RELEASE = Path(__file__).parent / "2c960d0c"
+RELEASE = Path(__file__).parent / "790dd7ff"
 PINNED = {
     name: literal_eval(value)
     for name, value in (line.split("\t") for line in (RELEASE / "formats.txt").read_text().splitlines())
@@ -33,8 +33,7 @@ PINNED = {
 def test_fragments_have_the_released_sql_and_the_released_sql_gives_the_same_rows(name: str) -> None:
     released = PINNED[f"fragment/{name}"]
     with pinned_formats.intercept_fragments(msgspec.msgpack.decode(released, type=Fragment)) as sent:
-        options = {"checks_ranges": False} if name in pinned_formats.TABLE_QUERIES else {}  # as at the release's level
-        assert pinned_formats.query_in_memory(name, **options) == PINNED[f"rows/{name}"]
+        assert pinned_formats.query_in_memory(name) == PINNED[f"rows/{name}"]
     assert msgspec.msgpack.decode(sent[0]) == msgspec.msgpack.decode(released)
 
 

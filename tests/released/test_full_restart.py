@@ -34,7 +34,8 @@ pytestmark = pytest.mark.slow
         ("568a9a51", None),
         ("e0fcb400", None),
         ("2b7c3579", None),
-        pytest.param("2b7c3579", PREVIOUS_RELEASE, id="unfinished-upgrade"),
+        ("2c960d0c", None),
+        pytest.param("2c960d0c", PREVIOUS_RELEASE, id="unfinished-upgrade"),
     ],
 )
 def test_old_release_needs_a_full_restart_to_upgrade_even_with_a_dead_member(
@@ -75,7 +76,7 @@ def test_old_release_needs_a_full_restart_to_upgrade_even_with_a_dead_member(
         cluster.loopback.stop([first, second], quietly=True)
         start(previous_tree, first, second)
     cluster.loopback.stop([first], quietly=True)
-    refusal = rf"too old for a rolling upgrade.*node 2 .*node 3 .*0\.8\.0 has not been started on {behind} .*stop all"
+    refusal = rf"too old for a rolling upgrade.*node 2 .*node 3 .*0\.9\.0 has not been started on {behind} .*stop all"
     with pytest.raises(StartError, match=refusal):
         start(ROOT, first)
     start(previous_tree, first)

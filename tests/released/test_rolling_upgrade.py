@@ -22,7 +22,7 @@ from tests.support.processes import Processes
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
-PREVIOUS_RELEASE = "2c960d0c"  # 0.8.0
+PREVIOUS_RELEASE = "790dd7ff"  # 0.9.0
 TIMEOUT_S = 90
 
 

@@ -126,7 +126,7 @@ def test_six_node_upgrade_fails_no_request_and_moves_no_replica_until_rebalance(
         finally:
             traffic.stopped.set()
         client.result()
-    for release in ("70a8ba32", "568a9a51", "e0fcb400", "2b7c3579", PREVIOUS_RELEASE):
+    for release in ("70a8ba32", "568a9a51", "e0fcb400", "2b7c3579", "2c960d0c", PREVIOUS_RELEASE):
         monkeypatch.setattr("iotdb_cluster.cli.local_cluster.loopback.CHECKOUT", extract(release, tmp_path))
         for member in cluster.members:
             cluster.loopback.stop([member], quietly=True)

@@ -52,11 +52,9 @@ class Comparison:
         self._plans: list[SectionPlan] = []
         self._without_overwrites: set[ShardId] = set()
 
-    async def run(
-        self, groups: Sequence[PinnedGroup], database_ids: Collection[int], *, may_skip: bool
-    ) -> list[SectionPlan]:
-        """Return the plans for the sections of these databases. Without `may_skip`, all sections are compared."""
-        await self._compare(await blocking(self._world, self._find_changed, groups, database_ids, may_skip))
+    async def run(self, groups: Sequence[PinnedGroup], database_ids: Collection[int]) -> list[SectionPlan]:
+        """Return the plans for the sections of these databases."""
+        await self._compare(await blocking(self._world, self._find_changed, groups, database_ids))
 
         # A shared file can span sections and groups, so a change elsewhere can leave an unchanged one with dead parts.
         # An unread section counts as one user of all its files, so one more round normally suffices.
@@ -67,14 +65,12 @@ class Comparison:
         await blocking(self._world, _replace, users)
         return self._plans
 
-    def _find_changed(
-        self, groups: Sequence[PinnedGroup], database_ids: Collection[int], may_skip: bool
-    ) -> list[SectionPlan]:
+    def _find_changed(self, groups: Sequence[PinnedGroup], database_ids: Collection[int]) -> list[SectionPlan]:
         for group in groups:
             for index, section in group.sections.items():
                 if section.database_id in database_ids:
                     key = SectionKey(section.database_id, section.number)
-                    unchanged = self._base.unchanged_section(key, section.digest) if may_skip else None
+                    unchanged = self._base.unchanged_section(key, section.digest)
                     self._plans.append(SectionPlan(group, index, key, section.digest, unchanged))
         return [plan for plan in self._plans if plan.unchanged is None]
 

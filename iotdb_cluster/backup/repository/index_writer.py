@@ -18,18 +18,13 @@ from iotdb_cluster.storage.sections import SectionKey
 
 
 class IndexWriter:
-    """Writes the index of one group. The methods block, and may run concurrently for different sections.
+    """Writes the index of one group. The methods block, and may run concurrently for different sections."""
 
-    Unless the index `is_divided`, its root has all shards, as releases before 0.9.0 expect.
-    """
-
-    def __init__(self, repository: Repository, base: BaseSnapshot, generation: int, *, is_divided: bool) -> None:
+    def __init__(self, repository: Repository, base: BaseSnapshot, generation: int) -> None:
         self._repository = repository
         self._base = base
         self._generation = generation
-        self._is_divided = is_divided
         self._entries: dict[SectionKey, SectionEntry] = {}
-        self._undivided: dict[SectionKey, IndexObject] = {}
         self.inventories: list[bytes] = []  # of all files of the group, including the index
         self.added_sizes: list[int] = []
 
@@ -55,10 +50,6 @@ class IndexWriter:
 
         section = IndexObject(shards=encode_shards(shards), without_overwrites=without_overwrites)
         inventory = Inventory.encode(file for shard in shards for file in shard.files.values())
-        if not self._is_divided:
-            self._undivided[plan.key] = section
-            self.inventories.append(inventory)
-            return
         file = self._put(section, [name for old in self._base.sections(plan.key) for name in old.file.parts])
         steps = tuple(b - a for a, b in pairwise([0, *(shard.id.shard_key for shard in shards)]))
         self.keep_section(SectionEntry(plan.key, plan.digest, file, steps, inventory, SharedUse.encode(uses)))
@@ -66,16 +57,8 @@ class IndexWriter:
     def finish(self, head: ArchiveIndex) -> ArchivedFile:
         """Store the catalogs and the root, and return the root. `head` has everything except the shards."""
         root = IndexObject(head.schemas, [], head.corrections, head.shard_maps)
-        if self._is_divided:
-            root.catalogs = self._put_catalogs()
-            file = self._put(root, self._base.top_objects)
-        else:
-            for key in sorted(self._undivided):
-                root.shards += self._undivided[key].shards
-                root.without_overwrites += self._undivided[key].without_overwrites
-            required = {"schemas": root.schemas, "shards": root.shards}
-            optional = {name: value for name, value in structs.asdict(root).items() if value}
-            file = self._put(required | optional, self._base.top_objects)
+        root.catalogs = self._put_catalogs()
+        file = self._put(root, self._base.top_objects)
         self.inventories.append(Inventory.encode([file, *root.catalogs.values(), *root.schemas.values()]))
         return file
 

@@ -137,14 +137,12 @@ class SnapshotWriter:
         if last_loss != base.last_loss:
             raise CallerError(Status.QUERY_PROCESS_ERROR, "data loss was accepted during the backup: start it again")
         self._generation = await blocking(world, repository.generation)
-        is_divided = all(copy.listing.sections is not None for copy in capture.copies)
         # A request to S3 may be slow, but ends. A mount that hangs must not keep the files pinned forever.
         async with kept_pinned(self._node, capture.copies) if is_shared(repository.location) else nullcontext():
-            uploads = await self._plan(capture, is_divided=is_divided)
+            uploads = await self._plan(capture)
             await self._store_missing(uploads)
         (meta, *indexes), total = await blocking(world, self._store_metadata, capture, uploads)
-        if is_divided:
-            await blocking(world, repository.allow_divided_indexes)
+        await blocking(world, repository.allow_divided_indexes)
         name = f"{time_label(capture.taken_ms)}-{world.random.getrandbits(32):08x}"
         snapshot = BackupSnapshot(
             id=name,
@@ -162,15 +160,15 @@ class SnapshotWriter:
         await blocking(world, self._commit, snapshot)
         return CompletedBackup(capture.taken_ms, name, repository.location, total, self._added_bytes)
 
-    async def _plan(self, capture: Capture, *, is_divided: bool) -> list[_GroupUpload]:
+    async def _plan(self, capture: Capture) -> list[_GroupUpload]:
         """Compare the pinned groups with the base snapshot, leaving out dropped databases."""
         world = self._node.world
         database_ids = {database.id for database in capture.meta.databases(hidden=True)}
         groups = await open_groups(self._node, capture.copies)
-        plans = await Comparison(world, self._base, self._job).run(groups, database_ids, may_skip=is_divided)
+        plans = await Comparison(world, self._base, self._job).run(groups, database_ids)
 
         def plan_upload(group: PinnedGroup) -> _GroupUpload:
-            index = IndexWriter(self._repository, self._base, self._generation, is_divided=is_divided)
+            index = IndexWriter(self._repository, self._base, self._generation)
             return _GroupUpload(group, (plan for plan in plans if plan.group is group), database_ids, index)
 
         return [await blocking(world, plan_upload, group) for group in groups]

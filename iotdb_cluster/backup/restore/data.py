@@ -21,7 +21,6 @@ from iotdb_cluster.backup.archive import Archive, ArchivedShard
 from iotdb_cluster.backup.damage import MissingData, describe_missing, find_missing, lost_ranges
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.restore.checksums import COMPARISON_PAUSE_S, COMPARISONS_MAX
-from iotdb_cluster.backup.restore.compatibility import check_supported
 from iotdb_cluster.backup.restore.inspection import ShardInspector
 from iotdb_cluster.backup.restore.installation import FileInstallation, RestoreServices
 from iotdb_cluster.backup.restore.metadata import COMMAND_MS
@@ -176,8 +175,6 @@ class DataRestore:
         Raises CorruptData if they lack something, unless this is a salvage.
         """
         world = self._node.world
-        tables = [self._tables[database.path] for database in databases if database.path in self._tables]
-        check_supported(tables, self._node.meta.state.features)
         self._partitions = {database.id: {} for database in databases}
         index = await blocking(world, self.archive.index.only, self._partitions)
         await self.archive.check(await blocking(world, index.files), self._job)

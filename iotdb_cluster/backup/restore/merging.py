@@ -48,8 +48,6 @@ class MergingRestore:
             raise _invalid("the cluster is read-only or is being restored: run the command again afterwards")
 
     async def run(self) -> RestoreResult:
-        if not self._node.meta.state.features.undo:
-            raise _invalid("--merge is available once all nodes have been upgraded")
         self._require_writable()
         tree = self._backup.registry.by_path(self._selection.database)
         merged = await (self._merge_tables() if tree is None or self._selection.table else self._merge_tree(tree))

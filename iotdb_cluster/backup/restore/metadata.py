@@ -32,7 +32,6 @@ INCOMPLETE = Finding.problem(
     "to resume it, run the restore again; to abandon it, drop all databases",
 )
 _SILENT_RECEIVERS = "alerts send nothing until their receivers have URLs again: run ALTER RECEIVER ... URL '...'"
-_SCHEDULE_LEFT_OUT = "the backup schedule was not restored: upgrade all nodes, and run `iotdb nodetool set-schedule`"
 
 
 class MetadataRestore:
@@ -93,9 +92,6 @@ class MetadataRestore:
                 f"{administrator} is the administrator here but an ordinary user in the backup: "
                 "create the new cluster with another admin_name",
             )
-        if (self._items["receiver"] or self._items["uptime"] or self._backup.screens) and not target.features.alerts:
-            text = "the previous release cannot restore alerts, receivers or screens: upgrade all nodes first"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         if (target.links or target.sites) and not target.restoring:
             text = "this cluster has links or sites, which would act on incomplete data: drop them first"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)
@@ -121,9 +117,6 @@ class MetadataRestore:
 
     async def _install_backup_schedule(self) -> None:
         if (schedule := self._backup.backup_schedule) is None:
-            return
-        if not self._meta.state.features.backup_schedule:
-            self._warnings.append(_SCHEDULE_LEFT_OUT)
             return
         await self._meta.propose(commands.SetBackupSchedule(schedule.for_backup()), self._deadline())
         if (installed := self._meta.state.backup_schedule) and installed.is_paused:

@@ -38,9 +38,6 @@ class ScheduleCommands:
     async def _set(self, request: nodetool.SetSchedule) -> nodetool.ScheduleReport:
         retention = _checked_retention(request)
         await self._node.meta.barrier(self._node.deadline(BARRIER_MS))
-        if not self._node.meta.state.features.backup_schedule:
-            text = "the previous release cannot run a backup schedule: upgrade all nodes of this cluster first"
-            raise CallerError(Status.START_UP_ERROR, text)
         repository = await open_repository(self._node, request.repository or "", BRIEF_RETRIES, create=True)
         await self._start(repository, request.interval_ms, retention)
         return nodetool.ScheduleReport(self._status(), created=repository.is_new)

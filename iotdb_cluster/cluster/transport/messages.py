@@ -349,8 +349,7 @@ class BackedUpGroup(FileListing, frozen=True, kw_only=True, omit_defaults=True):
     term: int
     corrections: tuple[PartialCorrection, ...] = ()
     shard_maps: dict[int, ShardMap] = msgspec.field(default_factory=dict)  # by database with buckets; since level 9
-    without_overwrites: tuple[ShardId, ...] = ()  # shards whose overlapping files have no point twice; since level 10
-    sections: list[ListedSection] | None = None  # if requested; `files` then has only those of the checkpoint
+    sections: list[ListedSection]  # `files` has only those of the checkpoint
 
 
 class OpenBackup(PeerMessage, frozen=True, omit_defaults=True):
@@ -358,7 +357,7 @@ class OpenBackup(PeerMessage, frozen=True, omit_defaults=True):
 
     group: int
     coordinator: int = 0
-    in_sections: bool = False  # since level 11
+    in_sections: bool = False  # always set, because 0.9.0 would otherwise list all files
     allows_follower: bool = False  # since level 11
 
 
@@ -418,12 +417,10 @@ MOVE_FETCH = PeerMethod("move fetch", FetchMove, FetchProgress)
 MOVE_STAGED: PeerMethod[StagedMove, Any] = PeerMethod("move whole", StagedMove, object)  # the checksum, or null
 MOVES = PeerMethod("moves", NoneType, list[MoveProgress])
 BACKUP_OPEN = PeerMethod("backup open", OpenBackup, BackedUpGroup)
-BACKUP_SECTION = PeerMethod("backup section", SectionRequest, memoryview, needs=lambda flags: flags.backup_sections)
-BACKUP_WITHOUT_OVERWRITES = PeerMethod(
-    "backup without overwrites", SectionsRequest, tuple[ShardId, ...], needs=lambda flags: flags.backup_sections
-)
+BACKUP_SECTION = PeerMethod("backup section", SectionRequest, memoryview)
+BACKUP_WITHOUT_OVERWRITES = PeerMethod("backup without overwrites", SectionsRequest, tuple[ShardId, ...])
 BACKUP_STORE = PeerMethod("backup store", StoreObject, StoredObject)
-BACKUP_SCHEDULED = PeerMethod("backup scheduled", RunSchedule, RunProgress, needs=lambda flags: flags.backup_schedule)
+BACKUP_SCHEDULED = PeerMethod("backup scheduled", RunSchedule, RunProgress)
 # The response has (shard key, checksum) pairs. A schema has key 0.
 RESTORE_CHECKSUMS = PeerMethod("restore checksums", ChecksumRequest, list[tuple[int, int]], read=True)
 
@@ -696,9 +693,9 @@ CONFIGURATION = PeerMethod("configuration", dict[str, Any], list[str])  # new va
 RELOAD = PeerMethod("reload", NoneType, str)
 # for each of these users, the time in ms of the last login by the hash of its secret, or ""; since level 10
 LAST_LOGINS = PeerMethod("last logins", list[str], list[dict[str, int]])
-LOGIN_COVERAGE = PeerMethod("login coverage", NoneType, LoginCoverage, needs=lambda features: features.login_history)
+LOGIN_COVERAGE = PeerMethod("login coverage", NoneType, LoginCoverage)
 # whether the node's certificate for clients lists the node's host
-HOST_IS_CERTIFIED = PeerMethod("host is certified", NoneType, bool, needs=lambda features: features.certified_hosts)
+HOST_IS_CERTIFIED = PeerMethod("host is certified", NoneType, bool)
 CERTIFICATE_WARNINGS = PeerMethod("certificate warnings", NoneType, list[str])
 MQTT_RULE_COUNTS = PeerMethod("mqtt rule counts", NoneType, list[RuleCounts])
 MQTT_REJECTIONS = PeerMethod("mqtt rejections", NoneType, list[RejectedTopic])

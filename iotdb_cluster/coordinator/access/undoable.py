@@ -51,9 +51,7 @@ class UndoableStatement:
             return self._origin
         node = self._node
         state, retention_ms = node.meta.state, node.settings.undo_retention_ms
-        if retention_ms and not state.features.undo:
-            self._finality = "This cannot be undone, because not all nodes have been upgraded."
-        elif retention_ms and keeps_rows and (short_nodes := node.undo_space.short_nodes(node.settings)):
+        if retention_ms and keeps_rows and (short_nodes := node.undo_space.short_nodes(node.settings)):
             self._finality = f"Warning: this cannot be undone, because node {short_nodes[0]} is low on disk space."
         elif retention_ms:
             now_ms = node.clock.wall_ms()

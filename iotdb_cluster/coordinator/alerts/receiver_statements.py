@@ -26,11 +26,6 @@ _ANY_ADDRESS = ("", "0.0.0.0", "::")
 _RESTORED = "it was restored from a backup, which has no URLs: to resume it, run ALTER RECEIVER ... URL '...'"
 
 
-def require_alerts(node: NodeContext) -> None:
-    if not node.meta.state.features.alerts:
-        raise semantic_error("alerts need this release on all nodes: finish the upgrade first")
-
-
 def composer_for(node: NodeContext, receiver: Receiver) -> Composer:
     """Return the composer of a receiver's messages. By default, their links lead to this node."""
     settings = node.settings
@@ -78,7 +73,6 @@ class ReceiverStatements:
 
     async def _change(self, _: StatementCall, statement: st.ReceiverStatement) -> None:
         node = self._node
-        require_alerts(node)
         command = await self._command(statement)
         deadline = node.write_deadline()
         try:

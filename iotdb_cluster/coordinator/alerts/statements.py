@@ -16,7 +16,6 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.grant_reach import scope_of
 from iotdb_cluster.coordinator.access.grant_warnings import view_warning
-from iotdb_cluster.coordinator.alerts.receiver_statements import require_alerts
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -93,7 +92,6 @@ class AlertStatements:
 
     async def _create(self, call: StatementCall, statement: st.CreateAlert, context: ParseContext) -> Completion | None:
         node, session, definition = self._node, call.session, statement.definition
-        require_alerts(node)
         source = TableAccess(node, session).table(definition.source, TablePrivilege.SELECT)
         zone = session.zone if statement.zone is None else checked_zone(statement.zone)
         plan = await self._plan(definition, source, context, zone_info(zone))

@@ -139,7 +139,7 @@ class KeptStatements:
         """Return the messages that have rows under the current rules, and record why the others have none."""
         node = self._node
         unit_ns = 1_000_000 // PER_MS[node.settings.timestamp_precision]
-        context = ReadContext(node.world.clock.wall_ns(), zone_info, unit_ns, node.meta.state.features.held_records)
+        context = ReadContext(node.world.clock.wall_ns(), zone_info, unit_ns)
         rules = {
             message.key: node.meta.state.mqtt_rules.topics.match(message.topic)
             async for message in paced(page)

@@ -161,8 +161,7 @@ class RuleWriter:
         sender: Sender,
     ) -> Awaitable[MessageRows]:
         node = self._node
-        holds_records = node.meta.state.features.held_records
-        context = ReadContext(node.world.clock.wall_ns(), _zone_named, self._unit_ns, holds_records)
+        context = ReadContext(node.world.clock.wall_ns(), _zone_named, self._unit_ns)
         cost = sum([len(message.payload) for message in messages]) / INLINE_BYTES_MAX
         return run_by_cost(node.world.workers, cost, MessageRows, messages, table, context, cannot_add, granted, sender)
 

@@ -75,9 +75,7 @@ async def _certified(node: NodeContext, route: ClientRoute) -> Mapping[int, bool
     """Return whether each node's certificate is known to list its host, omitting the nodes that do not respond."""
     now_ms = node.world.clock.monotonic_ms()
     if route.certified is None or now_ms - route.certified_ms > CERTIFIED_AGE_MS_MAX:
-        older = {each: False for each in node.registered if not node.calls.features_of(each).certified_hosts}
-        asked = [each for each in node.registered if each not in older]
-        route.certified = older | await node.poll(asked, messages.HOST_IS_CERTIFIED, CERTIFICATES_MS)
+        route.certified = await node.poll(node.registered, messages.HOST_IS_CERTIFIED, CERTIFICATES_MS)
         route.certified_ms = node.world.clock.monotonic_ms()
     return route.certified
 

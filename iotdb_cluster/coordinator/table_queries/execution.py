@@ -242,13 +242,7 @@ class TableQueries:
 
         settings = self._node.settings
         context = ParseContext(call.zone, start_ms, settings.timestamp_precision)
-        return TableQueryOptions(
-            context,
-            call.session.database,
-            settings.table_query_pushdown,
-            checks_ranges=self._node.meta.state.features.counter_ranges,
-            **specific,
-        )
+        return TableQueryOptions(context, call.session.database, settings.table_query_pushdown, **specific)
 
     async def evaluate(
         self, call: StatementCall, devices: DeviceList, where: str | None, expressions: Sequence[str]

@@ -39,8 +39,6 @@ class ScreenStatements:
 
     async def _change(self, call: StatementCall, statement: st.ScreenChange) -> ResultSet | Completion | None:
         world = self._node.world
-        if not self._node.meta.state.features.alerts:
-            raise semantic_error("screens are available once all nodes have been upgraded")
         screen = (*self._owner(call.session.user if statement.user is None else statement.user), statement.name)
         match statement:
             case st.CreateScreen():

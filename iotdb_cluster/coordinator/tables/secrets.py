@@ -106,12 +106,11 @@ class SecretStatements:
     async def _gaps(self, responded: Collection[int]) -> list[LoginGap]:
         """Return why the last logins that these nodes have reported may be incomplete."""
         node = self._node
-        asked = [each for each in responded if node.calls.features_of(each).login_history]
-        coverages = await node.poll(asked, messages.LOGIN_COVERAGE, LAST_LOGINS_MS)
+        coverages = await node.poll(responded, messages.LOGIN_COVERAGE, LAST_LOGINS_MS)
         now_ms = node.world.clock.wall_ms()
         gaps = []
         for member in node.registered:
-            if member not in responded or (member in asked and member not in coverages):
+            if member not in coverages:
                 # A login needs the meta group's leader, so a node that no other has heard from has accepted none.
                 unheard_ms = min((each.unheard_ms.get(member, 0) for each in coverages.values()), default=0)
                 gaps.append(LoginGap(now_ms - int(max(0, unheard_ms - self._links.cut_ms)), member))

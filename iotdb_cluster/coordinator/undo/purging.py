@@ -24,8 +24,6 @@ class UndoPurger:
     async def purge_all(self, deadline: Deadline) -> list[str]:
         """End all records but those whose undo must be completed. Return warnings about what stays."""
         meta = self._node.meta
-        if not meta.state.features.undo:
-            return []
         await meta.barrier(deadline)
         warnings = await self.purge(meta.state.undo.all(), deadline, is_forced=False)
         return warnings + [

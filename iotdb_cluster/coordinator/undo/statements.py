@@ -22,7 +22,6 @@ from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, UndoRe
 from iotdb_cluster.rpc.handler import Completion, ResultSet
 from iotdb_cluster.tables import undo_statements as st
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.errors import semantic_error
 
 WAIT_MS = 30 * DAY_MS  # unless the client sets a timeout
 MEASURE_MS = 2_000
@@ -46,8 +45,6 @@ class UndoStatements:
 
     async def _undo(self, call: StatementCall, statement: st.Undo) -> Completion:
         node, deadline = self._node, self._node.write_deadline()
-        if not node.meta.state.features.undo:
-            raise semantic_error("UNDO is available once all nodes have been upgraded")
         before = node.meta.state.undo.numbered(statement.number)
         if before.state is UndoState.UNDONE:
             return Completion(f"Statement {before.number} has already been undone.")

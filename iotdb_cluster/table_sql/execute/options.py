@@ -36,7 +36,6 @@ class TableQueryOptions:
     extension: PlanExtension | None = None
     is_describing: bool = False  # the parameters have no values
     checks_resets: bool = True  # counters also look for dips, passing zeros and impossible readings, to warn about them
-    checks_ranges: bool = True  # without it, `checks_resets` leaves out the impossible readings
 
     @property
     def calendar(self) -> Calendar:
@@ -67,7 +66,7 @@ class TableQueryOptions:
             catalog=self.catalog,
             parameters=self.parameters,
             checks_resets=self.checks_resets and self.time_range is None,  # a refresh is spared that cost
-            checks_readings=self.checks_resets and self.checks_ranges,
+            checks_readings=self.checks_resets,
             is_describing=self.is_describing,
             transaction_start_ms=transaction_start_ms,
         )

@@ -95,7 +95,7 @@ class _Request:
             *(statement.shape, statement.explain, statement.analyze, statement.pushdown, kinds, dates),
             *(options.dialect, options.database, options.calendar, options.pushdown, options.rules, fallbacks),
             *(options.is_describing, statement.parameter_bytes, options.extension),
-            *(options.checks_resets, options.checks_ranges, options.time_range is None),
+            *(options.checks_resets, options.time_range is None),
             *[(oid, value is None) for oid, value in options.parameters],
         )
 

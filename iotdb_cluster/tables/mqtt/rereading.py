@@ -80,7 +80,7 @@ def read_again(
         else:
             held.append(row)
             error = error or mismatches.get(row.record) or semantic_error(_LEFT_OUT)
-    if error is not None and not (ready and context.holds_records):
+    if error is not None and not ready:
         raise error
     return Rereading(ready, held, error)
 

@@ -49,15 +49,11 @@ _COLLISION = "the row would overwrite another one whose time differs only below 
 
 
 class ReadContext(NamedTuple):
-    """The current time, a function that returns the time zone of a name, and the unit of stored times.
-
-    `holds_records` is the feature flag `held_records`.
-    """
+    """The current time, a function that returns the time zone of a name, and the unit of stored times."""
 
     now_ns: int
     zone_named: Callable[[str], tzinfo]
     unit_ns: int
-    holds_records: bool = True
 
 
 class MessageRow(msgspec.Struct, gc=False):
@@ -140,12 +136,12 @@ class MessageRows:
         self.errors[message] = self.errors[message] or error.with_traceback(None)
         self.faults.setdefault(message, error)
 
-    def _set_aside(self, message: int, record: int, error: CallerError, *, may_keep: bool = True) -> None:
+    def _set_aside(self, message: int, record: int, error: CallerError) -> None:
         """Keep a whole record for another rule. A replay must not add its repairable values to another row."""
         part = self.unstored.pop((message, record), None)
         if part is not None and self.errors[message] is part.cause:
             self.errors[message] = None
-        if may_keep and is_settled(error) and not isinstance(error, OtherDevice):
+        if is_settled(error) and not isinstance(error, OtherDevice):
             self.mismatches.setdefault(message, {})[record] = error.with_traceback(None)
             self.errors[message] = self.errors[message] or error
         else:
@@ -154,7 +150,7 @@ class MessageRows:
     def collide(self, row: MessageRow, error: CallerError) -> None:
         """Record that a row is not written because it would overwrite another one."""
         self.collisions.setdefault(row.message, {})[row.record] = error
-        self._set_aside(row.message, row.record, error, may_keep=self._context.holds_records)
+        self._set_aside(row.message, row.record, error)
 
     def fail(self, row: MessageRow, error: CallerError) -> None:
         """Record that the write of a row has failed."""

@@ -433,18 +433,10 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     ("restore checksums", "[[1,5]]", [(1, 5)]),
     (
         "backup open",
-        '{"copy":2,"files":[[0,"state-65.ckpt",268,3701838229]],"index":65,"term":7}',
-        m.BackedUpGroup(copy=2, files=[(0, "state-65.ckpt", 268, 3701838229)], index=65, term=7),
-    ),
-    (
-        "backup open",
-        '{"copy":2,"files":[],"index":65,"term":7,"without_overwrites":[[3,9]]}',
-        m.BackedUpGroup(copy=2, files=[], index=65, term=7, without_overwrites=(ShardId(3, 9),)),
-    ),
-    (
-        "backup open",
-        '{"copy":2,"files":[],"index":65,"term":7,"sections":[[3,-1,"YWJj"]]}',
-        m.BackedUpGroup(copy=2, files=[], index=65, term=7, sections=[m.ListedSection(3, -1, b"abc")]),
+        '{"copy":2,"files":[[0,"state-65.ckpt",268,37]],"index":65,"term":7,"sections":[[3,-1,"YWJj"]]}',
+        m.BackedUpGroup(
+            copy=2, files=[(0, "state-65.ckpt", 268, 37)], index=65, term=7, sections=[m.ListedSection(3, -1, b"abc")]
+        ),
     ),
     ("backup scheduled", '{"outcome":null,"found_repository":true}', m.RunProgress()),
     (

@@ -15,7 +15,6 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.common.screens import TOKEN_PREFIX
 from iotdb_cluster.meta import MetaState, commands, screens
-from iotdb_cluster.meta.levels import FEATURE_LEVELS
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.tables.line_protocol.requests import PREFIX
 from iotdb_cluster.tables.screen_charts import CHARTS_PER_SCREEN_MAX, SCREEN_CHARS_MAX
@@ -315,10 +314,3 @@ def test_the_example_of_the_manual_returns_a_link() -> None:
     with Trial(6, nodes=1, replication=1) as trial:
         *_, ((link,),) = map(SqlSession(trial), example.strip().splitlines())
         assert display(trial, link.partition("token=")[2])("SELECT count(*) FROM cold.rooms") == [(0,)]
-
-
-def test_screens_wait_for_the_upgrade() -> None:
-    with patch("iotdb_cluster.cluster.membership.registration.LEVEL", FEATURE_LEVELS["alerts"] - 1):
-        trial = Trial(5, nodes=1, replication=1)
-    with trial, pytest.raises(CallerError, match="upgraded"):
-        SqlSession(trial)("CREATE SCREEN wall")

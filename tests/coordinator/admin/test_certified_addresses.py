@@ -7,9 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.cluster.membership import registration
 from iotdb_cluster.coordinator.read import announced_addresses
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.rpc.handler import ClientRoute
 from iotdb_cluster.runtime.certificates import Certificate, parse_certificates
 from iotdb_cluster.runtime.origins import Origin
@@ -60,13 +58,6 @@ def test_each_node_must_have_its_host_in_its_own_certificate() -> None:
             assert told(client) == everyone
         trial.crash(3)
         assert told(new_client(trial)) == everyone[:2]
-
-
-def test_a_node_of_the_previous_release_may_lack_its_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(registration, "LEVEL", PREVIOUS_LEVEL)
-    with Trial(1, nodes=1, replication=1) as trial:
-        install_certificate(trial, 1, "node1")
-        assert told(new_client(trial)) == []
 
 
 def test_configured_addresses_are_announced_unchecked() -> None:

@@ -10,7 +10,6 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from tests.coordinator.mqtt.fleet import T0, TABLE_FORMATS, Fleet
 from tests.support.simulated_cluster import Trial
 
@@ -141,21 +140,6 @@ def test_colliding_topics_wait_for_a_name_of_their_level(trial: Trial) -> None:
     set_rule(fleet, "time='ts'")
     assert fleet.replay() == (1, 0, 0)
     assert set(fleet.rows("site, a")) == {(None, 1.5), ("east", 2.5)}
-
-
-def test_records_are_not_held_before_the_upgrade_is_complete() -> None:
-    with patch("iotdb_cluster.cluster.membership.registration.LEVEL", PREVIOUS_LEVEL):
-        trial = Trial(1, nodes=1, replication=1)
-    with trial:
-        fleet = Fleet(trial, "rule")
-        assert fleet.send(fleet.message({"a": 1.5}, {"a": 2.5})) == ["dropped"]
-        set_rule(fleet, "time='tz'")
-        assert fleet.send(fleet.message({"t": 1, "a": 3.5}, {"t": -T0, "a": 4.5})) == ["kept"]
-        set_rule(fleet, "time='ts'")
-        assert (fleet.replay(), fleet.rows("a")) == ((0, 1, 0), [(1.5,)])
-        trial.restart_all()
-        fleet.move_to(trial)
-        assert (fleet.replay(), fleet.rows("a")) == ((0, 1, 0), [(1.5,), (3.5,)])
 
 
 def test_doubtful_messages_leave_room_for_the_others(trial: Trial) -> None:

@@ -7,9 +7,9 @@ from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.common.cache import clear_caches
+from iotdb_cluster.coordinator.tables import view_binding
 from iotdb_cluster.coordinator.views.reads import RollupReads
-from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from tests.coordinator.views.support import (
     HOUR,
     advance_clocks,
@@ -143,11 +143,12 @@ def test_the_upgrade_corrects_windows_that_counted_whole_spans(sql: SqlSession) 
     insert(sql, [(0, "a", 6)])
     first_quarter = "sum(seconds) FILTER (WHERE time < window_start + INTERVAL '15 minutes')"
     with (
-        patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)),
+        patch.object(view_binding, "_WINDOW_CUTS", "the fingerprint of 0.8.0"),
         patch("iotdb_cluster.table_sql.bind.hold.ranges._cut_at_bounds"),
     ):
         sql(create(first_quarter))
         assert by_hour(sql)[0] == 3_600
+    clear_caches()  # the plans of the earlier release
     assert by_hour(sql)[0] == 900
 
 

@@ -17,7 +17,7 @@ from tests.released.test_rolling_upgrade import extract
 from tests.support.processes import ROOT, Processes
 from tests.support.write_interfaces import Target, reserved_port
 
-RELEASES = {"0.6.0": "e0fcb400", "0.7.0": "2b7c3579", "0.8.0": "2c960d0c"}  # oldest first
+RELEASES = {"0.6.0": "e0fcb400", "0.7.0": "2b7c3579", "0.8.0": "2c960d0c", "0.9.0": "790dd7ff"}  # oldest first
 WORKING_TREE = "working tree"
 
 
