@@ -9,6 +9,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import VERIFIED_PASSWORDS_MAX
 
+DEFAULT_PASSWORD = "root"  # of the administrator
 PASSWORD_CHARS_MIN = 4
 PASSWORD_CHARS_MAX = 1_024
 SALT_BYTES = 16

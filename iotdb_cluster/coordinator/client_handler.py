@@ -107,8 +107,10 @@ class CoordinatorHandler:
     def cancel(self, query_id: int) -> None:
         self._queries.kill(query_id)
 
-    async def login(self, user: str, password: str, address: str, interface: ClientInterface) -> Credential:
-        return await self._logins.check(user, password, address, interface)
+    async def login(
+        self, user: str, password: str, address: str, interface: ClientInterface, is_proxied: bool = False
+    ) -> Credential:
+        return await self._logins.check(user, password, address, interface, is_proxied)
 
     async def open_screen(self, token: str, address: str, *, is_repeated: bool) -> tuple[str, Credential, SharedScreen]:
         return await self._logins.check_screen(token, address, is_repeated=is_repeated)

@@ -326,8 +326,10 @@ class ClientHandler(Protocol):
         """Cancel a running or open query of this node: the current call on it fails."""
         ...
 
-    async def login(self, user: str, password: str, address: str, interface: ClientInterface) -> Credential:
-        """Check the password or secret of a client at "host:port"; raises CallerError(WRONG_LOGIN_PASSWORD)."""
+    async def login(
+        self, user: str, password: str, address: str, interface: ClientInterface, is_proxied: bool = False
+    ) -> Credential:
+        """Check the password or secret of a client, or its proxy, at "host:port". Raises WRONG_LOGIN_PASSWORD."""
         ...
 
     async def open_screen(self, token: str, address: str, *, is_repeated: bool) -> tuple[str, Credential, SharedScreen]:

@@ -33,7 +33,7 @@ from iotdb_cluster.common import limits
 from iotdb_cluster.common.addresses import HostPort
 from iotdb_cluster.common.cache import NoCaches, ProcessCaches
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.runtime import names
+from iotdb_cluster.runtime import local_peers, names
 from iotdb_cluster.runtime.cancellation import InlineWork, SharedWork, Work, WorkSlots
 from iotdb_cluster.runtime.channels import Channel, Endpoint, no_channel
 from iotdb_cluster.runtime.messengers import Messenger, NoMessenger
@@ -150,6 +150,14 @@ class Network(Protocol):
 
     def find_origin(self, peer: HostPort, local: HostPort) -> Origin:
         """Return where an accepted connection comes from. Call it on a worker thread."""
+        ...
+
+    def is_own_address(self, host: str) -> bool:
+        """Return whether the IP address of a client belongs to this machine."""
+        ...
+
+    def is_own_user(self, transport: asyncio.BaseTransport) -> bool:
+        """Return whether the other end of a connection is a process of this machine, run by the node's user or root."""
         ...
 
     def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
@@ -490,6 +498,13 @@ class _RealNetwork:
 
     def find_origin(self, peer: HostPort, local: HostPort) -> Origin:
         return find_origin(peer, local)
+
+    def is_own_address(self, host: str) -> bool:
+        return local_peers.is_own_address(host)
+
+    def is_own_user(self, transport: asyncio.BaseTransport) -> bool:
+        peer, local = transport.get_extra_info("peername"), transport.get_extra_info("sockname")
+        return peer is not None and local is not None and local_peers.is_own_user(peer[:2], local[:2])
 
     def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
         if transport.is_closing():

@@ -60,6 +60,9 @@ class SimulatedNetwork:
         self.faults = NetworkFaults()
         self.names = SimulatedNames(trace)
         self.servers: set[str] = set()  # the nodes that are not clients
+        # For access checks, all nodes count as one user of one machine, except for these:
+        self.other_machines: set[str] = set()
+        self.other_users: set[str] = set()
         self.round_trip_ms = 0.0  # added between any two servers
         self._listeners: list[_Listener] = []
         self._blocked: dict[tuple[str, str], dict[frozenset[int], int]] = {}  # link -> ports (empty: all) -> count
@@ -265,6 +268,13 @@ class NodeNetwork:
     def find_origin(self, peer: HostPort, local: HostPort) -> Origin:
         """Classify a connection. The simulated network has no routers or relays."""
         return Origin.LOCAL_CLIENT if peer[0] in (self._node, local[0]) else Origin.NEIGHBOR
+
+    def is_own_address(self, host: str) -> bool:
+        return host == self._node or self._network.other_machines.isdisjoint((host, self._node))
+
+    def is_own_user(self, transport: asyncio.BaseTransport) -> bool:
+        host = transport.get_extra_info("peername")[0]
+        return self.is_own_address(host) and host not in self._network.other_users
 
     def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
         return transport.get_write_buffer_size() > 0

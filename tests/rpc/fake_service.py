@@ -131,7 +131,7 @@ class FakeHandler:
         if self.fail is not None:
             raise self.fail
 
-    async def login(self, user: str, password: str, address: str, _interface: str) -> Credential:
+    async def login(self, user: str, password: str, address: str, *_: object) -> Credential:
         if (user, password) != ("root", "root"):
             raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
         return Credential()

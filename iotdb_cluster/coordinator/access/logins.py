@@ -15,9 +15,15 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Callable
 from typing import NoReturn, TypeAlias
 
-from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, VerifiedPasswords, account_id, has_password
+from iotdb_cluster.auth.passwords import (
+    DEFAULT_PASSWORD,
+    PASSWORD_CHARS_MAX,
+    VerifiedPasswords,
+    account_id,
+    has_password,
+)
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.addresses import client_host
+from iotdb_cluster.common.addresses import client_host, normalize_host
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import (
     FAILED_LOGINS_FORGOTTEN_MS,
@@ -31,6 +37,7 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.common.screens import SharedScreen
 from iotdb_cluster.common.secrets import StoredSecret, hash_secret, matching_secret
+from iotdb_cluster.common.sql_names import tree_name
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue, login_groups
 from iotdb_cluster.coordinator.access.login_history import PASSWORD, LoginHistory
@@ -167,9 +174,17 @@ class Logins:
         return bool(revoked)
 
     async def check(
-        self, user: str, password: str, address: str, interface: ClientInterface = "Session API"
+        self,
+        user: str,
+        password: str,
+        address: str,
+        interface: ClientInterface = "Session API",
+        is_proxied: bool = False,
     ) -> Credential:
-        """Check a password or secret, or raise CallerError(WRONG_LOGIN_PASSWORD). `address` is "host:port"."""
+        """Check a password or secret, or raise CallerError(WRONG_LOGIN_PASSWORD).
+
+        `address` is "host:port". If the login `is_proxied`, that is the address of the proxy, not of the client.
+        """
         meta = self._node.meta
         try:
             await meta.barrier(self._node.deadline(self._node.settings.read_timeout_ms))
@@ -182,6 +197,8 @@ class Logins:
                 await self._check(user, password, hashed, address, interface)
                 if hashed is not None and hashed == meta.state.auth.password_of(user):
                     break
+            if password == DEFAULT_PASSWORD and user == meta.state.auth.administrator:
+                self._require_own_machine(user, address, is_proxied)
         except CallerError as error:
             self.refused += 1
             self._audit.log_login(user, address, error)
@@ -190,6 +207,15 @@ class Logins:
         self.accepted += 1
         self._audit.log_login(user, address, None, secret_name=secret.name if secret else "")
         return self._register(user, secret)
+
+    def _require_own_machine(self, user: str, address: str, is_proxied: bool) -> None:
+        """Refuse a login with the default password unless the client is on this machine."""
+        if is_proxied or not self._node.world.network.is_own_address(normalize_host(address.rpartition(":")[0])):
+            raise CallerError(
+                Status.WRONG_LOGIN_PASSWORD,
+                f"The default password works only on the node's own machine{', without a proxy' if is_proxied else ''}."
+                f" Set another one there, in iotdb sql: ALTER USER {tree_name(user)} SET PASSWORD '...'",
+            )
 
     async def check_screen(
         self, token: str, address: str, *, is_repeated: bool

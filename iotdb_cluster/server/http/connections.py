@@ -22,6 +22,13 @@ from iotdb_cluster.rpc.port_limits import (
 from iotdb_cluster.server.open_files import DescriptorBudget
 
 UPLOADS_MAX = 1_000  # connections that have sent more than SMALL_REQUEST_BYTES of a request that is not queued yet
+# A request with one of these has passed a proxy. Their values prove nothing, since the client may have chosen them.
+PROXY_HEADERS = frozenset(
+    {
+        *("forwarded", "via", "x-real-ip", "x-client-ip", "true-client-ip", "cf-connecting-ip"),
+        *(f"x-forwarded-{name}" for name in ("for", "host", "port", "prefix", "proto", "server")),
+    }
+)
 
 
 def now_ms() -> float:
@@ -36,6 +43,7 @@ class HttpConnection(asyncio.Protocol):
         self._pool = pool
         self._protocol = protocol
         self.authorization: str | None = None
+        self.is_proxied = False  # whether the request of the last login had passed a proxy
         self.session: Session | None = None
         self.received_bytes = 0  # size of the current request so far
         self.is_protected = False  # exempt from eviction while a request waits for the server
@@ -47,9 +55,10 @@ class HttpConnection(asyncio.Protocol):
     def is_local(self) -> bool:
         return is_loopback(self.peer[0])
 
-    def log_in(self, authorization: str | None, session: Session) -> None:
+    def log_in(self, authorization: str | None, session: Session, *, is_proxied: bool = False) -> None:
         """Record a login. The session of a screen is not kept, because other routes would accept it."""
         self.authorization, self.session = authorization, session if session.screen is None else None
+        self.is_proxied = is_proxied
         self.client = f"{session.user} at {self.host}"
 
     def stay_open(self) -> None:

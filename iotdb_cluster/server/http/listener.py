@@ -35,7 +35,7 @@ from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
 from iotdb_cluster.server.http.admission import HttpAdmission, HttpWorkload, workload_of_route
-from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
+from iotdb_cluster.server.http.connections import PROXY_HEADERS, HttpConnection, HttpConnections
 from iotdb_cluster.server.http.console_routes import CONSOLE, Handler, OverviewSource, add_console
 from iotdb_cluster.server.http.downloads import Download
 from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_probes
@@ -191,11 +191,13 @@ class _Site:
     async def session(self, request: web.Request, authorization: str | None) -> Session:
         """Log in, or reuse the connection's last login if it had the same credentials and they are still valid."""
         connection = self._trusted_connection(request)
-        if connection.session and connection.authorization == authorization and not connection.session.has_ended:
+        is_proxied = not PROXY_HEADERS.isdisjoint(map(str.lower, request.headers))
+        is_repeated = (connection.authorization, connection.is_proxied) == (authorization, is_proxied)
+        if connection.session and is_repeated and not connection.session.has_ended:
             return connection.session
         address = self._address_for_login(connection, authorization)
-        session = await self._node_loop.run(login(self.clients(), authorization, address, self._zone))
-        connection.log_in(authorization, session)
+        session = await self._node_loop.run(login(self.clients(), authorization, address, self._zone, is_proxied))
+        connection.log_in(authorization, session, is_proxied=is_proxied)
         return session
 
     async def _screen_session(self, request: web.Request, authorization: str | None) -> Session:

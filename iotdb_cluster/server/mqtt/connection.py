@@ -220,6 +220,7 @@ class MqttConnection(asyncio.Protocol):
     async def _connect(self) -> _Client | None:
         """Handle CONNECT. Return None if the connection is refused."""
         names: tuple[str, ...] = ()
+        packet_bytes_max = 0.0
         try:
             packet = await self._wait_for_packet(MQTT_CONNECT_MS_MAX / 1000)
             if packet is None:
@@ -227,7 +228,7 @@ class MqttConnection(asyncio.Protocol):
             self._version = packets.read_version(packet)
             packets.check_header(packet, self._version)
             connect = packets.read_connect(packet, self._version)
-            names = connect.user, connect.client_id
+            names, packet_bytes_max = (connect.user, connect.client_id), connect.packet_bytes_max
             session = await self._login(connect)
             self._admit(session, connect.client_id)
             return await self._open_session(session, connect)
@@ -235,7 +236,8 @@ class MqttConnection(asyncio.Protocol):
             logger.info("refused the MQTT connection from %s: %s", self._address, error)
             reason = "limit" if isinstance(error, _PortFullError) else _REFUSAL_REASONS.get(error.reason, "other")
             self._server.ingest.record_refusal(self._address, reason, str(error), *names)
-            self._send(packets.refuse(self._version, error.reason))
+            explanation = str(error) if error.reason is Reason.BAD_CREDENTIALS else ""
+            self._send(packets.refuse(self._version, error.reason, explanation, packet_bytes_max))
             return None
 
     async def _open_session(self, session: Session, connect: packets.Connect) -> _Client:

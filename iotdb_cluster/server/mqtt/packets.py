@@ -96,7 +96,7 @@ class _PropertyType(Enum):
 # The MQTT 5 properties that a client may send, by identifier.
 _SESSION_EXPIRY, _ASSIGNED_ID, _AUTHENTICATION_METHOD = 0x11, 0x12, 0x15
 _TOPIC_ALIAS, _USER_PROPERTY, _MAXIMUM_PACKET_SIZE = 0x23, 0x26, 0x27
-_SUBSCRIPTION_ID = 0x0B
+_SUBSCRIPTION_ID, _REASON_STRING = 0x0B, 0x1F
 _PROPERTY_TYPES = {
     **dict.fromkeys((0x01, 0x17, 0x19), _PropertyType.BYTE),
     **dict.fromkeys((0x21, 0x22, _TOPIC_ALIAS), _PropertyType.SHORT),
@@ -144,6 +144,7 @@ class Connect:
     resumes: bool
     expiry_s: int
     is_bridge: bool = False
+    packet_bytes_max: float = math.inf  # that the client accepts
 
 
 class Publish(msgspec.Struct, frozen=True, gc=False):
@@ -363,7 +364,8 @@ def read_connect(packet: Packet, version: Version) -> Connect:
     if not client_id and (version is Version.V3_1 or (version is Version.V3_1_1 and not clean)):
         raise ProtocolError(Reason.INVALID_CLIENT_ID, "the client identifier is empty")
     expiry_s = properties.get(_SESSION_EXPIRY, 0 if clean or version is Version.V5 else SESSION_EXPIRY_S_MAX)
-    return Connect(client_id, user, password.decode(errors="replace"), keep_alive_s, not clean, expiry_s, is_bridge)
+    text, bytes_max = password.decode(errors="replace"), properties.get(_MAXIMUM_PACKET_SIZE, math.inf)
+    return Connect(client_id, user, text, keep_alive_s, not clean, expiry_s, is_bridge, bytes_max)
 
 
 def read_publish(packet: Packet, version: Version, payload_bytes_max: float = math.inf) -> Publish:
@@ -408,12 +410,16 @@ def read_release(packet: Packet, version: Version) -> int:
     return packet_id
 
 
-def _encode_packet(kind: PacketType, body: bytes = b"") -> bytes:
-    head, size = bytearray([kind << 4]), len(body)
+def _with_length(body: bytes) -> bytes:
+    head, size = bytearray(), len(body)
     while size >= 0x80:
         head.append(size & 0x7F | 0x80)
         size >>= 7
     return bytes([*head, size]) + body
+
+
+def _encode_packet(kind: PacketType, body: bytes = b"") -> bytes:
+    return bytes([kind << 4]) + _with_length(body)
 
 
 PINGRESP = _encode_packet(PacketType.PINGRESP)
@@ -432,10 +438,16 @@ def accept(version: Version, session_present: bool, packet_bytes_max: int, assig
     return _encode_packet(PacketType.CONNACK, body)
 
 
-def refuse(version: Version, reason: Reason) -> bytes:
-    """Encode the CONNACK that refuses a connection. Empty if the version has no return code for the reason."""
+def refuse(version: Version, reason: Reason, explanation: str = "", packet_bytes_max: float = math.inf) -> bytes:
+    """Encode the CONNACK that refuses a connection. Empty if the version has no return code for the reason.
+
+    Only MQTT 5 can carry the `explanation`, and only if the packet stays within the client's limit.
+    """
     if version is Version.V5:
-        return _encode_packet(PacketType.CONNACK, bytes([0, reason, 0]))
+        text = explanation.encode()
+        properties = bytes([_REASON_STRING]) + len(text).to_bytes(2) + text if text else b""
+        packet = _encode_packet(PacketType.CONNACK, bytes([0, reason]) + _with_length(properties))
+        return refuse(version, reason) if text and len(packet) > packet_bytes_max else packet
     return _encode_packet(PacketType.CONNACK, bytes([0, _RETURN_CODES[reason]])) if reason in _RETURN_CODES else b""
 
 

@@ -169,5 +169,11 @@ class SupervisedNetwork:
     def find_origin(self, peer: HostPort, local: HostPort) -> Origin:
         return self._network.find_origin(peer, local)
 
+    def is_own_address(self, host: str) -> bool:
+        return self._network.is_own_address(host)
+
+    def is_own_user(self, transport: asyncio.BaseTransport) -> bool:
+        return self._network.is_own_user(transport)
+
     def has_unacknowledged_data(self, transport: asyncio.WriteTransport) -> bool:
         return self._network.has_unacknowledged_data(transport)

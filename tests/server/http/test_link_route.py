@@ -64,7 +64,7 @@ class Center:
     async def track_call(self, _method: str, _session: Session, work: Any) -> Any:
         return await work
 
-    async def login(self, _user: str, password: str, _address: str, _interface: str) -> Credential:
+    async def login(self, _user: str, password: str, *_: object) -> Credential:
         if password != "pw":
             raise CallerError(Status.WRONG_LOGIN_PASSWORD, "Authentication failed.")
         return Credential()

@@ -276,7 +276,8 @@ async def test_an_unexpected_failure_is_not_acknowledged_and_spares_the_other_me
     [
         (connect(password="wrong"), b"\x20\x02\x00\x05"),
         (connect(3, password="wrong"), b"\x20\x02\x00\x05"),
-        (connect(5, password="wrong"), b"\x20\x03\x00\x86\x00"),
+        (connect(5, password="wrong"), b"\x20\x1c\x00\x86\x19\x1f\x00\x16Authentication failed."),
+        (connect(5, password="wrong", properties=b"\x05\x27\0\0\0\x1d"), b"\x20\x03\x00\x86\x00"),  # its size limit
         (connect(6), b"\x20\x02\x00\x01"),
         (connect(client_id="", clean=False), b"\x20\x02\x00\x02"),
         (connect(3, client_id=""), b"\x20\x02\x00\x02"),

@@ -15,7 +15,9 @@ from iotdb_cluster.server.http.rest.calls import CallService
 _NO_PASSWORD = 800  # the status code of Apache IoTDB 1.0+ for missing credentials
 
 
-async def login(clients: CallService, authorization: str | None, address: str, zone: str) -> Session:
+async def login(
+    clients: CallService, authorization: str | None, address: str, zone: str, is_proxied: bool = False
+) -> Session:
     """Authenticate the user in an Authorization header and return a session. `address` is the client's "host:port"."""
     if authorization is None:
         text = "INIT_AUTH_ERROR: send a user and a password (basic authentication; curl -u USER)"
@@ -23,7 +25,7 @@ async def login(clients: CallService, authorization: str | None, address: str, z
     user = ""
     try:
         user, password = _parse_basic(authorization)
-        credential = await clients.handler.login(user, password, address, "HTTP")
+        credential = await clients.handler.login(user, password, address, "HTTP", is_proxied)
     except CallerError as error:
         clients.client_records.add_refusal("HTTP", address, login_refusal_reason(error), error.message, user)
         if error.code is not Status.WRONG_LOGIN_PASSWORD:

@@ -53,10 +53,7 @@ export function showLogin(view, onLogin) {
       if (!rules.accepts_passwords) return showTlsRequired(view, rules);
       await login(name.value, password.value);
     } catch (error) {
-      errorText.textContent =
-        error instanceof RequestError && error.status === 401
-          ? "Incorrect user name or password."
-          : `${error.message}.`;
+      errorText.textContent = loginFailure(error);
       submitButton.disabled = false;
       password.select();
       return;
@@ -65,4 +62,11 @@ export function showLogin(view, onLogin) {
   }
   fill(view, form);
   name.focus();
+}
+
+/** Returns the text for a failed login. The node explains any refusal other than that of a wrong password. */
+function loginFailure(error) {
+  if (!(error instanceof RequestError && error.status === 401)) return `${error.message}.`;
+  const reason = error.message.replace("WRONG_LOGIN_PASSWORD: ", "");
+  return reason === "Authentication failed." ? "Incorrect user name or password." : reason;
 }
