@@ -666,6 +666,17 @@ class RecordSiteContact(_Command, tag="record_site_contact"):
 # --- backups and restores ---------------------------------------------------------------------------------------------
 
 
+class BeginSnapshot(_Command, tag="begin_snapshot"):
+    """Record the suffixes of snapshots that belong to the cluster, even if they are never completed. Since level 12.
+
+    `cluster_id` replaces the label of the cluster's snapshots if it has none yet, or if the history `is_new`.
+    """
+
+    cluster_id: str
+    suffixes: list[str]
+    is_new: bool
+
+
 class RecordBackup(_Command, tag="record_backup", omit_defaults=True):
     """Record a completed backup. Since level 6."""
 
@@ -1076,7 +1087,7 @@ ReceiverChange: TypeAlias = (
 )
 # These are frequent, and in no cache.
 ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand | RecordChangedRows | RecordUptime
-BackupCommand: TypeAlias = RecordBackup | SetBackupSchedule | EndBackupSchedule | RecordScheduledRun
+BackupCommand: TypeAlias = BeginSnapshot | RecordBackup | SetBackupSchedule | EndBackupSchedule | RecordScheduledRun
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
 ScreenCommand: TypeAlias = CreateScreen | DropScreen | SetScreenToken

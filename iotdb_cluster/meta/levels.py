@@ -51,6 +51,7 @@ class Features(NamedTuple):
     earlier_labels: bool  # a table records the earlier names of its tags and attributes
     kept_readings: bool  # a view with counters has a table of last readings, and records the rows that have stalled
     link_site_tags: bool  # a link records the column in which its center stores the site's name
+    backup_histories: bool  # a cluster records each snapshot in advance, and so recognizes those of its copies
 
 
 FEATURE_LEVELS: Final = {
@@ -70,6 +71,7 @@ FEATURE_LEVELS: Final = {
     "earlier_labels": 10,
     "kept_readings": 11,
     "link_site_tags": 11,
+    "backup_histories": 12,
 }
 
 

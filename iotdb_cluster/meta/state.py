@@ -736,6 +736,8 @@ class MetaState:
     def _change_backups(self, index: int, command: commands.BackupCommand) -> None:
         schedule = self.backup_schedule
         match command:
+            case commands.BeginSnapshot():
+                self.backups.begin(command.suffixes, command.cluster_id, is_new=command.is_new)
             case commands.RecordBackup(backup=backup):
                 cluster_id = self.backups.cluster_id or command.cluster_id
                 self.backups.record(backup, cluster_id, is_on_data_disk=command.is_on_data_disk)
@@ -849,7 +851,7 @@ class MetaState:
                 **({"uptime": msgspec.to_builtins(self.uptime)} if self.uptime.seen_ms else {}),
                 **({"mqtt_records": record_counts} if record_counts else {}),
                 **({"grace": self.grace.dump()} if self.grace else {}),
-                **({"backups": self.backups.dump()} if self.backups.last else {}),
+                **({"backups": self.backups.dump()} if self.backups.last or self.backups.begun else {}),
                 **({"backup_schedule": msgspec.to_builtins(self.backup_schedule)} if self.backup_schedule else {}),
                 **({"partial_restores": self.partial_restores.dump()} if self.partial_restores.pending else {}),
                 **({"undo": self.undo.dump()} if self.undo.last_number else {}),

@@ -419,6 +419,8 @@ MOVES = PeerMethod("moves", NoneType, list[MoveProgress])
 BACKUP_OPEN = PeerMethod("backup open", OpenBackup, BackedUpGroup)
 BACKUP_SECTION = PeerMethod("backup section", SectionRequest, memoryview)
 BACKUP_WITHOUT_OVERWRITES = PeerMethod("backup without overwrites", SectionsRequest, tuple[ShardId, ...])
+# The response has the inode number of a file in each data directory, by which a copy of the directory is recognized.
+BACKUP_INODES = PeerMethod("backup inodes", NoneType, list[int], needs=lambda flags: flags.backup_histories)
 BACKUP_STORE = PeerMethod("backup store", StoreObject, StoredObject)
 BACKUP_SCHEDULED = PeerMethod("backup scheduled", RunSchedule, RunProgress)
 # The response has (shard key, checksum) pairs. A schema has key 0.
