@@ -18,8 +18,10 @@ in `tables.csv`. That of 70a8ba32 adds materialized views and retention policies
 view and an MQTT rule (`corrections.sql`, `corrections.csv`). That of e0fcb400 adds saved queries, sparse signals, a
 site and a link (`saved.sql`, `saved.csv`). That of 2b7c3579 adds grants by tag and files with summaries (`grants.sql`,
 and `grants-USER.csv` for two users). That of 2c960d0c adds views over HOLD and of a tolerant counter, a secret, a
-renamed tag and a kept MQTT message (`lasting.sql`, `lasting.csv`). A new release needs entries in `READERS` and `FILES`
-of `test_samples.py`.
+renamed tag and a kept MQTT message (`lasting.sql`, `lasting.csv`). That of 790dd7ff adds an alert (`alerts.sql`,
+`alerts.csv`), a paused receiver, a backup schedule whose repository is gone, and in the database `dairy` a screen with
+its link, grants that users have passed on, and statements that can be undone for fifty years. A new release needs
+entries in `READERS` and `FILES` of `test_samples.py`.
 
 A second argument `us` or `ns` creates `us.tar.xz` and `us.csv`, or the same for `ns`: one node with that precision.
 

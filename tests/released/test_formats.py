@@ -104,18 +104,22 @@ def test_a_repository_is_written_with_the_released_names_and_bytes(released_file
         released = Repository(world, "/repository", RetryPolicy())
         copy = Repository(world, "/copy", RetryPolicy(), create=True)
         (snapshot,), _ = released.snapshots()
-        indexes = {file: released.index_object(file).content() for file in snapshot.indexes}
-        files = [snapshot.meta, *indexes, *(file for index in indexes.values() for file in index.files())]
+        indexes = dict(released.walk_index(snapshot.indexes))
+        files = [snapshot.meta, *indexes, *(file for index in indexes.values() for file in index.data_files())]
         for name in (name for file in files for name in file.parts):
             copy.put_object(released.get_object(name), released.generation(), ())
         copy.put_snapshot(SNAPSHOTS, snapshot)
         if any(f"/{SPARES}/" in path for path in released_files):  # release 0.4.0 wrote none
             copy.renew_spares(snapshot)
+        if is_divided := any(index.catalogs for index in indexes.values()):
+            copy.allow_divided_indexes()
+            for name in (name for file in indexes for name in file.parts):
+                copy.renew_spare(name)
         written = {path.replace("/copy", "/repository"): data for path, data in files_below(trial.disk(1), "/copy")}
         assert written == released_files
-        for file in snapshot.indexes:
+        for file, index in indexes.items():
             stored = zstandard.decompress(b"".join(map(released.get_object, file.parts)))
-            assert msgspec.msgpack.encode(indexes[file]) == stored
+            assert msgspec.msgpack.encode(index if is_divided else index.content()) == stored
 
 
 def test_a_released_repository_can_be_extended_pruned_and_verified(released_files: dict[str, bytes]) -> None:

@@ -2,7 +2,9 @@
 
 import csv
 import io
+import json
 import tarfile
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -11,6 +13,7 @@ from bench.harness.thrift import execute_as_0_12
 from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION
 from tests.released.fleet_load import FleetLoad, chunk_versions, compact
 from tests.support.commands import run_iotdb
+from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 
 HERE = Path(__file__).parent
@@ -19,7 +22,9 @@ READERS = {
     "d08a80a": ("secret2", "SELECT * FROM root.rounded.d1"),
     "51cbfc0": ("secret1", "SELECT COUNT(d), MAX_VALUE(i) FROM root.alpha.d1 GROUP BY ([0, 2000000), 100s)"),
 }
-READERS |= dict.fromkeys(["742e3cc2", "70a8ba32", "568a9a51", "e0fcb400", "2b7c3579", "2c960d0c"], READERS["51cbfc0"])
+READERS |= dict.fromkeys(
+    ["742e3cc2", "70a8ba32", "568a9a51", "e0fcb400", "2b7c3579", "2c960d0c", "790dd7ff"], READERS["51cbfc0"]
+)
 # By release: a database with files in the first time partition, and the newest version of its chunk files.
 FILES = {
     "d08a80a": ("root.plant", 2),
@@ -30,9 +35,18 @@ FILES = {
     "e0fcb400": ("root.alpha", 4),
     "2b7c3579": ("root.alpha", 5),
     "2c960d0c": ("root.alpha", 5),
+    "790dd7ff": ("root.alpha", 5),
 }
 # By name of a file of queries: the database that they read.
-TABLE_DATABASES = {"tables": "works", "views": "farm", "corrections": "yard", "saved": "mill", "lasting": "hall"}
+TABLE_DATABASES = {
+    "tables": "works",
+    "views": "farm",
+    "corrections": "yard",
+    "saved": "mill",
+    "lasting": "hall",
+    "alerts": "ice",
+}
+DAIRY_PASSWORD = "Sample-only-7301"  # of the users who have grants in the database `dairy`
 
 
 def extract(archive: Path, directory: Path) -> None:
@@ -44,6 +58,39 @@ def extract(archive: Path, directory: Path) -> None:
 def cells(output: str) -> list[list[str]]:
     """Parse the shell's output. Releases differ in which strings they quote."""
     return list(csv.reader(io.StringIO(output)))
+
+
+def rows_of(cluster: Processes, statements: str, user: str = "root", database: str | None = "dairy") -> list[list[str]]:
+    """Run statements in the shell, and return the output without its first line. Without `database`, in the tree."""
+    password = "root" if user == "root" else DAIRY_PASSWORD
+    options = ["-u", user, "-pw", password, "--format", "csv", "--numbers", "--stop-on-error"]
+    options += ["--database", database] if database else []
+    run = run_iotdb("sql", "-p", cluster.loopback.current_members[-1].client_port, *options, "-e", statements)
+    assert run.returncode == 0, run.stdout + run.stderr
+    return cells(run.stdout)[1:]
+
+
+def check_alerts_and_screens(cluster: Processes) -> None:
+    (alert,) = rows_of(cluster, "SELECT table_name, condition, receivers, owner FROM information_schema.alerts")
+    assert alert == ["warm", "temp > 4 FOR 1h UNTIL temp < 0", "shift", "root"]
+    assert [row[0] for row in rows_of(cluster, "SHOW RECEIVERS")] == ["shift"]
+    assert [row[:2] for row in rows_of(cluster, "SHOW SCREENS")] == [["wall", "root"], ["north", "carl"]]
+
+    ((link,),) = rows_of(cluster, "SELECT link FROM vault")
+    query = json.dumps({"sql": "SELECT DISTINCT tank FROM tanks ORDER BY 1", "database": "dairy"})
+    with closing(HttpCaller(cluster.loopback.current_members[-1].web_port)) as caller:
+        bearer = f"Bearer {link.partition('token=')[2]}"
+        status, body = caller.call("POST", "/console/screen/table-query", query, "", Authorization=bearer)
+    assert status == 200, body
+    assert body["values"] == [["t1", "t2"]]  # those of its owner's site
+
+
+def check_passed_on_grants(cluster: Processes) -> None:
+    """Check the grants that anna gave to bert, carl to dora, and emil to fred before he lost the grant option."""
+    for user, tanks in ("bert", "t1 t2 t3"), ("dora", "t1"), ("fred", "t1 t2 t3"):
+        assert rows_of(cluster, "SELECT DISTINCT tank FROM tanks ORDER BY 1", user) == [[t] for t in tanks.split()]
+    count = "SELECT COUNT(d) FROM root.alpha.d1"
+    assert rows_of(cluster, count, "bert", None) == rows_of(cluster, count, "root", None) != []
 
 
 def check_content(release: Path, queries: Path, cluster: Processes) -> None:
@@ -94,6 +141,10 @@ def check_content(release: Path, queries: Path, cluster: Processes) -> None:
     if (release / "saved.sql").exists():
         for listing, names in ("SHOW SITES", ["west"]), ("SHOW LINKS", ["up", "up"]):  # a row for each table
             assert [row[0] for row in cells(current_dialect("--database", "mill", "-e", listing))[1:]] == names
+    if (release / "alerts.sql").exists():
+        check_alerts_and_screens(cluster)
+        check_passed_on_grants(cluster)
+        assert "a backup every 15m to /tmp/iotdb-sample-790dd7ff/repository" in cluster.nodetool("schedule").stdout
     assert not cluster.complaints()
 
 
@@ -141,3 +192,18 @@ def test_a_backup_of_a_release_restores_in_full(archive: Path, tmp_path: Path) -
         assert run.returncode == 0, run.stderr
         assert "content matches the backup: yes" in run.stdout
         check_content(archive.parent, tmp_path / "questions.sql", cluster)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("release", [path.parent.name for path in sorted(HERE.glob("*/alerts.sql"))])
+def test_the_statements_of_a_release_can_be_undone(release: str, tmp_path: Path) -> None:
+    """The sample's last four statements were run with an `undo_retention_ms` of fifty years."""
+    extract(HERE / release / "data.tar.xz", tmp_path)
+    with Processes(tmp_path) as cluster:
+        totals = "SELECT count(*), sum(liters), sum(fat) FROM tanks"
+        assert rows_of(cluster, totals) == [["4", "100.0", "11.5"]]
+        rows_of(cluster, "UNDO 20; UNDO 19; UNDO 18; UNDO 17")  # DROP USER, DROP TABLE, UPDATE and DELETE
+        assert rows_of(cluster, totals, "gina") == [["6", "210.0", "24.75"]]
+        assert rows_of(cluster, "SELECT vat, ph FROM vats ORDER BY 1") == [["v1", "6.5"], ["v2", "6.75"]]
+        assert cluster.nodetool("digest").returncode == 0
+        assert not cluster.complaints()

@@ -1,0 +1,10 @@
+SELECT a, s, b, d, ts FROM root.now.al;
+SHOW TIMESERIES root.now.al.*;
+SHOW DEVICES root.now.pumps.*;
+SELECT flow, running FROM root.now.pumps.p1;
+SELECT * FROM root.now.`a.b`;
+SHOW NODES IN DEVICE TEMPLATE pump;
+SELECT kwh FROM root.now.meters.* ALIGN BY DEVICE;
+SHOW ALL TTL;
+SHOW CQS;
+LIST PRIVILEGES OF USER viewer;
