@@ -12,6 +12,7 @@ import msgspec
 from iotdb_cluster.cli.client.admin_client import AdminTlsRefused, AdminUnreachable, NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.common import nodetool
+from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.common.wording import count_of, format_size, rounded_duration
 from iotdb_cluster.operations.findings import findings
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, UNREACHABLE, CommandFailed
@@ -148,10 +149,9 @@ def doctor(host: str, port: int, as_json: bool) -> int:
             for end in ends:
                 click.echo(_describe_end(kind, end))
         for finding in report:
-            click.echo(
-                f"{'WRONG ' if finding.wrong else 'advice'}  {finding.node + ' ' if finding.node else ''}{finding.what}"
-            )
-            click.echo(f"        -> {finding.do}")
+            what = f"{finding.node} {finding.what}" if finding.node else finding.what
+            click.echo(f"{'WRONG ' if finding.wrong else 'advice'}  {printable(what)}")
+            click.echo(f"        -> {printable(finding.do)}")
         nodes = len(checkup.nodes)
         click.echo(f"{count_of(nodes, 'nodes')} checked: {'see above' if has_problems else 'no problems found'}")
     return UNREACHABLE if has_problems else DONE

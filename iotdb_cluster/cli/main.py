@@ -13,6 +13,7 @@ import click
 from click.shell_completion import CompletionItem, get_completion_class
 
 import iotdb_cluster
+from iotdb_cluster.common.terminal import protect_terminals
 from iotdb_cluster.server.command_names import COMMAND, called_as
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, INTERRUPTED, CommandFailed
 
@@ -133,6 +134,7 @@ def completion(shell: str) -> None:
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the subcommand in `argv` (default: the process's arguments) and return its exit code."""
+    protect_terminals()
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing uses the thread per core that numpy would start
     arguments = list(sys.argv[1:] if argv is None else argv)
     if argv is None and arguments[:1] in (["import"], ["export"]):

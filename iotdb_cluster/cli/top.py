@@ -14,12 +14,12 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 import click
-from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
 from iotdb_cluster.cli.client.admin_client import NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
+from iotdb_cluster.cli.drawing import TerminalConsole
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.common.limits import GIB, MIB
@@ -228,7 +228,7 @@ def _key_reader() -> Iterator[Callable[[float], str]]:
 def _run_display(sampler: ClusterSampler, order: str, interval_s: float) -> None:
     """Refresh the full-screen display until the user presses q or Ctrl-C."""
     orders = list(ORDERS)
-    console = Console(highlight=False)
+    console = TerminalConsole(sys.stdout)
     with _key_reader() as key, Live(console=console, screen=True, auto_refresh=False) as live:
         sample, due = sampler.sample(), time.monotonic() + FIRST_INTERVAL_S
         while True:

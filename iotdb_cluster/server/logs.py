@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import logging
-import re
 import sys
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -12,6 +11,7 @@ from pathlib import Path
 
 from iotdb_cluster.common.limits import KIB, MIB, STATEMENT_SHOWN_CHARS_MAX
 from iotdb_cluster.common.password_masking import without_secrets
+from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.server.log_handlers import DailyFileHandler, QueuedOutputHandler, SizedFileHandler
 
 DAYS_KEPT = 7
@@ -21,7 +21,6 @@ _TEXT = "%(asctime)s [%(threadName)s] %(levelname)s %(name)s:%(lineno)d - %(mess
 _SHORT_FORMAT = "%(asctime)s %(message)s"
 FORMATS = ("text", "json")
 MESSAGE_CHARS_MAX = STATEMENT_SHOWN_CHARS_MAX + KIB  # applies separately to a message and its traceback
-_CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f-\x9f\u2028\u2029\ud800-\udfff]")
 
 
 def _truncate(message: str) -> str:
@@ -29,20 +28,16 @@ def _truncate(message: str) -> str:
     return message if extra <= 0 else f"{message[:MESSAGE_CHARS_MAX]}... ({extra} more characters)"
 
 
-def _escape(text: str) -> str:
-    return _CONTROL.sub(lambda match: match[0].encode("unicode_escape").decode(), text)
-
-
 class TextFormatter(logging.Formatter):
     """Writes each message on one line and indents tracebacks, so that text from a client cannot forge a record."""
 
     def format(self, record: logging.LogRecord) -> str:
-        record.message = _escape(_truncate(record.getMessage()))
+        record.message = printable(_truncate(record.getMessage()))
         record.asctime = self.formatTime(record)
         lines = [self.formatMessage(record)]
         if record.exc_info:
             traceback = _truncate(self.formatException(record.exc_info))
-            lines += [f"  {_escape(line)}" for line in traceback.split("\n")]
+            lines += [f"  {printable(line)}" for line in traceback.split("\n")]
         return without_secrets("\n".join(lines))
 
 
@@ -66,7 +61,9 @@ class JsonFormatter(logging.Formatter):
         }
         if record.exc_info:
             line["exception"] = _truncate(self.formatException(record.exc_info))
-        return without_secrets(json.dumps(line, ensure_ascii=False, default=str))
+        text = json.dumps(line, ensure_ascii=False, default=str)
+        # JSON may have raw DEL and C1 characters, which a terminal would run.
+        return without_secrets(text if text.isprintable() else json.dumps(line, default=str))
 
 
 def _output_handler() -> logging.Handler:

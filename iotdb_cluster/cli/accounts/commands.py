@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -24,6 +25,9 @@ from iotdb_cluster.server.exit_codes import REFUSED, UNREACHABLE, CommandFailed
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 SHOWN_MAX = 10  # names in a message, and warnings about a list
 _FILE = click.Path(dir_okay=False, path_type=Path)
+_formula_option = click.option(
+    "--formula-escape/--no-formula-escape", default=True, help="In CSV, '=a stands for the name =a (default: yes)."
+)
 _FILE_ERRORS = (DataFileError, *READ_ERRORS)
 
 
@@ -37,6 +41,7 @@ def accounts() -> None:
 
 def _list_options(command: _Command) -> _Command:
     for add in (
+        _formula_option,
         click.option("--dry-run", is_flag=True, help="Print the names in LIST, and change nothing."),
         click.option("--encoding", help="The encoding of LIST, if it is not detected."),
         click.option("--no-header", is_flag=True, help="The first line of LIST is a device too."),
@@ -58,8 +63,8 @@ def create(role: str, output: Path, **options: Any) -> None:
     LIST is a text file with one name per line, a CSV file, an .xlsx workbook, or - for standard input. A device that
     already has a secret keeps it.
     """
-    users = _read_list(options)
-    with _connected(options) as fleet, _about_file(output), locked_secrets(output) as file:
+    users, escapes = _read_list(options), options["formula_escape"]
+    with _connected(options) as fleet, _about_file(output), locked_secrets(output, formula_escape=escapes) as file:
         count, elsewhere = fleet.create(users, role, file)
         click.echo(f"{count_of(len(users), 'devices')}: added {count_of(count, 'secrets')} to {output}")
         if elsewhere:
@@ -78,12 +83,13 @@ def rotate(output: Path, **options: Any) -> None:
     LIST is a list of devices, or the file with their present secrets. Use a new --output for each rotation. Both
     secrets work until you run `iotdb accounts revoke`.
     """
-    users = _read_list(options)
-    with _connected(options) as fleet, _about_file(output), locked_secrets(output) as file:
+    users, escapes = _read_list(options), options["formula_escape"]
+    with _connected(options) as fleet, _about_file(output), locked_secrets(output, formula_escape=escapes) as file:
         count = fleet.rotate(users, file)
         click.echo(f"{count_of(len(users), 'devices')}: added {count_of(count, 'secrets')} to {output}")
         if count:
-            click.echo(f"When the devices use them, run: iotdb accounts revoke --keep {output}")
+            words = ["--keep", str(output), *([] if escapes else ["--no-formula-escape"])]
+            click.echo(f"When the devices use them, run: iotdb accounts revoke {shlex.join(words)}")
         elif not fleet.skipped:
             click.echo("That file already has a secret for each. To begin another rotation, choose a new --output")
 
@@ -91,6 +97,7 @@ def rotate(output: Path, **options: Any) -> None:
 @accounts.command()
 @click.option("--keep", type=_FILE, required=True, help="The file with the secrets that remain valid.")
 @click.option("--force", is_flag=True, help="Also revoke a secret that is still in use, or newer than the kept one.")
+@_formula_option
 @connection_options
 def revoke(keep: Path, force: bool, **options: Any) -> None:
     """End a rotation by revoking the old secrets.
@@ -98,7 +105,7 @@ def revoke(keep: Path, force: bool, **options: Any) -> None:
     Each account in the file loses its other secret and any chosen password, which ends the connections that use them.
     """
     with _about_file(keep):
-        kept = read_secrets(keep)
+        kept = read_secrets(keep, formula_escape=options["formula_escape"])
     with _connected(options) as fleet:
         secrets, passwords = fleet.revoke_others(kept, is_forced=force)
         revoked = count_of(secrets, "secrets") + (f" and {count_of(passwords, 'passwords')}" if passwords else "")
@@ -118,7 +125,11 @@ def _read_list(options: dict[str, Any]) -> list[str]:
             with click.open_file(source, "rb") as pipe, path.open("wb") as file:
                 shutil.copyfileobj(pipe, file)
         names, warnings = read_names(
-            path, options["column"], has_no_header=options["no_header"], encoding=options["encoding"]
+            path,
+            options["column"],
+            has_no_header=options["no_header"],
+            encoding=options["encoding"],
+            formula_escape=options["formula_escape"],
         )
 
     shown = warnings if options["dry_run"] else warnings[:SHOWN_MAX]

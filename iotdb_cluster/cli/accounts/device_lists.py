@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from iotdb_cluster.cli.import_export.files.formats.workbooks import is_workbook, sheet_labels, sheet_names
+from iotdb_cluster.cli.import_export.files.formulas import unescape_texts
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.sources import read_text
 from iotdb_cluster.common.secrets import is_secret, user_name_problem
@@ -65,7 +66,7 @@ def _split(text: str, delimiter: str) -> list[ListRow]:
     return _filled_rows((reader.line_num, cells) for cells in reader)
 
 
-def read_tables(path: Path, encoding: str | None = None) -> Iterator[list[ListRow]]:
+def read_tables(path: Path, encoding: str | None = None, *, formula_escape: bool = True) -> Iterator[list[ListRow]]:
     """Yield the sheets of a workbook, or a text file as split by each of its delimiters. Raises DataFileError."""
     if is_workbook(path):
         yield from (_filled_rows(enumerate(sheet_labels(path, sheet), 1)) for sheet in sheet_names(path))
@@ -75,16 +76,20 @@ def read_tables(path: Path, encoding: str | None = None) -> Iterator[list[ListRo
     errors = []
     for delimiter in delimiters:
         try:
-            yield _split(text, delimiter)
+            rows = _split(text, delimiter)
         except csv.Error as error:
             errors.append(error)
+        else:
+            yield [ListRow(line, unescape_texts(cells)) for line, cells in rows] if formula_escape else rows
     if len(errors) == len(delimiters):
         raise DataFileError(f"it is not valid CSV ({errors[0]}): check its quotes")
 
 
-def read_names(path: Path, column: str | None, *, has_no_header: bool, encoding: str | None) -> DeviceNames:
+def read_names(
+    path: Path, column: str | None, *, has_no_header: bool, encoding: str | None, formula_escape: bool = True
+) -> DeviceNames:
     """Return the names below the header `column`, or those of the only column. Raises DataFileError."""
-    tables = [rows for rows in read_tables(path, encoding) if rows]
+    tables = [rows for rows in read_tables(path, encoding, formula_escape=formula_escape) if rows]
     if not tables:
         raise DataFileError("it is empty")
     if column is None and any(rows[0].titles == SECRETS_HEADER for rows in tables):

@@ -17,15 +17,16 @@ from pathlib import Path
 from typing import TextIO
 
 from iotdb_cluster.cli.accounts.device_lists import SECRETS_HEADER, read_tables
+from iotdb_cluster.cli.import_export.files.formulas import escape_texts
 from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.cli.private_files import open_private
 from iotdb_cluster.common.secrets import is_secret
 
-OWNER_ONLY = 0o600
 
-
-def read_secrets(path: Path) -> dict[str, str]:
+def read_secrets(path: Path, *, formula_escape: bool = True) -> dict[str, str]:
     """Return the secrets of a file by user. Raises DataFileError if it has any other content."""
-    rows = next((rows for rows in read_tables(path) if rows and rows[0].titles == SECRETS_HEADER), None)
+    tables = read_tables(path, formula_escape=formula_escape)
+    rows = next((rows for rows in tables if rows and rows[0].titles == SECRETS_HEADER), None)
     if rows is None:
         raise DataFileError(f"it is not a file of secrets, whose first line is {','.join(SECRETS_HEADER)}")
     by_user: dict[str, str] = {}
@@ -40,10 +41,13 @@ def read_secrets(path: Path) -> dict[str, str]:
 class SecretsFile:
     """A file of secrets that this process has locked. `lost_name` is that of an interrupted run's secrets, or empty."""
 
-    def __init__(self, path: Path, pending: TextIO) -> None:
+    def __init__(self, path: Path, pending: TextIO, formula_escape: bool) -> None:
         self._path = path
+        self._formula_escape = formula_escape
         self._pending = pending
-        self.by_user = read_secrets(path) if path.exists() and path.stat().st_size else {}
+        self.by_user = (
+            read_secrets(path, formula_escape=formula_escape) if path.exists() and path.stat().st_size else {}
+        )
         self.lost_name = pending.read().strip()
 
     def reserve_name(self) -> str:
@@ -62,8 +66,10 @@ class SecretsFile:
             temporary = self._path.with_name(f"{self._path.name}.pending.csv")
             temporary.unlink(missing_ok=True)  # only a new file is certain to get the mode
             try:
-                with open(temporary, "x", encoding="utf-8", newline="", opener=_open_private) as file:
-                    rows = [SECRETS_HEADER, *self.by_user.items(), *added.items()]
+                with open(temporary, "x", encoding="utf-8", newline="", opener=open_private) as file:
+                    users = [*self.by_user, *added]
+                    cells = escape_texts(users) if self._formula_escape else users
+                    rows = [SECRETS_HEADER, *zip(cells, [*self.by_user.values(), *added.values()], strict=True)]
                     csv.writer(file, lineterminator="\n").writerows(rows)
                     _sync(file)
                 temporary.replace(self._path)
@@ -75,18 +81,18 @@ class SecretsFile:
 
 
 @contextmanager
-def locked_secrets(path: Path) -> Iterator[SecretsFile]:
+def locked_secrets(path: Path, *, formula_escape: bool = True) -> Iterator[SecretsFile]:
     """Open a new or existing file of secrets for one run. Raises DataFileError or OSError."""
     if path.exists() and not path.is_file():
         raise DataFileError("it is not a regular file, which a repeated run could read again")
     path = path.resolve()
     pending_path = path.with_name(f"{path.name}.pending")
-    with open(pending_path, "a+", encoding="utf-8", opener=_open_private) as pending:
+    with open(pending_path, "a+", encoding="utf-8", opener=open_private) as pending:
         if not _try_lock(pending):
             raise DataFileError("another iotdb accounts is writing it: wait until that has ended")
         try:
             pending.seek(0)
-            yield SecretsFile(path, pending)
+            yield SecretsFile(path, pending, formula_escape)
         finally:
             if not os.fstat(pending.fileno()).st_size:
                 pending_path.unlink()
@@ -98,10 +104,6 @@ def _try_lock(file: TextIO) -> bool:
     except BlockingIOError:
         return False
     return os.fstat(file.fileno()).st_nlink > 0  # the previous holder may have just removed it
-
-
-def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags | os.O_NOFOLLOW, OWNER_ONLY)
 
 
 def _sync(file: TextIO) -> None:

@@ -18,6 +18,7 @@ from iotdb_cluster.cli.import_export.files.writers import (
     create_writer,
     wrap_compressor,
 )
+from iotdb_cluster.cli.private_files import open_derived
 from iotdb_cluster.tables.catalog import Category
 
 _FORMATS_BY_SUFFIX = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "jsonl", ".parquet": "parquet"}
@@ -47,7 +48,8 @@ def _open_output(output: Path | None) -> Iterator[IO[bytes]]:
         return
     temporary_path = output.with_name(output.name + ".part")
     try:
-        with temporary_path.open("wb") as file:
+        # A file that is replaced must not become readable by more users.
+        with open(open_derived(temporary_path, output) if output.is_file() else temporary_path, "wb") as file:
             yield file
         os.replace(temporary_path, output)
     finally:

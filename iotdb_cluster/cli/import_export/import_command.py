@@ -51,11 +51,11 @@ def _print_lines(*lines: str) -> None:
 @contextmanager
 def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
     """Show a progress bar on standard error, and yield a callback that takes the number of bytes read."""
-    from rich.console import Console
-    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn
+    from rich.progress import BarColumn, DownloadColumn, TimeRemainingColumn
 
-    columns = TextColumn("{task.description}"), BarColumn(), DownloadColumn(), TimeRemainingColumn()
-    with Progress(*columns, console=Console(stderr=True), transient=True) as progress:
+    from iotdb_cluster.cli.drawing import progress_bars
+
+    with progress_bars(BarColumn(), DownloadColumn(), TimeRemainingColumn(), transient=True) as progress:
         task = progress.add_task(title, total=size)
         yield lambda done: progress.update(task, completed=done)
 

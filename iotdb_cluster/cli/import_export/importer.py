@@ -25,13 +25,13 @@ from iotdb_cluster.cli.import_export.files.conflicts import explain_conflict
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.overwrites import OverwriteDetector
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, PlannedInput
-from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.import_planner import plan_inputs
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession, RetriesExhausted
 from iotdb_cluster.cli.import_export.import_state import ImportProgress, ResumeFile, state_path
 from iotdb_cluster.cli.import_export.new_columns import check_new_columns
 from iotdb_cluster.cli.import_export.tablet_sender import TabletSender
+from iotdb_cluster.cli.private_files import open_derived
 from iotdb_cluster.common.wording import count_of
 
 REASONS_SHOWN_MAX = 20
@@ -45,37 +45,41 @@ class RejectedRowWriter:
     `first_reasons` keeps the first few reasons of this run for the summary.
     """
 
-    def __init__(self, source: InputSource, header: str, *, append: bool) -> None:
+    def __init__(self, planned: PlannedInput, *, append: bool) -> None:
+        source = planned.source
         source_folder = () if source.stdin else (source.path.parent,)
         folders = (*source_folder, Path(), Path(tempfile.gettempdir()))
         folder = next((folder for folder in folders if os.access(folder, os.W_OK)), folders[-1])
         self.path = folder / f"{source.file_name}.failed"
         self.reasons_path = folder / f"{source.file_name}.failed.reasons"
         self.first_reasons: list[str] = []
-        self._header = header
+        self._input = planned
         self._context = ""
-        self._mode = "a" if append else "w"
+        self._append = append
         self._files: tuple[IO[str], IO[str]] | None = None
 
     def add(self, refused: list[RefusedRecord]) -> None:
         if not refused:
             return
         if self._files is None:
-            self._files = (
-                self.path.open(self._mode, newline="", encoding="utf-8"),
-                self.reasons_path.open(self._mode, encoding="utf-8"),
-            )
-            if self._header and not self._files[0].tell():
-                self._files[0].write(self._header + "\n")
-        for refusal in refused:
+            self._files = self._open(self.path), self._open(self.reasons_path)
+            if self._input.header and not self._files[0].tell():
+                self._files[0].write(self._input.as_rejected([self._input.header])[0] + "\n")
+        records = self._input.as_rejected([refusal.record for refusal in refused])
+        for refusal, record in zip(refused, records, strict=True):
             if refusal.context != self._context:
                 self._context = refusal.context
                 self._files[0].write(refusal.context)
-            self._files[0].write(refusal.record + "\n")
+            self._files[0].write(record + "\n")
         self._files[1].writelines(refusal.reason + "\n" for refusal in refused)
         for file in self._files:
             file.flush()  # before the saved position moves past these rows
         self.first_reasons += [refusal.reason for refusal in refused[: REASONS_SHOWN_MAX - len(self.first_reasons)]]
+
+    def _open(self, path: Path) -> IO[str]:
+        source = self._input.source
+        descriptor = open_derived(path, None if source.stdin else source.path, append=self._append)
+        return open(descriptor, "a", newline="", encoding="utf-8")
 
     def close(self) -> None:
         for file in self._files or ():
@@ -183,7 +187,7 @@ class _InputImport:
         self._progress = ImportProgress() if state is None else state.progress
         self._rejected = None
         if planned.header is not None:
-            self._rejected = RejectedRowWriter(planned.source, planned.header, append=self._progress.refused > 0)
+            self._rejected = RejectedRowWriter(planned, append=self._progress.refused > 0)
         self._series: set[tuple[str, str]] = set()
         self._saved_at = time.monotonic()
 

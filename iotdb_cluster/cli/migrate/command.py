@@ -84,10 +84,12 @@ def _options(arguments: dict[str, Any], precision: str) -> Options:
 
 @contextmanager
 def _progress_bar() -> Iterator[Callable[[float, int], None]]:
-    from rich.console import Console
-    from rich.progress import Progress
+    from rich.progress import BarColumn, TaskProgressColumn, TimeRemainingColumn
 
-    with Progress(console=Console(stderr=True), transient=True, disable=not sys.stderr.isatty()) as progress:
+    from iotdb_cluster.cli.drawing import progress_bars
+
+    columns = BarColumn(), TaskProgressColumn(), TimeRemainingColumn()
+    with progress_bars(*columns, transient=True, disable=not sys.stderr.isatty()) as progress:
         task = progress.add_task("Counting", total=1.0)
         yield lambda fraction, points: progress.update(task, completed=fraction, description=f"{points:,} points")
 

@@ -9,6 +9,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Any
 
+from iotdb_cluster.cli.private_files import make_private
 from iotdb_cluster.server.exit_codes import CommandFailed
 
 NAMES_SHOWN_MAX = 20
@@ -38,6 +39,11 @@ class MigrationStateFile:
 
     def __init__(self, path: Path | None, key: str) -> None:
         self._path = path
+        if path is not None and not path.exists():
+            try:
+                make_private(path)  # it has the names and attributes of the source's devices
+            except OSError as error:
+                raise CommandFailed(f"state file {path}: {error.strerror}; --state selects another file") from None
         self.db = sqlite3.connect(path or "", timeout=0)
         try:
             self._prepare(key)

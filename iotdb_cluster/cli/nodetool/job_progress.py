@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from collections import deque
+from contextlib import ExitStack
 from typing import Self
 
 import click
-from rich.console import Console
 from rich.progress import (
     BarColumn,
     DownloadColumn,
     MofNCompleteColumn,
     Progress,
     TaskProgressColumn,
-    TextColumn,
     TimeRemainingColumn,
     TransferSpeedColumn,
 )
 
+from iotdb_cluster.cli.drawing import TerminalConsole, progress_bars
 from iotdb_cluster.common.nodetool import JobProgress
 from iotdb_cluster.common.wording import format_size, rounded_duration
 
@@ -28,8 +29,7 @@ RATE_PERIOD_S = 120.0  # the time remaining is estimated from this much of the p
 
 def progress_display(*, quiet: bool) -> _BarDisplay | _LineDisplay:
     """Return a display whose `show` method prints a job's state to standard error, or nothing if `quiet`."""
-    console = Console(stderr=True)
-    return _BarDisplay(console) if console.is_terminal and not quiet else _LineDisplay(quiet=quiet)
+    return _BarDisplay() if TerminalConsole(sys.stderr).is_terminal and not quiet else _LineDisplay(quiet=quiet)
 
 
 class _LineDisplay:
@@ -71,8 +71,8 @@ class _LineDisplay:
 class _BarDisplay:
     """Draws one progress bar for each phase of a job."""
 
-    def __init__(self, console: Console) -> None:
-        self._console = console
+    def __init__(self) -> None:
+        self._shown = ExitStack()
         self._progress: Progress | None = None
         self._phase = ""
 
@@ -80,24 +80,15 @@ class _BarDisplay:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._progress is not None:
-            self._progress.stop()
+        self._shown.close()
 
     def show(self, state: JobProgress) -> None:
         if state.phase != self._phase:
-            if self._progress is not None:
-                self._progress.stop()
+            self._shown.close()
             self._phase = state.phase
             amount = (DownloadColumn(), TransferSpeedColumn()) if state.unit == "bytes" else (MofNCompleteColumn(),)
-            columns = (
-                TextColumn("{task.description}"),
-                BarColumn(),
-                TaskProgressColumn(),
-                *amount,
-                TimeRemainingColumn(),
-            )
-            self._progress = Progress(*columns, console=self._console, speed_estimate_period=RATE_PERIOD_S)
-            self._progress.start()
+            columns = BarColumn(), TaskProgressColumn(), *amount, TimeRemainingColumn()
+            self._progress = self._shown.enter_context(progress_bars(*columns, speed_estimate_period=RATE_PERIOD_S))
             self._progress.add_task(self._phase)
         if self._progress is not None:
             self._progress.update(self._progress.task_ids[0], total=max(1, state.total), completed=state.done)

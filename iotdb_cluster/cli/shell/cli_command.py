@@ -24,7 +24,7 @@ from iotdb_cluster.server.local_zone import machine_zone
 
 USAGE = """usage: {name} [-c] [-ca <file>] [-disableISO8601] [-e <execute>] [-f <file>]
        [-format <format>] [-h <host>] [-help] [-maxPRC <maxPrintRowCount>] [-p <port>] [-pw <password>]
-       [--stop-on-error] [-tls] [-u <username>]
+       [--no-formula-escape] [--stop-on-error] [-tls] [-u <username>]
  -c                           Compact Thrift protocol instead of binary
  -ca <file>                   Use TLS and trust this certificate authority (PEM)
  -disableISO8601              Display timestamp in number(optional)
@@ -34,6 +34,7 @@ USAGE = """usage: {name} [-c] [-ca <file>] [-disableISO8601] [-e <execute>] [-f 
  -h <host>                    Host Name (optional, default 127.0.0.1)
  -help                        Display help information(optional)
  -maxPRC <maxPrintRowCount>   Rows per page (optional, default 1000; 0: all)
+ --no-formula-escape          Write =1+1 in CSV without a leading apostrophe
  -p <port>                    Port (optional, default 55560)
  -pw <password>               Password (optional, default root; prompts if no value follows)
  --stop-on-error              Run no statement after one that fails
@@ -62,6 +63,7 @@ class ShellArguments:
     compact: bool = False
     tls: ssl.SSLContext | None = None
     style: str = "table"
+    formula_escape: bool = True
     stops_on_error: bool = False
     help: bool = False
 
@@ -81,11 +83,12 @@ def parse_arguments(argv: Sequence[str]) -> ShellArguments:
         if option == "-e":
             parsed.text = _unquote(" ".join(rest)) or None
             break
-        if option in ("-help", "-disableISO8601", "-c", "-tls", "-stop-on-error"):
+        if option in ("-help", "-disableISO8601", "-c", "-tls", "-stop-on-error", "-no-formula-escape"):
             parsed.help |= option == "-help"
             parsed.numbers |= option == "-disableISO8601"
             parsed.compact |= option == "-c"
             parsed.stops_on_error |= option == "-stop-on-error"
+            parsed.formula_escape &= option != "-no-formula-escape"
             if option == "-tls" and parsed.tls is None:
                 parsed.tls = create_context(ssl.Purpose.SERVER_AUTH, "")
         elif option == "-pw":
@@ -173,6 +176,7 @@ def _run(arguments: ShellArguments, lines: Sequence[str] | None) -> int:
         page_rows=arguments.page_rows,
         time_display="long" if arguments.numbers else "default",
         style=arguments.style,
+        formula_escape=arguments.formula_escape,
         prompt=input if interactive else None,
     )
     try:

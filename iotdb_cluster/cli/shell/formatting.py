@@ -13,22 +13,27 @@ from rich.cells import cell_len
 from iotdb_cluster.cli.client.connection import PageColumn, ResultPage
 from iotdb_cluster.cli.shell.times import TimeFormat
 from iotdb_cluster.common.columns import concat_columns
+from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema.javatext import java_strings
 
 _SPECIAL = re.compile(r'[,"\r\n]')
 _PADDED = re.compile(r"\A[\s\x00-\x1f#]|\s\Z")
-_OTHER_TYPE = re.compile(r"[+\-−(.]*\d|(?i:true|false|[+-]?(?:inf|infinity|nan|∞))\Z")
+_OTHER_TYPE = re.compile(r"(?:'(?=[+-]))?(?:[+\-−(.]*\d|(?i:true|false|[+-]?(?:inf|infinity|nan|∞))\Z)")
 _LAST_QUERY = ["time", "timeseries", "value", "datatype"]
 
 FORMATS = ("table", "csv", "json", "vertical")
 PROGRAM_FORMATS = ("csv", "json")  # machine-readable, so errors go to standard error
 _TIME_TYPES = (ClientType.TIMESTAMP, ClientType.DATE)
-_CONTROLS = {code: repr(chr(code))[1:-1] for code in (*range(32), 127)}  # they would break the lines of a table
 
 
 def csv_lines(
-    columns: Sequence[PageColumn], cells: Sequence[Sequence[str | None]], *, header: bool, quote_empty: bool
+    columns: Sequence[PageColumn],
+    cells: Sequence[Sequence[str | None]],
+    *,
+    header: bool,
+    quote_empty: bool,
+    formula_escape: bool,
 ) -> list[str]:
     """Return the CSV lines of a page. `cells` has the formatted values of each column.
 
@@ -44,12 +49,15 @@ def csv_lines(
     has_type_column = [name.lower() for name in names] == _LAST_QUERY
     fields = []
     for column, values in zip(columns, cells, strict=True):
-        if (is_tree or is_table) and column.client_type in (ClientType.TEXT, ClientType.STRING):
-            strings = values if quote_empty else [value or None for value in values]
+        is_text = column.client_type in (ClientType.TEXT, ClientType.STRING)
+        strings = _escaped(values) if is_text and formula_escape else values
+        if (is_tree or is_table) and is_text:
+            strings = strings if quote_empty else [value or None for value in strings]
             fields.append(_string_fields(strings, has_type_column=has_type_column))
         else:
-            fields.append([_field(value or "", quote=is_table and value == "NaN") for value in values])
-    records = [",".join(map(_field, names))] if header else []
+            fields.append([_field(value or "", quote=is_table and value == "NaN") for value in strings])
+    titles = _escaped(names) if formula_escape else names
+    records = [",".join(_field(title or "") for title in titles)] if header else []
     for first, *rest in zip(*fields, strict=True):
         if is_tree and not first.startswith('"') and "\\," in ",".join(rest):
             first = f'"{first}"'  # marks the row as standard CSV, without Apache IoTDB's escapes
@@ -61,23 +69,28 @@ def _field(text: str, *, quote: bool = False) -> str:
     return '"' + text.replace('"', '""') + '"' if quote or _SPECIAL.search(text) else text
 
 
+def _escaped(strings: Sequence[str | None]) -> Sequence[str | None]:
+    if all(not text or text[0].isalnum() for text in strings):
+        return strings
+    from iotdb_cluster.cli.import_export.files.formulas import escape_texts  # slow to load
+
+    return escape_texts(strings)
+
+
 def _string_fields(strings: Sequence[str | None], *, has_type_column: bool) -> list[str]:
     """Quote the strings that import would trim, or read as null or as another type."""
-    # These modules are slow to load, and most results do not need them.
-    import pyarrow as pa
-
-    from iotdb_cluster.cli.import_export.files.formulas import escape_formulas
-    from iotdb_cluster.cli.import_export.files.values import NO_NUMBER, NO_VALUE
+    from iotdb_cluster.cli.import_export.files.values import NO_NUMBER, NO_VALUE  # slow to load
 
     null_words = {*NO_VALUE, *NO_NUMBER}
-    # Import removes one apostrophe from a string that looks like an escaped formula.
-    prefixed = [text for text in strings if text and text.startswith("'")]
-    escaped = dict(zip(prefixed, escape_formulas(pa.array(prefixed))[0].to_pylist(), strict=True)) if prefixed else {}
 
     def needs_quotes(text: str) -> bool:
-        return bool(text in null_words or _PADDED.search(text) or (not has_type_column and _OTHER_TYPE.match(text)))
+        return bool(
+            text.removeprefix("'") in null_words
+            or _PADDED.search(text)
+            or (not has_type_column and _OTHER_TYPE.match(text))
+        )
 
-    return ["" if text is None else _field(escaped.get(text, text), quote=needs_quotes(text)) for text in strings]
+    return ["" if text is None else _field(text, quote=needs_quotes(text)) for text in strings]
 
 
 def repaginate(blocks: Iterator[ResultPage], rows: int) -> Iterator[ResultPage]:
@@ -141,20 +154,29 @@ def _json_number(text: str | None) -> float | str | None:
 
 
 def format_page(
-    page: ResultPage, style: str, times: TimeFormat, is_first_page: bool, *, quote_empty: bool = True
+    page: ResultPage,
+    style: str,
+    times: TimeFormat,
+    is_first_page: bool,
+    *,
+    quote_empty: bool = True,
+    formula_escape: bool = True,
 ) -> list[str]:
     """Format a result page as lines in an output style. CSV gets its header only if `is_first_page` is set."""
     names = [column.name for column in page.columns]
     cells = [_format_cells(column, times) for column in page.columns]
     if style == "table":
-        return _draw_table(names, cells, page.rows)
+        return _draw_table(list(map(printable, names)), cells, page.rows)
     if style == "csv":
-        return csv_lines(page.columns, cells, header=is_first_page, quote_empty=quote_empty)
+        return csv_lines(
+            page.columns, cells, header=is_first_page, quote_empty=quote_empty, formula_escape=formula_escape
+        )
     if style == "json":
         values = zip(
             *(_json_values(column, strings) for column, strings in zip(page.columns, cells, strict=True)), strict=True
         )
         return [json.dumps(dict(zip(names, row, strict=True)), ensure_ascii=False) for row in values]
+    names = list(map(printable, names))
     width = max(map(cell_len, names), default=0)
     return [
         line
@@ -167,7 +189,7 @@ def format_page(
 
 
 def _display_text(cell: str | None) -> str:
-    return "null" if cell is None else cell.translate(_CONTROLS)
+    return "null" if cell is None else printable(cell)  # a control character would break the lines of a table
 
 
 def _draw_table(names: list[str], cells: list[list[str | None]], rows: int) -> list[str]:

@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
-import os
 import re
+import sys
 from collections.abc import Iterable
 from functools import cache
-from pathlib import Path
 
 from prompt_toolkit import PromptSession
 from prompt_toolkit.auto_suggest import AutoSuggestFromHistory
 from prompt_toolkit.completion import CompleteEvent, Completer, Completion
 from prompt_toolkit.document import Document
 from prompt_toolkit.filters import Condition
-from prompt_toolkit.history import FileHistory
 from prompt_toolkit.key_binding import KeyBindings
 from prompt_toolkit.key_binding.key_processor import KeyPressEvent
+from prompt_toolkit.output import create_output
 from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
+from iotdb_cluster.cli.shell.history import ShellHistory
 from iotdb_cluster.cli.shell.shell import LOCAL_COMMANDS, PROMPT, Quit, Shell, completions
 from iotdb_cluster.cli.shell.splitter import is_incomplete, lacks_semicolon, split_lines, split_statements
+from iotdb_cluster.common.terminal import unfiltered
 from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.sql import lexer
@@ -36,9 +37,6 @@ CONTINUATION_PROMPT = "     > "
 SEMICOLON_HINT = "end with ; to run, Ctrl-C to discard"
 _PATH = re.compile(r"root(?:\.[^\s.,;()='\"]*)*\Z", re.IGNORECASE)
 _WORD = re.compile(r"[A-Za-z_]+\Z")
-_SECRET = re.compile(
-    r"\b(?:create\s+user|password|(?:create|alter)\s+(?:link|receiver)\b.*['\"])|://\S*@", re.IGNORECASE | re.DOTALL
-)
 
 
 @cache
@@ -51,14 +49,6 @@ def keywords(dialect: Dialect) -> list[str]:
     if dialect.grammar.legacy_keywords:
         words.update(old_lexer.KEYWORDS)
     return sorted(words)
-
-
-class _History(FileHistory):
-    """A history file that omits statements that contain a password."""
-
-    def store_string(self, string: str) -> None:
-        if not _SECRET.search(string):
-            super().store_string(string)
 
 
 class _Completer(Completer):
@@ -125,10 +115,10 @@ def _key_bindings(session: PromptSession[str], shell: Shell) -> KeyBindings:
     return keys
 
 
-def _session(shell: Shell) -> PromptSession[str]:
-    history = Path(os.environ.get("IOTDB_HISTORY", str(Path.home() / ".iotdb_cluster_history")))
+def _session(shell: Shell, history: ShellHistory) -> PromptSession[str]:
     session: PromptSession[str] = PromptSession(
-        history=_History(str(history)) if os.access(history.parent, os.W_OK) else None,
+        history=history,
+        output=create_output(unfiltered(sys.stdout)),  # the editor shows control characters as ^[ or <9b>
         completer=_Completer(shell),
         complete_while_typing=False,
         auto_suggest=AutoSuggestFromHistory(),
@@ -158,7 +148,8 @@ def run_interactive(shell: Shell, stops_on_error: bool) -> None:
     Ctrl-C during a statement discards those that were entered together with it.
     With `stops_on_error`, a failure does too.
     """
-    session = _session(shell)
+    history = ShellHistory()
+    session = _session(shell, history)
     while True:
         try:
             text = _read(session, shell)
@@ -169,9 +160,13 @@ def run_interactive(shell: Shell, stops_on_error: bool) -> None:
         statements = split_statements(
             split_lines(text), shell.dialect, tables=shell.uses_tables, needs_semicolons=shell.needs_semicolons
         )
+        has_succeeded = True
         try:
             for statement in statements:
-                if (not shell.run(statement) and stops_on_error) or shell.was_interrupted:
+                has_succeeded &= shell.run(statement) and not shell.was_interrupted
+                if (not has_succeeded and stops_on_error) or shell.was_interrupted:
                     break
         except Quit:
+            history.save(text, has_succeeded and next(statements, None) is None)
             return
+        history.save(text, has_succeeded)

@@ -69,6 +69,7 @@ class Shell:
         page_rows: int = 1_000,
         time_display: str = "default",
         style: str = "table",
+        formula_escape: bool = True,
         prompt: Callable[[str], str] | None = None,
         tables: bool = False,
         database: str | None = None,
@@ -88,6 +89,7 @@ class Shell:
         self._page_rows = page_rows
         self._time_display = time_display
         self._style = style
+        self._formula_escape = formula_escape
         self._prompt = prompt
         self._fetch_rows = 1_000
         self._zone = ""
@@ -255,9 +257,7 @@ class Shell:
                     if not self._confirm_next_page():
                         return True
                 total += page.rows
-                self.print_lines(
-                    *format_page(page, self._style, times, first, quote_empty=self.dialect.csv_quotes_empty)
-                )
+                self._print_page(page, times, first)
                 first = False
         except KeyboardInterrupt:
             self.was_interrupted = True
@@ -265,11 +265,15 @@ class Shell:
         finally:
             results.close()
         if first:
-            self.print_lines(*format_page(results.empty_page(), self._style, times, True))
+            self._print_page(results.empty_page(), times, True)
         if self._style == "table":
             self.print_lines(f"Total line number = {total}" if total else "Empty set.")
         self._print_elapsed(started_at)
         return True
+
+    def _print_page(self, page: ResultPage, times: TimeFormat, is_first: bool) -> None:
+        options = {"quote_empty": self.dialect.csv_quotes_empty, "formula_escape": self._formula_escape}
+        self.print_lines(*format_page(page, self._style, times, is_first, **options))
 
     def _pages(self, results: RemoteResultSet) -> Iterator[ResultPage]:
         return repaginate(results.pages(), self._page_rows)

@@ -67,6 +67,7 @@ _PROMPT_FOR_PASSWORD = "\0"  # cannot be part of a command line
 @click.option(
     "--format", "style", type=click.Choice(FORMATS), default="table", show_default=True, help="Output format."
 )
+@click.option("--formula-escape/--no-formula-escape", default=True, help="Write =1+1 in CSV as '=1+1 (default: yes).")
 @click.option("--zone", help="Time zone of the session, such as UTC or +08:00.  [default: this machine's]")
 @click.option("--numbers", is_flag=True, help="Print timestamps as integers.")
 @click.option(
@@ -86,6 +87,7 @@ def sql(
     file: Path | None,
     stops_on_error: bool,
     style: str,
+    formula_escape: bool,
     zone: str | None,
     numbers: bool,
     page_rows: int,
@@ -111,6 +113,7 @@ def sql(
         page_rows=page_rows,
         time_display="long" if numbers else "default",
         style=style,
+        formula_escape=formula_escape,
         prompt=input if interactive else None,
         tables=tables,
         database=database,

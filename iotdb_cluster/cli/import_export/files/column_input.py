@@ -38,6 +38,7 @@ from iotdb_cluster.cli.import_export.files.planned_input import (
 )
 from iotdb_cluster.cli.import_export.files.planning import plan_file
 from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
+from iotdb_cluster.cli.import_export.files.record_escapes import escape_records
 from iotdb_cluster.cli.import_export.files.records import PartCells
 from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.cli.import_export.files.table_plan import (
@@ -197,6 +198,13 @@ class _ColumnInput(PlannedInput):
                 f"Values with the same time are replaced; another device needs its own {remedy}"
             )
         return lines
+
+    def as_rejected(self, records: list[str]) -> list[str]:
+        table = self._plan.table
+        if not self._plan.time_reader.options.formula_escape:
+            return records
+        separator = table.layout.dialect.separator
+        return escape_records(records, separator, has_escapes=table.has_escapes, has_quotes=table.has_quotes)
 
     def new_columns(self) -> Iterator[NewColumn]:
         return added_columns(self._plan, () if self._table is None else self._table.columns)

@@ -6,10 +6,13 @@ one-to-one. The console's `save.js` uses the same patterns.
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
+from typing import Any, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
+
+_Text = TypeVar("_Text", str, str | None)
 
 FORMULA = r"^'*[ \t\r\n]*[=@+\-＝＠＋－]"
 _NUMBER = r"(?:\.?[0-9][0-9.,]*(?:[eE][+-]?[0-9]+)?|Infinity)"
@@ -40,3 +43,17 @@ def unescape_formulas(strings: Any) -> Any:
     """Reverse `escape_formulas`. Other strings that start with an apostrophe are unchanged."""
     escaped = _formula_mask(strings, pc.starts_with(strings, "'"))
     return strings if escaped is None else pc.if_else(escaped, pc.utf8_slice_codeunits(strings, 1), strings)
+
+
+def escape_texts(texts: Sequence[_Text]) -> list[_Text]:
+    """Apply `escape_formulas` to Python strings."""
+    escaped: list[_Text] = escape_formulas(pa.array(texts, pa.large_string()))[0].to_pylist()
+    return escaped
+
+
+def unescape_texts(texts: Sequence[str]) -> list[str]:
+    """Apply `unescape_formulas` to Python strings."""
+    if not any(text.startswith("'") for text in texts):
+        return list(texts)
+    unescaped: list[str] = unescape_formulas(pa.array(texts, pa.large_string())).to_pylist()
+    return unescaped

@@ -51,7 +51,9 @@ class InputTable:
     format_notes: tuple[str, ...]  # describes the format to the user
     is_standard: bool = False  # the format needed no guessing
     is_typed: bool = False  # a string is a string, even if it looks like a number
-    is_csv: bool = False  # may contain escaped formulas
+    is_csv: bool = False  # delimited text that is read as it is
+    has_escapes: bool = False  # a leading apostrophe may be the escape of `formulas`
+    has_quotes: bool = True  # in the text of a record, quotes enclose fields
     nan_is_value: bool = False  # the format has another way to write null
     decimal: str | None = None  # if the format defines it
     tags: tuple[str, ...] = ()  # columns that the format defines as identifying the device

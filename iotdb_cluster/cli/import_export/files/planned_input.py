@@ -88,6 +88,10 @@ class PlannedInput(ABC):
         """Raise `DataFileError` if the input would replace rows that seem to be another device's."""
         return
 
+    def as_rejected(self, records: list[str], /) -> list[str]:
+        """Return the header or some records as they are written to FILE.failed."""
+        return records
+
     def new_columns(self) -> Iterable[NewColumn]:
         """Return the columns that the input would add to tables, including those of new tables."""
         return ()

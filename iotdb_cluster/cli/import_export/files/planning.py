@@ -19,6 +19,7 @@ from iotdb_cluster.cli.import_export.files.day_rows import with_row_per_interval
 from iotdb_cluster.cli.import_export.files.formats.base import InputFile
 from iotdb_cluster.cli.import_export.files.formats.delimited import BackslashQuotes
 from iotdb_cluster.cli.import_export.files.formats.registry import open_table
+from iotdb_cluster.cli.import_export.files.formulas import unescape_texts
 from iotdb_cluster.cli.import_export.files.header_fit import fit_header
 from iotdb_cluster.cli.import_export.files.headers import declared_categories, parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputTable, ProgressCallback
@@ -99,6 +100,9 @@ def plan_file(
 
     def plan(file: InputFile) -> ImportPlan:
         table = open_table(file)
+        if options.formula_escape and (table.is_csv or (not table.has_quotes and source.name.endswith(".failed"))):
+            layout = replace(table.layout, names=unescape_texts(table.layout.names))
+            table = replace(table, layout=layout, has_escapes=True)
         table = replace(table, layout=fit_header(table.layout, options, existing or {}))
         names = shared or ColumnNames({}, {})
         starts_table = existing is not None and not existing and names.is_empty
@@ -233,7 +237,7 @@ class _Planner:
 
     @property
     def formulas(self) -> bool:
-        return self.table.is_csv and self.options.formula_escape
+        return self.table.has_escapes
 
     def tag_of_first_part(self, source: InputSource) -> FoundTag | None:
         """Return the missing tag of a new table if the first part leaves no other choice, which saves two passes."""

@@ -100,10 +100,14 @@ def try_cast(column: Any, data_type: Any) -> Any:
         return None
 
 
+def _unescaped(strings: Any, cell_format: CellFormat) -> Any:
+    return unescape_formulas(strings) if cell_format.formulas else strings
+
+
 def clean_numeric_cells(column: Any, cell_format: CellFormat) -> Any:
     """Trim the cells, and replace with null the words that mean "no value" in a numeric column."""
     null_words = tuple(word for word in NO_VALUE if word != "NaN") if cell_format.nan_is_value else NO_VALUE
-    return replace_with_null(trim_cells(column), (*null_words, *NO_NUMBER, *cell_format.nulls))
+    return replace_with_null(_unescaped(trim_cells(column), cell_format), (*null_words, *NO_NUMBER, *cell_format.nulls))
 
 
 def normalize_digits(cells: Any, cell_format: CellFormat) -> Any:
@@ -174,7 +178,7 @@ def parse_column(cells: Any, data_type: DataType, cell_format: CellFormat) -> tu
         strings, is_number = normalize_numbers(cleaned, cell_format)
         if is_integer:
             strings, fits = _integer_strings(strings)
-            is_number = pc.and_(is_number, fits)
+            is_number = pc.and_kleene(is_number, fits)  # `fits` is null for a word, which is not an empty cell
         elif cell_format.quotes_mark_strings and "NaN" not in cell_format.nulls:
             # Quotes distinguish the value NaN from the word for a missing value.
             strings = pc.if_else(pc.equal(cells, QUOTE_MARK + "NaN"), "NaN", strings)
@@ -240,12 +244,14 @@ def _parse_booleans(cleaned: Any) -> tuple[Column, BoolArray | None]:
 def clean_strings(cells: Any, cell_format: CellFormat) -> Any:
     """Return the strings to store. Quoted cells are kept verbatim; others are trimmed, and null words become null."""
     in_quotes = quoted_mask(cells)
-    strings = replace_with_null(pc.utf8_trim(cells, characters=_BLANKS), (*NO_VALUE, "", *cell_format.nulls))
+    trimmed = _unescaped(pc.utf8_trim(cells, characters=_BLANKS), cell_format)
+    strings = replace_with_null(trimmed, (*NO_VALUE, "", *cell_format.nulls))
     if in_quotes is not None:
         # A file that quotes every field also quotes its empty values. An export never writes words for them.
         empty = () if cell_format.quotes_mark_strings else ("",) if cell_format.nan_is_value else (*NO_VALUE, "")
-        strings = pc.if_else(in_quotes, replace_with_null(plain_strings(cells), (*empty, *cell_format.nulls)), strings)
-    return unescape_formulas(strings) if cell_format.formulas else strings
+        verbatim = _unescaped(plain_strings(cells), cell_format)
+        strings = pc.if_else(in_quotes, replace_with_null(verbatim, (*empty, *cell_format.nulls)), strings)
+    return strings
 
 
 def _parse_strings(cells: Any, cell_format: CellFormat) -> Column:

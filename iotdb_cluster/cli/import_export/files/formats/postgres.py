@@ -106,7 +106,7 @@ def _copy_table(source: InputSource | TemporaryCopy, encoding: str, options: Opt
                     yield _CopyPart(RecordBlock(data, line, layout.dialect))
                     line += count_byte(data, b"\n")
 
-    return InputTable(layout, parts, ("PostgreSQL's COPY text",), nan_is_value=True)
+    return InputTable(layout, parts, ("PostgreSQL's COPY text",), nan_is_value=True, has_quotes=False)
 
 
 def _decoded(layout: FileLayout) -> FileLayout:
