@@ -79,20 +79,22 @@ def counted_work() -> Iterator[Counter[str]]:
         yield counts
 
 
-def without_sections() -> AbstractContextManager[Any]:
-    """Return a context in which the root of an index has all shards, as in the snapshots of 0.8.0 and earlier."""
+class UndividedIndexWriter(IndexWriter):
+    """Writes a root that has all shards, as 0.8.0 and earlier releases did."""
 
-    def finish(writer: IndexWriter, head: ArchiveIndex) -> ArchivedFile:
-        entries = [entry for _, entry in sorted(writer._entries.items())]
+    def finish(self, head: ArchiveIndex) -> ArchivedFile:
+        entries = [entry for _, entry in sorted(self._entries.items())]
         root = IndexObject(head.schemas, [], head.corrections, head.shard_maps)
-        for section in (writer._repository.index_object(entry.file) for entry in entries):
+        for section in (self._repository.index_object(entry.file) for entry in entries):
             root.shards += section.shards
             root.without_overwrites += section.without_overwrites
-        file = writer._put(root, ())
-        writer.inventories = [*(entry.inventory for entry in entries), Inventory.encode([file, *root.schemas.values()])]
+        file = self._put(root, ())
+        self.inventories = [*(entry.inventory for entry in entries), Inventory.encode([file, *root.schemas.values()])]
         return file
 
-    return patch.object(IndexWriter, "finish", finish)
+
+def without_sections() -> AbstractContextManager[Any]:
+    return patch("iotdb_cluster.backup.repository.writer.IndexWriter", UndividedIndexWriter)
 
 
 @SHARING
