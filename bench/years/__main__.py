@@ -24,7 +24,7 @@ from bench.years.scenario import STEPS, scenario
 from bench.years.targets import TARGETS
 from iotdb_cluster.cli.local_cluster import loopback
 
-PREVIOUS_RELEASE = "2c960d0c"
+PREVIOUS_RELEASE = "790dd7ff"
 PARTS = {
     "delete": erasure.delete,
     "drop_column": erasure.drop_column,

@@ -37,8 +37,7 @@ def _erase(builder: Builder, options: Namespace, meter: str, field: str, stateme
 
         def erase() -> None:
             installation.execute(statement)
-            if not options.previous:  # a dropped column keeps its values while the drop can be undone
-                installation.execute("PURGE UNDO")
+            installation.execute("PURGE UNDO")  # a dropped column keeps its values while the drop can be undone
             installation.flush()
             _wait_for_compaction(installation, options.erasure_wait_s)
 

@@ -22,7 +22,7 @@ from iotdb_cluster.tables.errors import TableStatus, table_error
 
 _REPLACE_ADVICE = "the view keeps its rows; CREATE OR REPLACE MATERIALIZED VIEW recomputes those that are not frozen"
 _REPLACE_ALERT_ADVICE = "undo that, or run CREATE OR REPLACE ALERT"
-_WINDOW_CUTS = "window cuts"  # 0.8.0 lacked this input, so the windows in which it counted whole spans are recomputed
+WINDOW_CUTS = "window cuts"  # 0.8.0 lacked this input, so the windows in which it counted whole spans are recomputed
 
 
 class RollupStopped(CallerError):
@@ -96,7 +96,7 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
     if (readings := state.tables.readings_of(view)) is not None:  # a new one is filled by computing all windows
         inputs.append(("readings", readings.id))
     if rollup.lookback:
-        inputs.append(_WINDOW_CUTS)
+        inputs.append(WINDOW_CUTS)
     if has_pending_ttl := storage.id in state.grace.holds:
         view = structs.replace(view, ttl_ms=state.grace.held_policy(storage.id, state.ttl_policy(storage)).ttl_ms)
     return RollupBinding(

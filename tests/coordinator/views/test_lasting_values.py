@@ -143,7 +143,7 @@ def test_the_upgrade_corrects_windows_that_counted_whole_spans(sql: SqlSession) 
     insert(sql, [(0, "a", 6)])
     first_quarter = "sum(seconds) FILTER (WHERE time < window_start + INTERVAL '15 minutes')"
     with (
-        patch.object(view_binding, "_WINDOW_CUTS", "the fingerprint of 0.8.0"),
+        patch.object(view_binding, "WINDOW_CUTS", "the fingerprint of 0.8.0"),
         patch("iotdb_cluster.table_sql.bind.hold.ranges._cut_at_bounds"),
     ):
         sql(create(first_quarter))
