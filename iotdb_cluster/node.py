@@ -7,9 +7,10 @@ meta group, the check with its peers, the data groups that have a replica on thi
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from iotdb_cluster.cluster.config import LoadedSettings, NodeMemory, Settings, seed_addresses
@@ -17,7 +18,12 @@ from iotdb_cluster.cluster.log import DurableLog, Identity, StartHistory, advisi
 from iotdb_cluster.cluster.log.reserved_space import release_reserved_space, reserve_space
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.membership import Membership
-from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated, SettingsMismatch, check_stored_settings
+from iotdb_cluster.cluster.membership.bootstrap import (
+    NodeOutdated,
+    NodeRejected,
+    SettingsMismatch,
+    check_stored_settings,
+)
 from iotdb_cluster.cluster.membership.join import JoinRecord, enter_cluster
 from iotdb_cluster.cluster.membership.known_nodes import KnownNodes
 from iotdb_cluster.cluster.membership.own_disk import OwnDisk, open_own_disk
@@ -55,6 +61,7 @@ from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.runtime.maintenance import MaintenanceRunner
+from iotdb_cluster.runtime.node_tasks import FatalTask, NodeTasks, stops_node
 from iotdb_cluster.runtime.tasks import Tasks, cancel_and_wait
 from iotdb_cluster.runtime.world import World, make_durable_directories
 from iotdb_cluster.sql import warm_up
@@ -98,7 +105,7 @@ class ClusterNode:
         self._known_nodes = KnownNodes()
         self._history: StartHistory | None = None  # set once this start is recorded
         self._logged_state = MetaState()  # the meta state at the end of the log, as of the start
-        self._tasks = Tasks(self._fault)
+        self.tasks = NodeTasks(self._clock, world.random, self._fault, self._is_fatal)
         self._exit_stack = AsyncExitStack()  # stops what was started, in reverse order
         self._is_stop_requested = False
         self.built = False
@@ -146,13 +153,9 @@ class ClusterNode:
         """Return the Raft replicas that run on this node."""
         return list(self.context.driver.groups.values()) if self.built else []
 
-    def start_task(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a background task until the node stops. If the task fails, the node stops."""
-        self._tasks.start(work)
-
     def log_exposure(self) -> None:
         """Log warnings about insecure network settings. Call this once the node is serving."""
-        self._tasks.start(self._operations.exposure.log())
+        self.tasks.keep_running("security warnings", self._operations.exposure.log)
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
@@ -162,8 +165,12 @@ class ClusterNode:
             self._is_stop_requested = True
             self._stop.set_result(None)
 
+    def _is_fatal(self, task: str, error: BaseException) -> bool:
+        """Return whether a task's error stops the node. Any task can learn that the cluster rejects this node."""
+        return isinstance(error, NodeRejected) or stops_node(task, error)
+
     def _fault(self, error: BaseException) -> None:
-        """Stop the node because of a disk or system failure, or a bug. `run` raises the error."""
+        """Stop the node because its own consensus or storage has failed. `run` raises the error."""
         if self._stop is not None and not self._stop.done():
             self._stop.set_exception(error)
 
@@ -219,12 +226,13 @@ class ClusterNode:
         self._known_nodes.incarnations.update(
             {node: seen.incarnation for node, seen in self._witness.positions.items()}
         )
+        on_violation = partial(self.tasks.record_failure, "requests of other nodes")
         ports = self._ports = PeerPorts(
-            world, calls, self.receive_raft, self._admit, self._fault, security, verifier.is_member
+            world, calls, self.receive_raft, self._admit, on_violation, security, verifier.is_member
         )
         self._exit_stack.push_async_callback(ports.close)
         await ports.start(settings.address.host, settings.address)
-        admin = self._admin = AdminPort(world, settings, self._facts, self._fault)
+        admin = self._admin = AdminPort(world, settings, self._facts, partial(self.tasks.record_failure, "nodetool"))
         if (opened := await admin.open()) is not None:
             self._exit_stack.push_async_callback(opened.close)
         startup = await enter_cluster(world, settings, identity, peers, admin.wait_for)
@@ -272,7 +280,7 @@ class ClusterNode:
         start = history.record_start(identity, token, log.sequence, accepts_loss=self._settings.accepts_log_loss)
         self._history = history
         self._peers.gate = self._rollback_guard = RollbackGuard(
-            identity.identifier, start, history, log, self._peers, self._tasks
+            identity.identifier, start, history, log, self._peers, self.tasks
         )
 
         def record_stop() -> None:
@@ -299,7 +307,7 @@ class ClusterNode:
         self, identity: Identity, log: DurableLog, machine: MetaMachine, calls: Calls, joined: JoinRecord | None
     ) -> None:
         node = self.context = await self._open_context(identity, log, calls, machine, joined)
-        node.tasks.start(self._witness.run())
+        node.tasks.keep_running(FatalTask.POSITIONS, self._witness.run)
         guard = UpgradeGuard(node, self._peers)
         await guard.check(self._logged_state)  # before any data is opened
         await self._rollback_guard.ask_all(node.addresses)
@@ -330,18 +338,18 @@ class ClusterNode:
         node.driver.start()
         self._meta_changed()
         node.runner.start(node.tasks)
-        cluster_loops = *maintenance.loops, *slot_moves.loops, *membership.loops
-        for loop in (*cluster_loops, *self.coordinator.loops, *self._operations.loops):
-            node.tasks.start(loop())
-        node.tasks.start(self._rollback_guard.run(node.addresses.keys))
-        node.tasks.start(peers.sweep_forever(node.addresses.values))
+        for part in (maintenance, slot_moves, membership, self.coordinator, self._operations):
+            for name, loop in part.loops.items():
+                node.tasks.keep_running(name, loop)
+        node.tasks.keep_running("start announcements", partial(self._rollback_guard.run, node.addresses.keys))
+        node.tasks.keep_running("idle connections", partial(peers.sweep_forever, node.addresses.values))
 
     async def _open_context(
         self, identity: Identity, log: DurableLog, calls: Calls, machine: MetaMachine, joined: JoinRecord | None
     ) -> NodeContext:
         """Start the log's writer, open this node's meta replica, and return the context that all components share."""
         world, settings, known_nodes = self._world, self._settings, self._known_nodes
-        self._exit_stack.push_async_callback(self._end_tasks, log, Tasks(self._fault).start(log.run()))
+        self._exit_stack.push_async_callback(self._end_tasks, log, Tasks(self._fault).start(log.run(), FatalTask.LOG))
         await world.workers.run(reserve_space, world.files, settings.wal_path, settings.start_reserve_bytes)
         outbox = PeerOutbox(
             identity.identifier, identity.incarnation, self._peers.send_raft, self._rollback_guard.progress
@@ -372,7 +380,7 @@ class ClusterNode:
             known_nodes.incarnations,
             self._wake_reconcilers,
             leaders.on_leader_change,
-            self._tasks.start,
+            partial(self.tasks.start, name=FatalTask.REPLICAS),
             identity.promise_ms,
         )
         origin = () if joined is None else (joined.initial_members, joined.generation, joined.elected)
@@ -393,7 +401,7 @@ class ClusterNode:
             leaders=leaders,
             requests=requests,
             proposals=Proposals(calls, leaders, requests, world.random),
-            tasks=self._tasks,
+            tasks=self.tasks,
             runner=MaintenanceRunner(world.clock),
             addresses=known_nodes.addresses,
             fault=self._fault,
@@ -404,10 +412,10 @@ class ClusterNode:
 
     async def _end_tasks(self, log: DurableLog, writer: asyncio.Task[None]) -> None:
         """Cancel the background tasks, close the log that they may be waiting for, and then wait for them to end."""
-        self._tasks.cancel()
+        self.tasks.cancel()
         await log.close()
         await cancel_and_wait(writer)
-        await self._tasks.close()  # they may wait for their workers
+        await self.tasks.close()  # they may wait for their workers
 
     # --- changes of meta's state --------------------------------------------------------------------------------------
 

@@ -21,6 +21,7 @@ from iotdb_cluster.common.nodetool import BackupResult
 from iotdb_cluster.coordinator.corrections.findings import backup_warnings
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.backups import CompletedBackup
+from iotdb_cluster.runtime.outside_calls import call_outside
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.creation")
 
@@ -106,7 +107,7 @@ class BackupCreation:
         """Return whether a directory shares a file system with this node's data or log. Blocks."""
         settings, device = self._node.settings, self._node.world.files.device
         try:
-            return device(directory) in map(device, (*settings.data_paths, settings.wal_path))
+            return call_outside(directory, device, directory) in map(device, (*settings.data_paths, settings.wal_path))
         except OSError as error:
             logger.warning("the backup is complete, but its disk is unknown: %s", error)
             return False

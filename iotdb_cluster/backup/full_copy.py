@@ -37,7 +37,7 @@ from iotdb_cluster.backup.archive import (
 )
 from iotdb_cluster.backup.capture import PIECE_BYTES, Capture, PinnedCopy, read_piece
 from iotdb_cluster.backup.jobs import Job
-from iotdb_cluster.backup.mounts import backup_files
+from iotdb_cluster.backup.outside import outside_files
 from iotdb_cluster.backup.pinned_group import PinnedGroup, open_groups
 from iotdb_cluster.backup.workers import TRANSFERS_MAX, blocking, for_each
 from iotdb_cluster.cluster.replicas import NodeContext, SpaceClaim
@@ -108,7 +108,7 @@ class FullCopyWriter:
 
     def __init__(self, node: NodeContext, directory: str, job: Job) -> None:
         self._node = node
-        self._files = backup_files(node.world.files)
+        self._files = outside_files(node.world.files, directory)
         self._directory = directory
         self._job = job
         self._group_directories: list[str] = []
@@ -214,6 +214,7 @@ class FullCopy:
 
     def __init__(self, world: World, directory: str, is_salvage: bool = False) -> None:
         self._world = world
+        self._files = outside_files(world.files, directory)
         self._directory = directory
         self._is_salvage = is_salvage
         self.index = ArchiveIndex({}, [])
@@ -240,7 +241,7 @@ class FullCopy:
         self.fingerprint = digest.hexdigest()
 
     def _read_whole(self, name: str) -> bytes:
-        with closing(self._world.files.open_read_only(f"{self._directory}/{name}")) as file:
+        with closing(self._files.open_read_only(f"{self._directory}/{name}")) as file:
             return file.read(0, file.size())
 
     def _spare_description(self) -> bytes | None:
@@ -249,7 +250,7 @@ class FullCopy:
         return None
 
     def _description(self) -> bytes:
-        if not self._world.files.exists(f"{self._directory}/{BACKUP_FILE}"):
+        if not self._files.exists(f"{self._directory}/{BACKUP_FILE}"):
             text = f"{self._directory} has no {BACKUP_FILE}: it is not a backup, or an incomplete one"
             advice = "try --salvage" if self._spare_description() else "for a repository, use --repository"
             raise CallerError(Status.ILLEGAL_PARAMETER, f"{text}; {advice}")
@@ -280,7 +281,7 @@ class FullCopy:
         index.shard_maps = msgspec.convert(group.get("shard_maps", {}), dict[int, ShardMap], str_keys=True)
         if not self._is_list_trusted:  # it has no checksum, so a corrupt name must not hide a schema or a shard
             known = {*lost, *(shard.directory for shard in shards)}
-            for name in self._world.files.list(f"{self._directory}/{directory}/units"):
+            for name in self._files.list(f"{self._directory}/{directory}/units"):
                 if f"units/{name}" not in known:
                     lost[f"units/{name}"] = f"{BACKUP_FILE} does not list {directory}/units/{name}"
             self._check_top_level(files, set(index.schemas.values()))
@@ -295,7 +296,7 @@ class FullCopy:
             if path.startswith("units/"):
                 continue
             if self._is_salvage:
-                self.damage.may_hide_schemas |= not self._world.files.exists(f"{self._directory}/{file.parts[0]}")
+                self.damage.may_hide_schemas |= not self._files.exists(f"{self._directory}/{file.parts[0]}")
             elif file not in schemas and (problem := self._problem(file)):
                 raise CorruptData(f"{problem}: try --salvage")
 
@@ -319,7 +320,7 @@ class FullCopy:
     def read(self, file: ArchivedFile) -> Iterator[bytes]:
         path, crc = f"{self._directory}/{file.parts[0]}", 0
         try:
-            with closing(self._world.files.open_read_only(path)) as source:
+            with closing(self._files.open_read_only(path)) as source:
                 for offset in range(0, size := source.size(), PIECE_BYTES):
                     data = source.read(offset, min(PIECE_BYTES, size - offset))
                     crc = crc32c(data, crc)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from msgspec import Struct
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status, SystemFault
+from iotdb_cluster.common.errors import CallerError, Status, SystemFault
 from iotdb_cluster.common.nodetool import JobProgress
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 
@@ -68,7 +68,7 @@ class Job:
 
 
 class JobRunner:
-    """Runs one job at a time, and keeps the latest ones. A job stops the node only if it violates an invariant.
+    """Runs one job at a time, and keeps the latest ones.
 
     An operator cannot know when the schedule runs, so one job may wait behind a scheduled one.
     """
@@ -136,9 +136,7 @@ class JobRunner:
             job.failure = str(error)
         except Exception as error:
             job.failure = f"internal error: {error!r}"
-            logger.exception("%s failed unexpectedly", job.name)
-            if isinstance(error, InvariantViolation):
-                self._node.fault(error)
+            self._node.tasks.record_failure(job.name, error)
         except asyncio.CancelledError:
             job.failure = f"the {job.name} was cancelled, or the node is stopping"
             raise

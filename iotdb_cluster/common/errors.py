@@ -1,6 +1,6 @@
 """The three families of failure and the status codes of the client protocol.
 
-* `InvariantViolation`: a bug. The node stops and reports the values involved.
+* `InvariantViolation`: a bug. In consensus or storage it stops the node; elsewhere it fails one request or task.
 * `SystemFault`: a failure of the disk or the system. The group or the node reports it and stops serving.
 * `CallerError`: a request that cannot be served. The response has the exception's status code.
 
@@ -63,7 +63,7 @@ class Status(IntEnum):
 
 
 class InvariantViolation(Exception):
-    """A bug has violated an invariant. Catch this only to stop the node."""
+    """A bug has violated an invariant. Whoever catches this must pass it to `NodeTasks.record_failure`."""
 
 
 def check(condition: object, message: str, *numbers: object) -> None:

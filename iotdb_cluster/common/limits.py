@@ -268,6 +268,7 @@ SHORT_THREADS = 4  # for packing, decoding and other brief work
 MAINTENANCE_THREADS = 4  # for flushes, compaction and copies
 SYNC_THREADS = 16  # for syncs of received files; they only wait for the disk
 BACKUP_THREADS = 8  # more than a job has transfers, so that its lock is renewed on time
+OUTSIDE_THREADS = 4  # for configuration files and certificates
 ENGINE_THREADS = 18  # table queries that compute at the same time, including the reserve for short ones
 FRAGMENT_THREADS = 5  # fragments of table queries that compute at the same time
 PASSWORD_THREADS = 1  # hashing occupies a core, and a burst of logins must leave the other cores free

@@ -28,7 +28,7 @@ from iotdb_cluster.coordinator.corrections.device_statements import DeviceStatem
 from iotdb_cluster.coordinator.corrections.receipt_expiry import ReceiptExpiry
 from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
 from iotdb_cluster.coordinator.jobs.continuous import ContinuousQueryRunner
-from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
+from iotdb_cluster.coordinator.jobs.scheduler import SCHEDULER_TASK, JobScheduler
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
 from iotdb_cluster.coordinator.lines.writer import LineWriter
 from iotdb_cluster.coordinator.links.jobs import LinkJobs
@@ -150,7 +150,7 @@ class Coordinator:
         self._create_port(services, writes, statements, tables, mqtt_clients)
         ReceiptExpiry(node)
         serve_certificate_checks(node)
-        self.loops = [scheduler.run, self._login_history.run, *mqtt_clients.loops]
+        self.loops = {SCHEDULER_TASK: scheduler.run, "login history": self._login_history.run, **mqtt_clients.loops}
 
     def _create_port(
         self,

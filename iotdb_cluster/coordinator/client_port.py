@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
@@ -30,7 +31,7 @@ class ClientPort:
         self.service = ClientService(
             node.world,
             handler,
-            node.fault,
+            partial(node.tasks.record_failure, "client requests"),
             settings.connections_max,
             settings.frame_bytes_max,
             first_query_id(node.id),

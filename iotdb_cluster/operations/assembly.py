@@ -76,7 +76,7 @@ class Operations:
         )
         clients = ClientListing(node, coordinator)
         future_devices = FutureDevices(node)
-        self.loops = [future_devices.run]
+        self.loops = {"search for future points": future_devices.run}
         self.readiness = Readiness(node, maintenance.links)
         self.metrics = MetricsCollector(
             node, maintenance, coordinator, peers, version, future_devices, self.readiness, backup_commands

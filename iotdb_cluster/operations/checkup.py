@@ -26,6 +26,7 @@ from iotdb_cluster.coordinator.corrections.findings import correction_findings
 from iotdb_cluster.coordinator.undo.findings import undo_findings
 from iotdb_cluster.meta import MetaState, NodeRecord
 from iotdb_cluster.operations.client_listing import ClientListing
+from iotdb_cluster.operations.failed_tasks import failed_task_findings
 from iotdb_cluster.operations.future_devices import FutureDevices
 from iotdb_cluster.operations.link_health import check_links
 from iotdb_cluster.operations.overdue_jobs import overdue_job_findings
@@ -147,6 +148,7 @@ class Checkup:
                 *shard_memory_findings(stored.shards, node.memory.limit_bytes),
                 *self._maintenance.compaction.findings(),
                 *overdue_job_findings(node),
+                *failed_task_findings(node),
             ],
             zone_rules=await node.world.workers.run(load_all_rules, pool=Pool.SHORT),
             local_zone=local_region_name(),
@@ -162,7 +164,7 @@ class Checkup:
         measurement = self._measurement
         if measurement is None or measurement.done():  # concurrent checkups share one, or they would distort it
             work = world.workers.run(self._measure_syncs, pool=Pool.SYNC)
-            measurement = self._measurement = self._node.tasks.start(work)
+            measurement = self._measurement = self._node.tasks.start(work, "disk test")
             self._measurement_began_ms = world.clock.monotonic_ms()
         await asyncio.wait([measurement], timeout=MEASUREMENT_MS_MAX / 1000)
         if not measurement.done():

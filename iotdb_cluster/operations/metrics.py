@@ -414,6 +414,7 @@ class MetricsCollector:
         yield per_job("success_timestamp_seconds", text, success_s)
         yield per_job("failures_total", "Failed attempts of the job", lambda job: job.failures)
         yield per_job("busy_seconds_total", "Running time of the job, without pauses", lambda job: job.busy_ms / 1000)
+        yield _scalar("task_failures_total", "Unexpected failures of background tasks", self._node.tasks.failure_count)
 
     def _memory_metrics(self) -> Iterator[Metric]:
         memory = self._node.memory

@@ -36,6 +36,11 @@ def interruption_point() -> None:
         work.pause()
 
 
+def current_work() -> Work | None:
+    """Return the work that this thread is running, if it is cancellable."""
+    return _thread.work
+
+
 def is_inline() -> bool:
     """Return whether the current work runs inline on the event loop, where it must not take milliseconds."""
     return isinstance(_thread.work, InlineWork)

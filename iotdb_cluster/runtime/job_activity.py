@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.wording import rounded_duration
+from iotdb_cluster.runtime.node_tasks import stops_node
 from iotdb_cluster.runtime.world import Clock
 
 logger = logging.getLogger(__name__)
@@ -73,6 +74,8 @@ class JobActivity:
         self._clock = clock
         self._attempts: list[_Attempt] = []  # those that are running, the oldest first
         self._round: _Attempt | None = None
+        self._round_task: asyncio.Task[object] | None = None
+        self._unexpected: Exception | None = None  # of a subject in the running round
         self._streaks: dict[str, _FailureStreak] = {}  # by subject, the oldest first
         self._is_paused = False
         self._busy_ms = 0.0
@@ -88,7 +91,11 @@ class JobActivity:
         began_ms = self._clock.monotonic_ms()
         with self.attempt("", *retried):
             self._round = self._attempts[-1]
+            self._round_task = asyncio.current_task()
             yield
+        unexpected, self._unexpected = self._unexpected, None
+        if unexpected is not None:
+            raise unexpected
 
         # Only a whole round that has passed over a subject shows that it needs no more work.
         for subject, streak in list(self._streaks.items()):
@@ -99,7 +106,10 @@ class JobActivity:
 
     @contextmanager
     def attempt(self, subject: str, *retried: type[Exception]) -> Iterator[None]:
-        """Record the work on one subject, such as a group. A `retried` error ends it as failed, and is not raised."""
+        """Record the work on one subject, such as a group. A `retried` error ends it as failed, and is not raised.
+
+        If some errors are `retried`, the others are raised only at the end of the round, after the remaining subjects.
+        """
         self._count_busy_time()
         attempt = _Attempt(self, subject, _current_attempt.get(), self._changed_ms)
         self._attempts.append(attempt)
@@ -110,6 +120,13 @@ class JobActivity:
         except retried as error:
             attempt.error = str(error) or type(error).__name__
             level = logging.INFO if isinstance(error, CallerError) else logging.WARNING
+        except Exception as error:
+            attempt.error = type(error).__name__
+            is_in_round = attempt.parent is self._round and asyncio.current_task() is self._round_task
+            if not (retried and subject and is_in_round) or stops_node(self._name, error):
+                self._record_failure(attempt, logging.DEBUG)  # `NodeTasks` logs it
+                raise
+            self._unexpected = error
         finally:
             if _current_attempt.get() is attempt:  # an abandoned coroutine is closed in the context of another task
                 _current_attempt.set(attempt.parent)

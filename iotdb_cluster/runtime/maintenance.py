@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.runtime.job_activity import JobActivity, JobDelay
-from iotdb_cluster.runtime.tasks import Tasks, completes_within
+from iotdb_cluster.runtime.node_tasks import NodeTasks
+from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.time_share import TimeShare
 from iotdb_cluster.runtime.world import Clock
 
@@ -25,7 +27,7 @@ class MaintenanceJob:
     share: float  # of the elapsed time; 1 for work that writes depend on
     paces_itself: bool = False  # the job applies its share to the costly parts of a round, instead of the whole
     wakeup: asyncio.Event | None = None  # ends the pause; the round must clear it
-    retried: tuple[type[Exception], ...] = ()  # these fail a round; any other error stops the node
+    retried: tuple[type[Exception], ...] = ()  # expected failures of a round; `NodeTasks` reports any other error
 
 
 class MaintenanceRunner:
@@ -43,9 +45,9 @@ class MaintenanceRunner:
         self.activities[job.name] = JobActivity(job.name, self._clock)
         return self.activities[job.name]
 
-    def start(self, tasks: Tasks) -> None:
+    def start(self, tasks: NodeTasks) -> None:
         for name in self.jobs:
-            tasks.start(self.run(name))
+            tasks.keep_running(name, partial(self.run, name))
 
     def overdue(self, limit_ms: float | None = None) -> dict[str, list[JobDelay]]:
         """Return the jobs that have been blocked or failing for too long, or for `limit_ms`."""

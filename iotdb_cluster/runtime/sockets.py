@@ -17,6 +17,7 @@ import sys
 import termios
 from contextlib import ExitStack
 
+AUTHORITIES = "the system's store of certificate authorities"
 _VALIDITY_ERRORS = (9, 10)  # OpenSSL's codes for a certificate that is not valid yet, and for one that has expired
 _NAME_ERRORS = (62, 64)  # OpenSSL's codes for a host name, and for an IP address, that the certificate does not list
 

@@ -16,8 +16,9 @@ class Tasks:
         self._fault = fault
         self._running: set[asyncio.Task[Any]] = set()
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        task = asyncio.get_running_loop().create_task(work)
+    def start(self, work: Coroutine[Any, Any, T], name: str = "") -> asyncio.Task[T]:
+        """Run work in the background. Reports use its `name`, by default that of its function."""
+        task = asyncio.get_running_loop().create_task(work, name=name or getattr(work, "__qualname__", None))
         self._running.add(task)
         task.add_done_callback(self._on_done)
         return task
@@ -25,7 +26,10 @@ class Tasks:
     def _on_done(self, task: asyncio.Task[Any]) -> None:
         self._running.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._fault(error)
+            self._on_failure(task.get_name(), error)
+
+    def _on_failure(self, _name: str, error: BaseException) -> None:
+        self._fault(error)
 
     def cancel(self) -> None:
         """Cancel all tasks without waiting for them."""

@@ -16,10 +16,10 @@ from typing import Any, Generic, TypeVar
 T = TypeVar("T")
 
 
-class _Job(Generic[T]):
+class ThreadJob(Generic[T]):
     """A call queued for a worker thread, with the future for its result."""
 
-    __slots__ = ("call", "ended", "future", "loop", "unclaimed")
+    __slots__ = ("call", "ended", "future", "loop", "thread", "unclaimed")
 
     def __init__(self, call: Callable[[], T]) -> None:
         self.call = call
@@ -28,6 +28,7 @@ class _Job(Generic[T]):
         # Popped atomically by either the thread that starts the job or the caller that cancels it.
         self.unclaimed = [True]
         self.ended = False
+        self.thread: threading.Thread | None = None  # that runs it; None again if the pool has left that behind
 
     def claim(self) -> bool:
         try:
@@ -63,7 +64,7 @@ class Threads:
     def __init__(self, size: int, name: str) -> None:
         self.open = 0  # jobs that wait or run
         self._size, self._name = size, name
-        self._jobs: SimpleQueue[_Job[Any] | None] = SimpleQueue()
+        self._jobs: SimpleQueue[ThreadJob[Any] | None] = SimpleQueue()
         self._threads: list[threading.Thread] = []
 
     async def run(self, call: Callable[[], T], abandon: Callable[[], None] | None = None) -> T:
@@ -72,13 +73,7 @@ class Threads:
         If the caller is cancelled, a queued call is dropped. A running call is awaited, after `abandon()` has been
         called to end it early.
         """
-        job = _Job(call)
-        self.open += 1
-        if len(self._threads) < min(self.open, self._size):
-            thread = threading.Thread(target=self._serve, name=f"{self._name}_{len(self._threads)}", daemon=True)
-            self._threads.append(thread)
-            thread.start()
-        self._jobs.put(job)
+        job = self._submit(call)
         try:
             return await job.future
         except asyncio.CancelledError:
@@ -89,12 +84,36 @@ class Threads:
             raise
         finally:
             self.open -= 1
-            del job  # as in `_Job.run`
+            del job  # as in `ThreadJob.run`
+
+    def _submit(self, call: Callable[[], T]) -> ThreadJob[T]:
+        """Queue a call. The caller must decrement `open` when it stops waiting."""
+        job = ThreadJob(call)
+        if len(self._threads) < min(self.open + 1, self._size):
+            self._add_thread()
+        self.open += 1
+        self._jobs.put(job)
+        return job
+
+    def _add_thread(self) -> None:
+        thread = threading.Thread(target=self._serve, name=f"{self._name}_{len(self._threads)}", daemon=True)
+        thread.start()
+        self._threads.append(thread)
+
+    def _replace_thread(self, job: ThreadJob[Any]) -> None:
+        """Leave the thread of a running job behind, and start another. The former exits if the job ever ends."""
+        self._threads = [thread for thread in self._threads if thread is not job.thread]
+        job.thread = None
+        self._add_thread()
 
     def _serve(self) -> None:
+        thread = threading.current_thread()
         while (job := self._jobs.get()) is not None:
             if job.claim():
+                job.thread = thread
                 job.run()
+                if job.thread is not thread:
+                    return
             del job  # frees the call's arguments
 
     def close(self) -> None:
@@ -108,7 +127,7 @@ class Threads:
             thread.join()
 
 
-async def _wait_until_ended(job: _Job[Any]) -> None:
+async def _wait_until_ended(job: ThreadJob[Any]) -> None:
     """Wait until a job has ended, ignoring its result and any further cancellation of the caller."""
     while not job.ended:
         job.future = job.loop.create_future()

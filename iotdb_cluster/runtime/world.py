@@ -34,10 +34,11 @@ from iotdb_cluster.common.addresses import HostPort
 from iotdb_cluster.common.cache import NoCaches, ProcessCaches
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.runtime import local_peers, names
-from iotdb_cluster.runtime.cancellation import InlineWork, SharedWork, Work, WorkSlots
+from iotdb_cluster.runtime.cancellation import InlineWork, SharedWork, WorkSlots
 from iotdb_cluster.runtime.channels import Channel, Endpoint, no_channel
 from iotdb_cluster.runtime.messengers import Messenger, NoMessenger
 from iotdb_cluster.runtime.origins import Origin, find_origin
+from iotdb_cluster.runtime.outside_calls import OutsideThreads, call_outside
 from iotdb_cluster.runtime.sockets import check_outgoing, unacknowledged_bytes
 from iotdb_cluster.runtime.threads import Threads
 from iotdb_cluster.runtime.tls import Tls, TlsServer
@@ -175,6 +176,7 @@ class Pool(Enum):
     FRAGMENT = "fragment"  # the parts of table queries that data groups run in DuckDB
     LOG = "log"  # the durable log's writes, one after another
     BACKUP = "backup"  # I/O of backups and restores, whose storage may stall
+    OUTSIDE = "outside"  # reads of configuration files and certificates, which may be on any mount
     SYNC = "sync"  # syncs of received files, and other brief file access that must not queue behind flushes
     PASSWORD = "password"  # password hashing, which is deliberately slow
 
@@ -190,6 +192,7 @@ class Workers(Protocol):
 
         A cancelled caller waits until running work has ended, because the work uses resources that the caller owns.
         Long work stops at its next interruption point (see `cancellation`), and queued work never starts.
+        In the pools BACKUP and OUTSIDE, a `call_outside` that hangs is abandoned.
         """
         ...
 
@@ -231,6 +234,11 @@ class World:
     """The name or offset of the machine's time zone. A simulation does not depend on the machine that runs it."""
     cpu_seconds: Callable[[], float] = lambda: 0.0
     """Return the CPU time that all threads of the process have used."""
+
+
+async def read_outside(workers: Workers, place: str, read: Callable[..., T], *args: Any) -> T:
+    """Read files that are not the node's own, such as certificates, on a worker. Raises NoResponse if that hangs."""
+    return await workers.run(call_outside, place, read, *args, pool=Pool.OUTSIDE)
 
 
 def disk_is_full(error: BaseException | None) -> bool:
@@ -569,17 +577,17 @@ class RealWorkers:
             Pool.FRAGMENT: limits.FRAGMENT_THREADS,
             Pool.LONG: limits.LONG_THREADS_MAX,
             Pool.UPKEEP: limits.MAINTENANCE_THREADS,
-            Pool.BACKUP: limits.BACKUP_THREADS,
             Pool.SYNC: limits.SYNC_THREADS,
             Pool.PASSWORD: limits.PASSWORD_THREADS,
         }
-        self._pools = {pool: Threads(size, pool.value) for pool, size in sizes.items()}
+        outside_sizes = {Pool.BACKUP: limits.BACKUP_THREADS, Pool.OUTSIDE: limits.OUTSIDE_THREADS}
+        self._outside = {pool: OutsideThreads(size, pool.value) for pool, size in outside_sizes.items()}
+        self._pools = {**{pool: Threads(size, pool.value) for pool, size in sizes.items()}, **self._outside}
         self._first, self._long = WorkSlots(limits.LONG_THREADS_FIRST), WorkSlots(limits.LONG_THREADS_TURNS)
 
     async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
-        if pool is Pool.BACKUP:  # it may wait for minutes for a remote store
-            cancellable = Work()
-            return await self._pools[pool].run(partial(cancellable.run, work, *args), cancellable.abandon)
+        if pool is Pool.BACKUP or pool is Pool.OUTSIDE:
+            return await self._outside[pool].run_watched(partial(work, *args))
         if pool is not Pool.LONG:
             return await self._pools[pool].run(partial(work, *args))
         shared = SharedWork(self._first, self._long, limits.LONG_TURN_MS)

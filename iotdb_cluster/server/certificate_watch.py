@@ -12,7 +12,7 @@ import logging
 from iotdb_cluster.cluster.config import BadConfiguration
 from iotdb_cluster.cluster.config.credentials import Credentials, LoadedTls, describe_renewal
 from iotdb_cluster.common.time_units import DAY_MS
-from iotdb_cluster.runtime.world import Pool, World
+from iotdb_cluster.runtime.world import World, read_outside
 from iotdb_cluster.server.credentials import current_digests, load_again
 
 logger = logging.getLogger("iotdb_cluster.node")
@@ -40,7 +40,7 @@ class CertificateWatch:
         """Load the files that have changed but are the same as at the previous check, and log new warnings."""
         for tls in self._credentials.configured_tls:
             files = tls.files
-            digests = await self._world.workers.run(current_digests, files, pool=Pool.SYNC)
+            digests = await read_outside(self._world.workers, files[0].path, current_digests, files)
             if digests == [file.digest for file in files]:
                 tls.renewal_failure = ""
             elif digests == self._previous_digests.get(tls.setting):  # otherwise they may still be being written
@@ -51,7 +51,7 @@ class CertificateWatch:
     async def _renew(self, tls: LoadedTls, digests: list[bytes]) -> None:
         files = tls.files
         try:
-            new = await self._world.workers.run(load_again, tls, pool=Pool.SYNC)
+            new = await read_outside(self._world.workers, files[0].path, load_again, tls)
             tls.check_renewal(new)
         except (BadConfiguration, ValueError) as error:
             tls.renewal_failure = str(error)

@@ -178,7 +178,7 @@ async def _serve(configuration: _Configuration) -> str:
             logger.info("stopping: %s", reason)
             stop_requested.set_result(reason)
             if node.serving and settings.mqtt_enabled:
-                node.start_task(_stop_after_draining(node, opened))
+                node.tasks.start(_stop_after_draining(node, opened), "draining of ports")
             else:
                 node.request_stop()
 
@@ -197,8 +197,8 @@ async def _serve(configuration: _Configuration) -> str:
     signals.watch(request_stop, request_reload, stops_with_terminal=link is None)
     if link is not None:
         link.watch(request_stop, lambda: request_reload("requested by the supervisor"))
-    node.start_task(reloads.run())
-    node.start_task(CertificateWatch(world, settings.credentials).run())
+    node.tasks.keep_running("configuration reloads", reloads.run)
+    node.tasks.keep_running("certificate watch", CertificateWatch(world, settings.credentials).run)
     ports = _held_ports(addresses if link is None else own_addresses, settings)
     descriptors, postgres = DescriptorBudget(), contextlib.AsyncExitStack()
 
@@ -228,9 +228,11 @@ async def _serve(configuration: _Configuration) -> str:
 
 
 async def _stop_after_draining(node: ClusterNode, ports: list[PortThread]) -> None:
-    for port in ports:
-        await port.drain()
-    node.request_stop()
+    try:
+        for port in ports:
+            await port.drain()
+    finally:
+        node.request_stop()
 
 
 def _held_ports(addresses: list[tuple[str, int]], settings: Settings) -> HeldPorts:

@@ -28,6 +28,10 @@ class CheckedNode(ClusterNode):
         run.inspect = self.inspect
         await super().run(on_serving)
 
+    def _is_fatal(self, _task: str, _error: BaseException) -> bool:
+        """Fail the run with every unexpected error. A real node would retry the task, which would hide the bug."""
+        return True
+
     def inspect(self, disk: SimulatedDisk) -> None:
         """Raise AssertionError if a shard is marked as corrupt without a cause. The simulation calls this regularly."""
         for machine in self.context.machines.values() if self.built else ():
@@ -65,7 +69,7 @@ class ComparingNode(CheckedNode):
             self._compared_at = applied
             if tables := [table for data in replicas for table in _tables_with_steps(data)]:
                 self._comparison_due_ms = float("inf")
-                self.start_task(self._compare(tables))
+                self.tasks.start(self._compare(tables))
 
     async def _compare(self, database_ids: list[int]) -> None:
         comparison = self.maintenance.comparison

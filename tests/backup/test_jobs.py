@@ -20,25 +20,28 @@ from iotdb_cluster.cluster.transport.messages import BACKUP_OPEN, OpenBackup
 from iotdb_cluster.common.errors import CallerError, CorruptData, InvariantViolation, Status
 from iotdb_cluster.data.copies import CopiedFile
 from iotdb_cluster.meta.levels import ALL_FEATURES
+from iotdb_cluster.runtime.node_tasks import NodeTasks
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 HERE = NodeAddress("127.0.0.1", 9003, 40010, 55560)
 
 
 @pytest.mark.parametrize(
-    ("error", "failure", "ends_node"),
+    ("error", "failure", "is_reported"),
     [
         (None, "", False),
         (CallerError(Status.ILLEGAL_PARAMETER, "not so"), "not so", False),
         (CorruptData("bad bytes"), "bad bytes", False),
-        (KeyError("files"), "internal error: KeyError('files')", False),
+        (KeyError("files"), "internal error: KeyError('files')", True),
         (InvariantViolation("1 is not 2"), "internal error: InvariantViolation('1 is not 2')", True),
     ],
 )
-def test_job_progress_reports_the_result_or_failure(error: Exception | None, failure: str, ends_node: bool) -> None:
+def test_job_progress_reports_the_result_or_failure(error: Exception | None, failure: str, is_reported: bool) -> None:
     async def main() -> None:
         faults: list[BaseException] = []
-        jobs = JobRunner(context_of(world_of(1), fault=faults.append))
+        world = world_of(1)
+        tasks = NodeTasks(world.clock, world.random, faults.append)
+        jobs = JobRunner(context_of(world, tasks=tasks))
 
         async def work(job: Job) -> dict[str, Any]:
             job.begin_phase("works", 2, "things")
@@ -61,7 +64,7 @@ def test_job_progress_reports_the_result_or_failure(error: Exception | None, fai
         await asyncio.sleep(0.1)
         seen = jobs.progress()
         assert (seen.ended, seen.failure, seen.result) == (True, failure, None if error else {"done": True})
-        assert faults == ([error] if ends_node else [])
+        assert (faults, list(tasks.failures)) == ([], ["backup"] if is_reported else [])
         await jobs.close()
 
     run_virtual(main)

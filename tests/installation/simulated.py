@@ -64,8 +64,8 @@ def _open_ports(world: World, node: ComparingNode) -> None:
         WebPort(world.network, (host, PORTS["web"]), node, descriptors, None, None),
         MqttPort(world.network, node.settings, node.memory.buffers, node, descriptors, None),
     ):
-        node.start_task(port.serve(lambda: None, asyncio.Event()))
-    node.start_task(PostgresPort(node, descriptors).open(world.network, host, PORTS["postgres"]))
+        node.tasks.start(port.serve(lambda: None, asyncio.Event()))
+    node.tasks.start(PostgresPort(node, descriptors).open(world.network, host, PORTS["postgres"]))
 
 
 class SimulatedNodes:

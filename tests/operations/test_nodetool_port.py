@@ -78,7 +78,7 @@ def test_malformed_nodetool_request_returns_an_error_without_stopping_the_node()
         assert trial.send_line(b'{"command": "health"}')["serving"]
 
 
-def test_nodetool_error_stops_the_node_only_for_an_invariant_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nodetool_error_fails_a_simulation_only_for_an_invariant_violation(monkeypatch: pytest.MonkeyPatch) -> None:
     errors, ended = [KeyError("x"), InvariantViolation("slots 5 and 6")], []
 
     def fails(*_: object) -> None:

@@ -64,10 +64,17 @@ class WatchedNode:
         return self
 
     def __exit__(self, *_: object) -> None:
+        self.stop()
+        Handle._run = self._plain  # type: ignore[method-assign]
+
+    @property
+    def has_stopped_cleanly(self) -> bool:
+        return not self._thread.is_alive() and self._failure is None
+
+    def stop(self) -> None:
         if self._loop is not None and self._node is not None and self._thread.is_alive():
             self._loop.call_soon_threadsafe(self._node.request_stop)
         self._thread.join(START_S_MAX)
-        Handle._run = self._plain  # type: ignore[method-assign]
 
     def _run(self) -> None:
         try:

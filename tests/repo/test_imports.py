@@ -88,6 +88,7 @@ OTHER_LAYER = {
     "runtime.offload": WORLD,
     "runtime.job_activity": WORLD,
     "runtime.maintenance": WORLD,
+    "runtime.node_tasks": WORLD,
     "runtime.time_share": WORLD,
 }
 # The packages inside `cluster/`, lowest first, with those that they may import.

@@ -136,4 +136,21 @@ def test_only_the_listed_errors_are_retried(harness: Harness) -> None:
 
     activity = harness.runner.add(MaintenanceJob("work", work, INTERVAL_MS, share=1, retried=(OSError,)))
     harness.simulation.run(main())
-    assert activity.failures == 1
+    assert activity.failures == 2
+
+
+def test_an_unexpected_error_of_one_subject_is_raised_after_the_others(harness: Harness) -> None:
+    done = []
+
+    async def work() -> None:
+        for subject in ("first", "broken", "last"):
+            with activity.attempt(subject, OSError):
+                done.append({"first": 1, "last": 3}[subject])
+
+    async def main() -> None:
+        with pytest.raises(KeyError, match="broken"):
+            await harness.runner.run("work")
+
+    activity = harness.runner.add(MaintenanceJob("work", work, INTERVAL_MS, share=1))
+    harness.simulation.run(main())
+    assert done == [1, 3]

@@ -8,6 +8,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from dataclasses import fields
+from random import Random
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
@@ -37,6 +38,7 @@ from iotdb_cluster.raft import (
     encode_message,
 )
 from iotdb_cluster.runtime.maintenance import MaintenanceRunner
+from iotdb_cluster.runtime.node_tasks import NodeTasks
 from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
@@ -346,6 +348,10 @@ class RaftCluster:
         assert not self.faults, self.faults
 
 
+def _raise(error: BaseException) -> None:
+    raise error
+
+
 def context_of(world: Any, **parts: Any) -> NodeContext:
     """Build a `NodeContext` that has only the given parts, to test one component in isolation.
 
@@ -359,6 +365,7 @@ def context_of(world: Any, **parts: Any) -> NodeContext:
     defaults = dict.fromkeys(field.name for field in fields(NodeContext))
     calls = parts.pop("calls", None) or Calls(1, None)  # type: ignore[arg-type]
     parts.setdefault("proposals", SimpleNamespace())
+    parts.setdefault("tasks", NodeTasks(world.clock, Random(1), parts.get("fault", _raise), is_fatal=lambda *_: True))
     parts.setdefault("runner", MaintenanceRunner(world.clock))
     parts.setdefault("copy_failures", CopyFailures(world))
     parts.setdefault("copy_space", CopySpace(1, getattr(world, "files", None), parts.get("settings")))

@@ -40,9 +40,9 @@ class StubCluster:
         self.nodes: dict[int, StubNode] = {}
         self._tasks: list[asyncio.Task[Any]] = []
 
-    def start_task(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+    def start_task(self, work: Coroutine[Any, Any, Any], name: str = "") -> asyncio.Task[Any]:
         """Start a task and keep it. The garbage collector would destroy the waiting tasks of a replaced node."""
-        self._tasks.append(asyncio.create_task(work))
+        self._tasks.append(asyncio.create_task(work, name=name or None))
         return self._tasks[-1]
 
     def monotonic_ms(self) -> int:

@@ -6,9 +6,12 @@ import posixpath
 import re
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
-from typing import NamedTuple, Protocol
+from functools import partial
+from typing import Any, NamedTuple, Protocol
 
+from iotdb_cluster.backup.capture import PIECE_BYTES
 from iotdb_cluster.backup.mounts import backup_files
+from iotdb_cluster.backup.outside import outside_store
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.runtime.world import World, make_durable_directories, replace_file
 
@@ -67,7 +70,20 @@ def is_shared(location: str) -> bool:
 
 
 def open_store(world: World, location: str, retries: RetryPolicy) -> ObjectStore:
-    """Open the store at a canonical location. Blocks."""
+    """Open the store at a canonical location. Blocks. Its calls are abandoned if they hang."""
+    return outside_store(partial(_open_store, world, location, retries), location, partial(_slow_bytes, location))
+
+
+def _slow_bytes(location: str, method: str, *arguments: Any) -> int:
+    """Return how much a call may have to transfer over a slow connection."""
+    if not is_shared(location):
+        return 0
+    if method == "put":
+        return len(arguments[-1])
+    return PIECE_BYTES if method == "get" and arguments[0] == OBJECTS else 0
+
+
+def _open_store(world: World, location: str, retries: RetryPolicy) -> ObjectStore:
     if not is_shared(location):
         return DirectoryStore(world, location)
     from iotdb_cluster.runtime.s3 import S3Store  # the library takes time and memory that most nodes can save

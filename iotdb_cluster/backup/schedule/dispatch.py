@@ -21,6 +21,7 @@ from iotdb_cluster.meta.backup_schedule import BackupSchedule, ScheduledRun
 
 logger = logging.getLogger(__name__)
 
+SCHEDULE_TASK = "backup schedule"
 ERROR_CHARS_MAX = 1_000  # in the meta state
 
 
@@ -34,7 +35,7 @@ class ScheduleDispatcher:
         state = self._node.meta.state
         if (schedule := state.backup_schedule) and not schedule.is_paused and not timing.obstacle(state):
             delay_ms = timing.delay_ms(schedule, self._node.world.clock.wall_ms())
-            yield RecurringJob("backup schedule", delay_ms, partial(self._dispatch, schedule), writes=False)
+            yield RecurringJob(SCHEDULE_TASK, delay_ms, partial(self._dispatch, schedule), writes=False)
 
     async def _dispatch(self, schedule: BackupSchedule) -> None:
         node = self._node
@@ -68,6 +69,10 @@ class ScheduleDispatcher:
                 progress = await self._follow(member, request)
             except CallerError as error:
                 refusals.append(f"node {member}: {error.message}")
+                continue
+            except Exception as error:  # of this node's own run, which would otherwise never get an outcome
+                self._node.tasks.record_failure(SCHEDULE_TASK, error)
+                refusals.append(f"node {member}: internal error: {type(error).__name__}")
                 continue
             if progress.outcome is None or progress.found_repository:
                 return progress.outcome

@@ -48,7 +48,7 @@ from iotdb_cluster.cluster.serving import (
 
 
 class Maintenance:
-    """The background services of a node, wired together. The node runs each function in `loops` as a task.
+    """The background services of a node, wired together. The node keeps its `loops` running, by name.
 
     The services that have no loop register their jobs with the node's runner.
     `is_leaving(group, replica)` returns whether a replica is about to be removed, and so should not be leader.
@@ -113,5 +113,12 @@ class Maintenance:
         UndoExpiry(node)
         UndoAdoption(node, undo_copies)
         node.runner.add(sorting_job(node))
-        services = (gossip, leadership, links, StepDown(node, links), vitals, health, ClockKeeper(node, gossip))
-        self.loops = [service.run for service in services]
+        self.loops = {
+            "gossip": gossip.run,
+            "choice of leaders": leadership.run,
+            "pings": links.run,
+            "stepping down": StepDown(node, links).run,
+            "vitals": vitals.run,
+            "search for slow nodes": health.run,
+            "comparison of clocks": ClockKeeper(node, gossip).run,
+        }

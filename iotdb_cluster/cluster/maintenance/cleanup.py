@@ -141,7 +141,7 @@ class MetadataCleanup:
             with self._activity.attempt(database.path, CallerError):
                 await self._search(key, database, progress, inputs, is_full)
 
-        search = self._searches[key] = node.tasks.start(attempt())
+        search = self._searches[key] = node.tasks.start(attempt(), "cleanup")
         # A database with thousands of shards can take minutes, and must not hold up the others.
         await asyncio.wait([search], timeout=node.settings.cleanup_interval_ms / 1000)
         if len(self._searches) >= SEARCHES_MAX:

@@ -52,7 +52,7 @@ class FreedMemory:
     def _schedule(self, delay_ms: int) -> None:
         if delay_ms not in self._pending_delays:
             self._pending_delays.add(delay_ms)
-            self._node.tasks.start(self._trim(delay_ms))
+            self._node.tasks.start(self._trim(delay_ms), "release of memory")
 
     async def _trim(self, delay_ms: int) -> None:
         await asyncio.sleep(delay_ms / 1000)

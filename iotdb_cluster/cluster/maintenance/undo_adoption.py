@@ -34,7 +34,7 @@ class UndoAdoption:
     async def _serve(self, leaver: int, deadline: Deadline) -> bool:
         if (finished := self._finished.get(leaver)) is None:
             finished = self._finished[leaver] = asyncio.Event()
-            self._node.tasks.start(self._adopt(leaver, finished))
+            self._node.tasks.start(self._adopt(leaver, finished), "adoption of undo copies")
         if not await completes_within(finished.wait(), deadline.left_ms / 2):
             return False
         self._finished.pop(leaver, None)
@@ -51,7 +51,8 @@ class UndoAdoption:
                 await self._copies.receive(name, sizes[name], self._pieces(leaver, name, sizes[name]))
         except (CallerError, SystemFault) as error:
             logger.warning("some statements may not be undone completely after node %d has left: %s", leaver, error)
-        finished.set()
+        finally:
+            finished.set()
 
     async def _pieces(self, leaver: int, name: str, size: int) -> AsyncIterator[memoryview]:
         offset = 0

@@ -48,6 +48,13 @@ class Membership:
         self.commands = [*api.commands, *recovery.commands]
         self.placement = api.placement
         announcer = AddressDiscovery(node, identity, peers, known_nodes)
-        parts = (self.reconcilers, self.reconfiguration, self.controller, api, recovery, announcer, ShardRecovery(node))
-        self.loops = [part.run for part in parts]
-        self.loops.append(remaining.run)
+        self.loops = {
+            "reconciliation": self.reconcilers.run,
+            "changes of replica sets": self.reconfiguration.run,
+            "membership changes": self.controller.run,
+            "removal watch": api.run,
+            "forced recovery watch": recovery.run,
+            "address discovery": announcer.run,
+            "shard recovery": ShardRecovery(node).run,
+            "estimate of remaining work": remaining.run,
+        }

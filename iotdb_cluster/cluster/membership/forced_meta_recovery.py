@@ -139,7 +139,7 @@ class ForcedMetaRecovery:
             self._forcing.release()
             raise
         result: asyncio.Future[nodetool.ForcedMeta] = asyncio.get_running_loop().create_future()
-        self._node.tasks.start(self._execute(plan, result))
+        self._node.tasks.start(self._execute(plan, result), "forced recovery")
         return await result
 
     async def _execute(self, plan: _RecoveryPlan, result: asyncio.Future[nodetool.ForcedMeta]) -> None:
@@ -152,6 +152,10 @@ class ForcedMetaRecovery:
             logger.warning("forced recovery of the meta group failed: %s", error.message)
             if not result.done():
                 result.set_exception(error)
+        except Exception as error:
+            if not result.done():
+                result.set_exception(error)
+            raise
         finally:
             self._forcing.release()
 

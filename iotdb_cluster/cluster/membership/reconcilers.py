@@ -144,16 +144,15 @@ class Reconcilers:
         self._running: dict[_Key, asyncio.Task[bool]] = {}
         self._due_again: set[_Key] = set()  # running steps that became due once more
         self._unfinished: set[_Key] = set()  # steps that ended with work left
-        self._failure: BaseException | None = None
 
     def wake(self) -> None:
         """Signal a change of state that a reconciliation step may have to act on."""
         self._changed.set()
 
     async def run(self) -> None:
-        """Run the due steps until cancelled. A step's CallerError causes a retry; any other exception is raised."""
+        """Run the due steps until cancelled. A step that fails is repeated."""
         try:
-            while self._failure is None:
+            while True:
                 self._changed.clear()
                 self._launch()
                 if await completes_within(self._changed.wait(), ROUND_MS) or (
@@ -162,7 +161,6 @@ class Reconcilers:
                     and await completes_within(self._changed.wait(), IDLE_ROUND_MS)
                 ):
                     await asyncio.sleep(PAUSE_MS / 1000)
-            raise self._failure
         finally:
             tasks = list(self._running.values())
             for task in tasks:
@@ -177,6 +175,9 @@ class Reconcilers:
         for key, step in due:
             if key in self._running:
                 self._due_again.add(key)
+                continue
+            if self._node.tasks.pause_ms(_task_name(key)):
+                self._unfinished.add(key)
                 continue
             task = asyncio.get_running_loop().create_task(step())
             self._running[key] = task
@@ -217,8 +218,8 @@ class Reconcilers:
             logger.debug("a step will be retried: %s", error)
             self._unfinished.add(key)
         elif error is not None:
-            self._failure = error
-            self._changed.set()
+            self._node.tasks.record_failure(_task_name(key), error)
+            self._unfinished.add(key)
         elif task.result():
             self._unfinished.add(key)
         if key in self._due_again:
@@ -335,3 +336,7 @@ class Reconcilers:
             return False
         progress.finished(action)
         return True
+
+
+def _task_name(key: _Key) -> str:
+    return f"reconciliation ({key[0]} {key[1]})"

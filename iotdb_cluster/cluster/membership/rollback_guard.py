@@ -126,7 +126,7 @@ class RollbackGuard:
         """Check with a peer on the port of `channel`. The task returns why that failed, or an empty string."""
         key = node, Channel.META if channel in _META_CHANNELS else Channel.DATA
         if key not in self._checks:
-            self._checks[key] = self._tasks.start(self._check(*key))
+            self._checks[key] = self._tasks.start(self._check(*key), "start checks")
         return self._checks[key]
 
     async def _check(self, node: int, channel: Channel) -> str:
@@ -176,7 +176,7 @@ class RollbackGuard:
         for node in nodes:
             if node in self.cleared and self._announced.get(node) != position and node not in self._calling:
                 self._calling.add(node)
-                self._tasks.start(self._announce(node, position))
+                self._tasks.start(self._announce(node, position), "start announcements")
 
     async def _announce(self, node: int, position: LogPosition) -> None:
         body = encode_body(messages.AnnouncedStart(self._node, position))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from itertools import compress
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRejected
@@ -47,7 +48,7 @@ class UpgradeGuard:
                 raise NodeRejected(rolling_upgrade_refusal(list(compress(members, outdated)), state))
             self._has_checked_full_restart = True
         for member in members:
-            self._node.tasks.start(self._watch(member))
+            self._node.tasks.keep_running("upgrade watch", partial(self._watch, member))
 
     async def is_full_restart(self, deadline: Deadline) -> bool:
         """Return whether this node's registration must raise the cluster level. Raises NodeRejected or CallerError."""

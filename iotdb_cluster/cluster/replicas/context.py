@@ -37,7 +37,8 @@ from iotdb_cluster.meta import DatabaseRecord
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.query.budget import NodeBudget
 from iotdb_cluster.runtime.maintenance import MaintenanceRunner
-from iotdb_cluster.runtime.tasks import Tasks, completes_within
+from iotdb_cluster.runtime.node_tasks import NodeTasks
+from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.tables.line_protocol.counters import LineCounters
 from iotdb_cluster.tables.new_devices import NewDevices
@@ -68,7 +69,7 @@ class NodeContext:
     leaders: Leaders
     requests: RequestIds
     proposals: Proposals
-    tasks: Tasks  # the node stops if one of these tasks fails
+    tasks: NodeTasks
     runner: MaintenanceRunner
     addresses: dict[int, NodeAddress]  # by member; available before the meta state lists the member
     fault: Callable[[BaseException], None]  # stops the node with a failure

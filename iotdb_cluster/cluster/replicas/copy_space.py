@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.errors import NoRoom
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.wording import format_size
+from iotdb_cluster.runtime.outside_calls import call_outside
 from iotdb_cluster.runtime.world import File, FileSystem
 
 BLOCK_BYTES = 4 * KIB  # file systems allocate whole blocks, which matters for many small files
@@ -54,7 +55,7 @@ class CopySpace:
 
     def grant(self, claim: SpaceClaim, size: int) -> None:
         """Set a claim to `size` bytes if they fit beside the other claims, or raise NoRoom. Blocks."""
-        device = self._files.device(claim.directory)
+        device = call_outside(claim.directory, self._files.device, claim.directory)
         if device not in map(self._files.device, (self._settings.data_paths[0], self._settings.wal_path)):
             return  # a separate disk for backups has no reserve
         with self._grant_lock:

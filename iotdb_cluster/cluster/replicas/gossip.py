@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import TypeAlias
 
 from iotdb_cluster.cluster.multiraft import Channel
@@ -111,7 +112,7 @@ class Gossip:
     def __post_init__(self) -> None:
         self._reports: dict[int, GossipReport] = {}
         self._in_flight: set[int] = set()  # nodes that have not responded to the last message yet
-        self._tasks = Tasks(self._node.fault)
+        self._tasks = Tasks(partial(self._node.tasks.record_failure, "gossip"))
         self._node.calls.serve(GOSSIP, self._receive)
 
     # --- received reports ---------------------------------------------------------------------------------------------

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import defaultdict, deque
+from functools import partial
 
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas.context import NodeContext
@@ -69,7 +70,7 @@ class PeerLinks:
         self._inbound_ms: dict[tuple[int, Channel], float] = {}  # when it last called this node's port
         self._round_trips: dict[int, RecentDelays] = defaultdict(RecentDelays)  # by peer that has responded to a ping
         self._pinging: set[int] = set()
-        self._tasks = Tasks(node.fault)
+        self._tasks = Tasks(partial(node.tasks.record_failure, "pings"))
         node.calls.serve(PING, self._handle_ping)
 
     @property

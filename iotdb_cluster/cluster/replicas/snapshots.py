@@ -59,6 +59,7 @@ from iotdb_cluster.data.copies import CopiedFile, GroupCopy
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import Message, RaftSnapshot
 from iotdb_cluster.runtime.maintenance import MaintenanceJob
+from iotdb_cluster.runtime.node_tasks import FatalTask
 from iotdb_cluster.runtime.tasks import cancel_and_wait, shielded
 from iotdb_cluster.runtime.world import World
 from iotdb_cluster.storage import ShardId
@@ -133,7 +134,7 @@ class SnapshotSender:
         if self._tasks.get(key) is task:
             del self._tasks[key]
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._node.fault(error)
+            self._node.tasks.record_failure(FatalTask.SNAPSHOTS, error)
 
     def forget(self, group_id: int) -> None:
         """Cancel the snapshot transfers of a group that was closed on this node."""
@@ -223,7 +224,7 @@ class SnapshotSender:
         if error is None:
             pin_task.result()[1].release()
         elif not isinstance(error, CallerError | CorruptData):
-            self._node.fault(error)
+            self._node.tasks.record_failure(FatalTask.SNAPSHOTS, error)
 
     def progress(self) -> list[SnapshotProgress]:
         """Return the progress of each running snapshot transfer."""

@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.slot_moves.repair import ShardRepair
 from iotdb_cluster.cluster.slot_moves.restore_target import RestoreTarget
 from iotdb_cluster.cluster.slot_moves.source import MoveSource
 from iotdb_cluster.cluster.slot_moves.target import MoveTarget
+from iotdb_cluster.runtime.node_tasks import FatalTask
 
 
 class SlotMoveServices:
@@ -32,5 +33,9 @@ class SlotMoveServices:
         CopyReports(node)
         node.exit_stack.callback(self.copies.close)
         node.exit_stack.push_async_callback(target.close)
-        services = (repair, self.moves, source, target)
-        self.loops = [service.run for service in services]
+        self.loops = {
+            FatalTask.REPAIRS: repair.run,
+            "slot moves": self.moves.run,
+            "outgoing slots": source.run,
+            "incoming slots": target.run,
+        }

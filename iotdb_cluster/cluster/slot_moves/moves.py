@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Mapping
+from functools import partial
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -30,6 +31,7 @@ logger = logging.getLogger("iotdb_cluster.cluster.migration.moves")
 ROUND_MS = 100
 STEP_MS = 5_000  # timeout of one proposal, or of a request that waits for the disk
 FENCE_CALL_MS = 20_000  # the source may have to finish a flush first
+_MOVE_TASK = "slot move"
 RETRY_MS = 100
 FENCE_PAUSE_MS = 2_000  # minimum interval between a cancelled fence and the next one
 FENCE_SPACING_MS = 100  # moves that share the bandwidth end together, and a burst of handoffs would delay clients
@@ -89,7 +91,7 @@ class SlotMoves:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._running = Tasks(node.fault)
+        self._running = Tasks(partial(node.tasks.record_failure, _MOVE_TASK))
         self._tasks: dict[int, asyncio.Task[None]] = {}  # by move
         self._moves: dict[int, tuple[Move, RaftGroup]] = {}  # the moves that have a task
         self._progress: dict[int, MoveProgress] = {}
@@ -122,7 +124,7 @@ class SlotMoves:
             self._tasks.pop(move_id).cancel()
             self._record_outcome(self._moves.pop(move_id)[0], self._progress.pop(move_id))
         for move_id, (move, group) in driven.items():
-            if move_id not in self._tasks:
+            if move_id not in self._tasks and not self._node.tasks.pause_ms(_MOVE_TASK):
                 self._moves[move_id] = (move, group)
                 now = self._node.world.clock.monotonic_ms()
                 self._progress[move_id] = MoveProgress(move_id, move.source, move.target, len(move.slots), since_ms=now)

@@ -91,10 +91,10 @@ class FenceTimeouts:
                 self._scale = min(2 * self._scale, FENCE_MS_MAX / FENCE_MS_FIRST)
         if timer.expired and not timer.cancelling:
             timer.cancelling = True
-            self._node.tasks.start(self._cancel(move, timer))
+            self._node.tasks.start(self._cancel(move, timer), "outgoing slots")
         elif not timer.expired and not timer.confirming and silence_ms > CONFIRM_MS:
             timer.confirming = True
-            self._node.tasks.start(self._confirm(move, timer))
+            self._node.tasks.start(self._confirm(move, timer), "outgoing slots")
 
     async def _confirm(self, move: Move, timer: _FenceTimer) -> None:
         """Extend a fence if a member of the target group reports that it is driving the move."""

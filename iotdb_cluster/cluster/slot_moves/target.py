@@ -19,6 +19,7 @@ from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import FetchRound
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status, SystemFault
 from iotdb_cluster.data.moves import SlotRuns
+from iotdb_cluster.runtime.node_tasks import FatalTask
 from iotdb_cluster.storage import FileInfo, MoveStage, StagedShard
 from iotdb_cluster.storage.types import NO_POSITION
 
@@ -149,7 +150,7 @@ class MoveTarget:
         """Stop the node if a copy round failed unexpectedly. Expected failures are reported to the next poll."""
         error = None if task.cancelled() else task.exception()
         if error is not None and not isinstance(error, ROUND_FAILURES):
-            self._node.fault(error)
+            self._node.tasks.record_failure(FatalTask.STAGING, error)
 
     async def _read_ahead(self, machine: DataMachine) -> None:
         """Decode complete imports on a worker, so that applying the OWN entry does not block the event loop."""

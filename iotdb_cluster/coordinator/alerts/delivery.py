@@ -9,7 +9,7 @@ from functools import partial
 
 from iotdb_cluster.alerts.messages import Composer
 from iotdb_cluster.common.backoff import Backoff
-from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.receiver_records import Receiver
 from iotdb_cluster.common.time_units import DAY_MS
@@ -86,10 +86,10 @@ class _Sender:
             except DeliveryError as error:
                 if failures > FAILURES_TOLERATED:
                     await self._record_error(str(error))
-            except (CallerError, InvariantViolation):
+            except CallerError:
                 raise
             except Exception as error:
-                logger.exception("a message to the receiver %s failed", self.receiver.name)
+                self._node.tasks.record_failure(f"receiver {self.receiver.name}", error)
                 await self._record_error(f"internal error: {type(error).__name__}")
         except CallerError as error:
             logger.info("a message to the receiver %s will be retried: %s", self.receiver.name, error.message)

@@ -165,8 +165,8 @@ class ResendGuard:
 
     def record_sent(self, delivery: Delivery, storage: DatabaseRef, body: SettleReceipts) -> None:
         """Log in the background that a response was sent, and watch for its connection to become idle."""
-        self._node.tasks.start(self._settle(storage, body))
-        self._node.tasks.start(_watch_until_idle(delivery))
+        self._node.tasks.start(self._settle(storage, body), "receipts")
+        self._node.tasks.start(_watch_until_idle(delivery), "receipts")
 
     async def _settle(self, storage: DatabaseRef, body: SettleReceipts) -> None:
         try:

@@ -17,7 +17,7 @@ from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import (
     CONTINUOUS_QUERIES_MAX,
     CONTINUOUS_RETRY_MS,
@@ -183,11 +183,6 @@ class ContinuousQueryRunner:
                 "continuous query %s from %d to %d failed: %s; %s", query.name, start, end, error.message, consequence
             )
             return error
-        except InvariantViolation:
-            raise
-        except Exception as error:
-            logger.exception("continuous query %s from %d to %d failed", query.name, start, end)
-            return CallerError(Status.INTERNAL_SERVER_ERROR, str(error))
         return None
 
     async def _record_window(self, query: ContinuousQuery, due: int) -> bool:

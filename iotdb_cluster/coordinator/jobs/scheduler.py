@@ -15,6 +15,7 @@ from iotdb_cluster.query.budget import is_over_budget
 from iotdb_cluster.runtime.tasks import completes_within
 
 POLL_INTERVAL_MS = 1_000  # longest interval between two checks for leadership and due jobs
+SCHEDULER_TASK = "job scheduler"
 
 
 def is_permanent(error: CallerError) -> bool:
@@ -29,13 +30,18 @@ def is_permanent(error: CallerError) -> bool:
 class RecurringJob(NamedTuple):
     """Work that is due in `delay_ms`. Only one job with the same `key` runs at a time.
 
-    Unless it `writes` rows in this cluster, it also runs in read-only mode.
+    Unless it `writes` rows in this cluster, it also runs in read-only mode. Reports call it `title`, or by its key.
     """
 
     key: Hashable
     delay_ms: float
     run: Callable[[], Awaitable[None]]
     writes: bool = True
+    title: str = ""
+
+    @property
+    def name(self) -> str:
+        return self.title or (" ".join(map(str, self.key)) if isinstance(self.key, tuple) else str(self.key))
 
 
 class JobScheduler:
@@ -73,19 +79,31 @@ class JobScheduler:
 
     def start_due(self) -> float | None:
         """Start the jobs that are due. Return the delay until the next check in ms, or None if there are no jobs."""
-        jobs, wait_ms = [job for source in self.sources for job in source()], float(POLL_INTERVAL_MS)
+        tasks, wait_ms = self._node.tasks, float(POLL_INTERVAL_MS)
+        jobs: list[RecurringJob] = []
+        is_complete = True
+        for source in self.sources:
+            try:
+                jobs += source()
+            except Exception as error:  # the jobs of the other sources must still run
+                tasks.record_failure(SCHEDULER_TASK, error)
+                is_complete = False
+
         for job in jobs:
             if not (self.is_active if job.writes else self.may_read):
                 continue
-            if job.delay_ms > 0:
-                wait_ms = min(wait_ms, max(job.delay_ms, 1.0))
+            delay_ms = max(job.delay_ms, tasks.pause_ms(job.name)) if tasks.failures else job.delay_ms
+            if delay_ms > 0:
+                wait_ms = min(wait_ms, max(delay_ms, 1.0))
             elif job.key not in self._running:
                 self._running.add(job.key)
-                self._node.tasks.start(self._run_job(job))
-        return wait_ms if jobs else None
+                tasks.start(self._run_job(job), job.name)
+        return wait_ms if jobs or not is_complete else None
 
     async def _run_job(self, job: RecurringJob) -> None:
         try:
             await job.run()
+        except Exception as error:  # recorded before the job can start again, so that it waits
+            self._node.tasks.record_failure(job.name, error)
         finally:
             self._running.discard(job.key)

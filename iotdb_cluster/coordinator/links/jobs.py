@@ -58,7 +58,10 @@ class LinkJobs:
             key: self._progress.get(key) or LinkProgress(link, complete_until_ms=link.proven_until_ms)
             for key, link in running.items()
         }
-        return [RecurringJob(("link", key), 0, partial(self._send, key), writes=False) for key in links]
+        return [
+            RecurringJob(("link", key), 0, partial(self._send, key), writes=False, title=f"link {link.name}")
+            for key, link in links.items()
+        ]
 
     async def _send(self, link_id: int) -> None:
         module = await self._services.load("reconnection")

@@ -9,7 +9,7 @@ from functools import reduce
 from operator import or_
 
 from iotdb_cluster.common.backoff import Backoff
-from iotdb_cluster.common.errors import CallerError, InvariantViolation
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_ranges import intersect, unite
 from iotdb_cluster.coordinator.links.connection import CenterConnection, LinkSuperseded, TableRefused
@@ -93,11 +93,9 @@ class _LinkRunner:
             return str(error), error.is_lasting
         except (CallerError, TableRefused) as error:
             return error.message if isinstance(error, CallerError) else str(error), False
-        except InvariantViolation:
-            raise
         except Exception as error:
             # A new sender starts from the trackers alone, so even an unexpected error can be retried safely.
-            logger.exception("link %s failed", link.name)
+            self._node.tasks.record_failure(f"link {link.name}", error)
             return f"internal error: {error!r}", True
         return None, False
 

@@ -33,7 +33,7 @@ class MqttClients:
         self._store = RecordStore(node)
         self._sessions = SessionKeeper(node, self._store)
         self._retained = RetainedMessages(node, self._store)
-        self.loops = [self._store.run]
+        self.loops = {"MQTT sessions": self._store.run}
         self._is_draining = False
         node.runner.add(MaintenanceJob("mqtt_records", self._sweep, 1000 * SWEEP_INTERVAL_S, share=0.1))
         node.calls.serve(messages.MQTT_DRAINING, self._serve_draining)

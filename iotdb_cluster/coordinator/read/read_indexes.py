@@ -61,7 +61,7 @@ class ReadIndexes:
         asks_leaders = len(replicated) - len(local) <= REMOTE_GROUPS_MAX and not node.settings.leader_lease
         for group_id in replicated if asks_leaders else local:
             if group_id not in self._requests and not self.is_current(group_id):
-                self._requests[group_id] = node.tasks.start(self._request(group_id))
+                self._requests[group_id] = node.tasks.start(self._request(group_id), "read indexes")
 
     async def _request(self, group_id: int) -> None:
         node = self._node

@@ -54,7 +54,7 @@ class UndoRunner:
             delay_ms = self._due_ms[key] - now_ms
             if is_running and record.id not in self._running and not record.holds_writers and (room := room - 1) < 0:
                 delay_ms = RESUME_MS
-            yield RecurringJob(("undo", record.id), delay_ms, partial(self._run, record))
+            yield RecurringJob(("undo", record.id), delay_ms, partial(self._run, record), title=f"UNDO {record.number}")
 
     async def _run(self, record: UndoRecord) -> None:
         self._running.add(record.id)

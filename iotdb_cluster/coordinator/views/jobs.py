@@ -20,7 +20,7 @@ from iotdb_cluster.cluster.transport import (
     RefreshOutcome,
     RollupStatus,
 )
-from iotdb_cluster.common.errors import CallerError, InvariantViolation
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import PER_MS
@@ -135,7 +135,8 @@ class RollupJobs:
             if progress.failure is None and needs_assessment(self._node, view):  # it must not pass as current meanwhile
                 progress.completed = 0
                 progress.due_ms = 0
-            jobs.append(RecurringJob(("view", view.id), self._delay_ms(progress), partial(self._catch_up, progress)))
+            run = partial(self._catch_up, progress)
+            jobs.append(RecurringJob(("view", view.id), self._delay_ms(progress), run, title=_task_name(view)))
         previous, self.progress = self.progress, current if self._node.meta.leads else {}
         for view_id, progress in previous.items():
             if view_id not in self.progress:
@@ -186,11 +187,10 @@ class RollupJobs:
             progress.was_stopped |= isinstance(error, RollupStopped)
             progress.due_ms = self._clock.monotonic_ms() + (PAUSE_MS_MIN if is_lasting else RETRY_MS)
             return RefreshFailure(error.message, is_lasting, not isinstance(error, RollupStopped))
-        except InvariantViolation:
-            raise
         except Exception as error:
-            logger.exception("the refresh of %s %s failed", progress.view.noun, progress.view.full_name)
-            progress.due_ms = self._clock.monotonic_ms() + LAG_TARGET_MS
+            tasks, name = self._node.tasks, _task_name(progress.view)
+            tasks.record_failure(name, error)
+            progress.due_ms = self._clock.monotonic_ms() + max(LAG_TARGET_MS, tasks.pause_ms(name))
             return RefreshFailure(f"internal error: {error!r}", is_lasting=True, may_quote_rows=True)
         progress.was_stopped = False
         if result.is_complete:
@@ -374,3 +374,7 @@ class RollupJobs:
         if failure is None and self._is_failing(self._upstream(progress)):
             failure = RefreshFailure("its source cannot be refreshed: see that materialized view", is_lasting=True)
         return RollupStatus(progress.view.id, state, lag_ms, failure)
+
+
+def _task_name(view: Table) -> str:
+    return f"{view.noun} {view.full_name}"

@@ -145,7 +145,7 @@ class WriteBatcher(Generic[K, T, R]):
                 if batch is None or batch.bytes + load.bytes > bytes_max or batch.blocks + load.blocks > blocks_max:
                     batch = batches[key] = _Batch()
                     self.in_progress += 1
-                    self._node.tasks.start(self._write_batch(key, batch))  # runs once the batch is complete
+                    self._node.tasks.start(self._write_batch(key, batch), "writes")  # runs once the batch is complete
                 batch.items.append(item)
                 batch.deadlines.append(call.deadline)
                 batch.results.append(result)

@@ -25,9 +25,10 @@ from iotdb_cluster.runtime.channels import (
     Endpoint,
     RequestTooLarge,
 )
-from iotdb_cluster.runtime.sockets import certificate_problem, create_context, unacknowledged_bytes
+from iotdb_cluster.runtime.outside_calls import NoResponse
+from iotdb_cluster.runtime.sockets import AUTHORITIES, certificate_problem, create_context, unacknowledged_bytes
 from iotdb_cluster.runtime.turns import next_turn
-from iotdb_cluster.runtime.world import Pool, Workers
+from iotdb_cluster.runtime.world import Workers, read_outside
 from iotdb_cluster.server.http.resolver import NameResolver
 
 PIECE_BYTES = 64 * KIB  # of a body, encrypted in one turn of the event loop
@@ -99,8 +100,10 @@ class HttpChannel:
         if urlsplit(self._url).scheme == "https":
             authority = self._endpoint.ca_file or ""
             try:
-                context = await self._workers.run(create_context, ssl.Purpose.SERVER_AUTH, authority, pool=Pool.SYNC)
-            except ValueError as error:
+                context = await read_outside(
+                    self._workers, authority or AUTHORITIES, create_context, ssl.Purpose.SERVER_AUTH, authority
+                )
+            except (ValueError, NoResponse) as error:
                 text = f"ca_file={error}; every node of this cluster needs that file"
                 raise ChannelError(text, is_lasting=True) from None
         return aiohttp.ClientSession(

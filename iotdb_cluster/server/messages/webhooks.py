@@ -13,8 +13,8 @@ import aiohttp
 from yarl import URL
 
 from iotdb_cluster.runtime.messengers import DeliveryError, Message, ReceiverKind
-from iotdb_cluster.runtime.sockets import create_context
-from iotdb_cluster.runtime.world import Pool, Workers
+from iotdb_cluster.runtime.sockets import AUTHORITIES, create_context
+from iotdb_cluster.runtime.world import Workers, read_outside
 from iotdb_cluster.server.http.resolver import NameResolver
 from iotdb_cluster.server.messages.failures import exception_reason, status_reason, timeout_reason
 
@@ -108,6 +108,8 @@ class WebhookSender:
             if isinstance(error, aiohttp.ClientConnectorCertificateError):
                 self._tls_context = None  # the next message reads the authorities again
             reason = exception_reason(error) or "the connection failed or was lost: check the host, the port and TLS"
+        except Exception as error:  # the library may raise anything on an unusual response
+            reason = exception_reason(error) or f"the request failed with {type(error).__name__}: check the receiver"
         else:
             if 200 <= status < 300:
                 return
@@ -131,5 +133,7 @@ class WebhookSender:
 
     async def _context(self) -> ssl.SSLContext:
         if self._tls_context is None:
-            self._tls_context = await self._workers.run(create_context, ssl.Purpose.SERVER_AUTH, "", pool=Pool.SYNC)
+            self._tls_context = await read_outside(
+                self._workers, AUTHORITIES, create_context, ssl.Purpose.SERVER_AUTH, ""
+            )
         return self._tls_context

@@ -7,6 +7,7 @@ import inspect
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, Mock
@@ -32,6 +33,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import command_codec, commands
 from iotdb_cluster.raft import ConfState, Entries, Message, MessageType, RaftSnapshot
+from iotdb_cluster.runtime.node_tasks import NodeTasks
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from tests.support.raft_drivers import context_of, run_virtual, world_of
@@ -571,7 +573,7 @@ def test_cancelled_checkpoint_finishes_all_its_flush_jobs() -> None:
 
 
 def reconcilers(
-    register: Callable[[], Awaitable[None]], drop: Callable[[], Awaitable[None]] | None = None
+    register: Callable[[], Awaitable[None]], drop: Callable[[], Awaitable[None]] | None = None, **parts: Any
 ) -> Reconcilers:
     """Build the reconcilers of a node that runs `register` and, if given, `drop` for a dropped database."""
 
@@ -591,6 +593,7 @@ def reconcilers(
         driver=SimpleNamespace(groups={}),
         meta=SimpleNamespace(state=state, leads=drop is not None),
         proposals=SimpleNamespace(propose_when_ready=propose_when_ready),
+        **parts,
     )
     registration = SimpleNamespace(register=register, identify_cluster=AsyncMock())
     return Reconcilers(node, registration, None)  # type: ignore[arg-type]
@@ -650,12 +653,17 @@ def test_reconciler_runs_again_if_woken_during_a_step() -> None:
     run_virtual(main)
 
 
-def test_invariant_violation_stops_the_reconcilers() -> None:
+def test_a_step_that_fails_unexpectedly_is_reported_and_repeated_ever_more_rarely() -> None:
     async def main() -> None:
         async def broken() -> None:
             raise InvariantViolation("7 is not 8")
 
-        with pytest.raises(InvariantViolation, match="7 is not 8"):
-            await reconcilers(broken).run()
+        stops: list[BaseException] = []
+        tasks = NodeTasks(world_of(1).clock, Random(1), stops.append)
+        running = asyncio.create_task(reconcilers(broken, tasks=tasks).run())
+        await asyncio.sleep(31)
+        await cancel_and_wait(running)
+        ((name, failures),) = tasks.failures.items()
+        assert (stops, name.startswith("reconciliation"), failures.count in (5, 6)) == ([], True, True)
 
     run_virtual(main)

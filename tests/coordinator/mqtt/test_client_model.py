@@ -52,7 +52,7 @@ class Ports(StubCluster):
         node = StubNode(self, number)
         node.meta.propose = self.propose
         self.stores[number] = MqttClients(node)
-        node.tasks.start(self.stores[number].loops[0]())
+        node.tasks.start(self.stores[number].loops["MQTT sessions"]())
 
     async def propose(self, command: Any, _: Any) -> None:
         self.proposals_ms.append(self.monotonic_ms() - self.skipped_ms)
