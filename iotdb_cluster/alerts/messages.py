@@ -23,7 +23,7 @@ from iotdb_cluster.runtime.messengers import Message, ReceiverKind
 
 LISTED_MAX = 5  # episodes or problems in a text
 QUOTED_CHARS_MAX = 60  # of a tag or a value in a text
-ERROR_CHARS_MAX = 400
+TEXT_CHARS_MAX = 400  # of a comment, a condition, an error or an alert's name
 OPEN_LIFETIME_MS = DAY_MS  # after which Alertmanager resolves an alert that was not sent again
 # Alertmanager notifies nobody of an alert that is resolved within its group_wait or group_interval.
 BRIEF_LIFETIME_MS = 15 * 60_000
@@ -71,6 +71,10 @@ class AlertFacts:
     def full_name(self) -> str:
         return f"{self.database}.{self.name}"
 
+    @property
+    def shown_name(self) -> str:
+        return _harmless(self.full_name, TEXT_CHARS_MAX)
+
 
 def digest(*parts: object) -> str:
     """Return a short identifier of some values."""
@@ -78,7 +82,10 @@ def digest(*parts: object) -> str:
 
 
 def _harmless(text: str, chars_max: int = QUOTED_CHARS_MAX) -> str:
-    """Return a text that a device may have chosen as one short line, which no service takes for markup."""
+    """Return a text that a user or device has chosen as one short line, which no service takes for markup.
+
+    Every such text that people read passes through here. The fields and labels for programs keep it as it is, in JSON.
+    """
     shown = "".join(character if character.isprintable() else " " for character in text[:chars_max])
     shown = _LINK_START.sub(lambda match: chr(ord(match[0]) + 0xFEE0), shown.translate(_HARMLESS))
     return shown + "..." * (len(text) > chars_max)
@@ -130,8 +137,8 @@ class Composer:
     def episodes(self, alert: AlertFacts, episodes: Sequence[Episode]) -> Message:
         """Return one message about some episodes of an alert. Its text lists the first few, bad news first."""
         ordered = sorted(episodes, key=lambda episode: (episode.state is not State.OPEN, episode.was_told))
-        lines = [alert.comment[:ERROR_CHARS_MAX]] if alert.comment else []
-        lines.append(f"Condition: {alert.condition}")
+        lines = [_harmless(alert.comment, TEXT_CHARS_MAX)] if alert.comment else []
+        lines.append(f"Condition: {_harmless(alert.condition, TEXT_CHARS_MAX)}")
         for episode in ordered[:LISTED_MAX]:
             lines += "", self._sentence(alert, episode), self._chart_url(alert, episode)
         if len(ordered) > LISTED_MAX:
@@ -154,13 +161,13 @@ class Composer:
     def _title(self, alert: AlertFacts, episodes: Sequence[Episode]) -> str:
         counts = Counter(map(_state_text, episodes))
         if len(episodes) == 1:
-            return f"{next(iter(counts)).upper()} {alert.full_name}: {_place(alert, episodes[0].tags)}"
+            return f"{next(iter(counts)).upper()} {alert.shown_name}: {_place(alert, episodes[0].tags)}"
         summary = ", ".join(
             f"{count:,} {'reported late' if state == 'late' else state}" for state, count in counts.items()
         )
         by_tag = zip(*(episode.tags for episode in episodes), strict=True)
         shared = [values[0] if len(set(values)) == 1 else None for values in by_tag]
-        return f"{alert.full_name}: {summary}" + (f" at {_place(alert, shared)}" if any(shared) else "")
+        return f"{alert.shown_name}: {summary}" + (f" at {_place(alert, shared)}" if any(shared) else "")
 
     def _sentence(self, alert: AlertFacts, episode: Episode) -> str:
         place, start = _place(alert, episode.tags), self._local(episode.start_ms, alert.zone)
@@ -178,7 +185,7 @@ class Composer:
 
     def _local(self, time_ms: int, zone: tzinfo) -> str:
         moment = _moment(time_ms).astimezone(zone)
-        return f"{moment:%Y-%m-%d %H:%M} {moment.tzname() or ''}".rstrip()
+        return f"{moment:%Y-%m-%d %H:%M} {_harmless(moment.tzname() or '')}".rstrip()
 
     def _chart_url(self, alert: AlertFacts, episode: Episode) -> str:
         if alert.chart is None:
@@ -217,7 +224,10 @@ class Composer:
                 labels[label] = value
         lifetime_ms = OPEN_LIFETIME_MS if episode.state is State.OPEN else 0 if episode.was_told else BRIEF_LIFETIME_MS
         entry = self._alert(labels, self._sentence(alert, episode), lifetime_ms, self._chart_url(alert, episode))
-        entry["annotations"] |= {"description": alert.condition, "state": _state_text(episode)}
+        entry["annotations"] |= {
+            "description": _harmless(alert.condition, TEXT_CHARS_MAX),
+            "state": _state_text(episode),
+        }
         return entry | {"startsAt": _iso(min(max(episode.start_ms, 0), self.now_ms - 1))}
 
     # --- other messages -----------------------------------------------------------------------------------------------
@@ -225,10 +235,10 @@ class Composer:
     def failure(self, alert: AlertFacts, error: str | None) -> Message:
         """Return the message that an alert cannot run, or without an error that it runs again."""
         url = self._page("alerts")
-        title = f"The alert {alert.full_name} {'runs again' if error is None else 'cannot run'}"
+        title = f"The alert {alert.shown_name} {'runs again' if error is None else 'cannot run'}"
         text = "It now evaluates the readings that it has missed."
         if error is not None:
-            text = f"Its devices are not being watched. The error is: {_harmless(error, ERROR_CHARS_MAX)}."
+            text = f"Its devices are not being watched. The error is: {_harmless(error, TEXT_CHARS_MAX)}."
         fields = {"id": digest(self.cluster, title, error), "type": "failure", "alert": alert.full_name, "error": error}
         labels = {"alertname": "AlertCannotRun", "database": alert.database, "alert": alert.name}
         entry = self._alert(labels, f"{title}. {text}", 0 if error is None else OPEN_LIFETIME_MS, url)
@@ -238,7 +248,7 @@ class Composer:
         """Return the message with all current problems of the cluster, by their identifiers."""
         url = self._page("cluster")
         sentences = {
-            key: _harmless(f"{f'Node {item.node}: ' if item.node else ''}{item.what}: {item.do}", ERROR_CHARS_MAX)
+            key: _harmless(f"{f'Node {item.node}: ' if item.node else ''}{item.what}: {item.do}", TEXT_CHARS_MAX)
             for key, item in problems.items()
         }
         lines = list(sentences.values())[:LISTED_MAX]
@@ -267,7 +277,8 @@ class Composer:
         title = f"A test message from the cluster {self.cluster}"
         identifier = digest(self.cluster, "test", self.now_ms)
         entry = self._alert({"alertname": "TestMessage", "test": identifier}, title, BRIEF_LIFETIME_MS, url)
-        text = f"The receiver {receiver} works. If this link does not, set the receiver's option console.\n{url}"
+        advice = "If this link does not, set the receiver's option console."
+        text = f"The receiver {_harmless(receiver)} works. {advice}\n{url}"
         return self._message(title, text, False, {"id": identifier, "type": "test"}, [entry])
 
 

@@ -67,7 +67,10 @@ def test_an_episode_is_told_when_its_delay_ends_and_when_it_ends(trial: AlertTri
     assert parse_qs(parameters).items() >= {"field": ["temp"], "where": ['["site","north"]', '["unit","f1"]']}.items()
     message = trial.messenger.messages[HOOK][0]
     assert message.title == "OPEN plant.warm: site north, unit f1"
-    assert message.text.splitlines()[:2] == ["Check the door", "Condition: temp > -15 FOR 1m"]
+    assert message.text.splitlines()[:2] == [
+        "Check the door",
+        "Condition: temp \N{FULLWIDTH GREATER-THAN SIGN} -15 FOR 1m",
+    ]
     assert "site north, unit f1: open since 2023-11-15 07:13 JST" in message.text
     assert "worst value -5." in message.text
 
