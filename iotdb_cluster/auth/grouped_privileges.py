@@ -99,6 +99,12 @@ def implying_privileges(privilege: GroupedPrivilege) -> tuple[GroupedPrivilege, 
     return _IMPLIED_BY.get(privilege, (privilege,))
 
 
+def covering_patterns(nodes: Sequence[str]) -> tuple[str, ...]:
+    """Return the patterns on which a grant covers a path or pattern. A granted one is literal or ends in `**`."""
+    *ancestors, path = accumulate(nodes, "{}.{}".format)
+    return path, *(f"{ancestor}.**" for ancestor in ancestors)
+
+
 class PatternGrants:
     """The grouped privileges of one user or role, by path pattern, each with its grant option."""
 
@@ -112,9 +118,7 @@ class PatternGrants:
     def covers(self, privilege: GroupedPrivilege, nodes: Sequence[str], *, to_grant: bool = False) -> bool:
         """Return whether the privilege, or with `to_grant` its grant option, covers the path or pattern `nodes`."""
         sufficient = (privilege,) if to_grant else implying_privileges(privilege)
-        # A granted path is literal or ends in `**`, so a lookup per level replaces a scan of all grants.
-        *ancestors, path = accumulate(nodes, "{}.{}".format)
-        candidates = (path, *(f"{ancestor}.**" for ancestor in ancestors))
+        candidates = covering_patterns(nodes)
         return any(
             name in granted and (granted[name] or not to_grant)
             for granted in filter(None, map(self._paths.get, candidates))
@@ -126,27 +130,27 @@ class PatternGrants:
         sufficient = set(implying_privileges(privilege))
         return {path for path, granted in self._paths.items() if not sufficient.isdisjoint(granted)}
 
-    def grant(self, privileges: Iterable[GroupedPrivilege], path: str, option: bool) -> None:
+    def option_of(self, privilege: GroupedPrivilege, path: str) -> bool | None:
+        """Return whether the grant on exactly this pattern has the grant option, or None if there is none."""
+        return self._paths.get(path, {}).get(privilege)
+
+    def paths_within(self, privilege: GroupedPrivilege, path: str) -> list[str]:
+        """Return the patterns within the pattern `path` on which the privilege is granted."""
+        glob = _parse_glob(path)
+        return [own for own, granted in self._paths.items() if privilege in granted and glob.matches(split_path(own))]
+
+    def store(self, privilege: GroupedPrivilege, path: str, option: bool | None) -> None:
+        """Set the grant on exactly this pattern, or remove it if `option` is None."""
         if path not in self._paths:
             self.size_bytes += text_bytes([path])
         granted = self._paths.setdefault(path, {})
-        for privilege in privileges:
-            granted[privilege] = option or granted.get(privilege, False)
-
-    def revoke(self, privilege: GroupedPrivilege, path: str) -> bool:
-        """Revoke the privilege on everything that the pattern `path` covers. Return whether anything was revoked."""
-        glob = _parse_glob(path)
-        covered = [
-            pattern
-            for pattern, granted in self._paths.items()
-            if privilege in granted and glob.matches(split_path(pattern))
-        ]
-        for pattern in covered:
-            del self._paths[pattern][privilege]
-            if not self._paths[pattern]:
-                del self._paths[pattern]
-                self.size_bytes -= text_bytes([pattern])
-        return bool(covered)
+        if option is not None:
+            granted[privilege] = option
+            return
+        granted.pop(privilege, None)
+        if not granted:
+            del self._paths[path]
+            self.size_bytes -= text_bytes([path])
 
     def rows(self) -> list[tuple[str, str, bool]]:
         """Return (path, privilege, grant option) for each grant, in listing order."""
@@ -164,7 +168,7 @@ class PatternGrants:
     def load(cls, dumped: Iterable[Any]) -> PatternGrants:
         grants = cls()
         for path, privilege, option in dumped:
-            grants.grant([GroupedPrivilege(privilege)], path, option)
+            grants.store(GroupedPrivilege(privilege), path, option)
         return grants
 
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import chain
 from operator import attrgetter, itemgetter
 from typing import Any
 
 import msgspec
 
+from iotdb_cluster.auth.grantors import NO_GRANTOR, Grant, Grantors, Holder, PathGrant, Sources, with_source
 from iotdb_cluster.auth.grouped_privileges import (
     EVERYWHERE,
     GROUP_MEMBERS,
@@ -23,8 +25,7 @@ from iotdb_cluster.auth.grouped_privileges import (
 from iotdb_cluster.auth.passwords import no_password
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
 from iotdb_cluster.auth.table_privileges import ObjectName, TableGrants, TablePrivilege
-from iotdb_cluster.auth.tag_conditions import TagCondition
-from iotdb_cluster.auth.tag_grants import GRANTED_VALUES_MAX, TAG_GRANTS_MAX, TagGrants
+from iotdb_cluster.auth.tag_grants import TagGrant, TagGrants
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.secrets import StoredSecret
@@ -35,7 +36,7 @@ from iotdb_cluster.schema.series_filter import GRANTS_CACHED_MAX
 ADMINISTRATOR = "root"  # the default name
 NAME_CHARS_MIN = 4
 
-_Grants = dict[str, set[Privilege]]
+V012Grants = dict[str, set[Privilege]]
 
 
 def _auth_error(text: str) -> CallerError:
@@ -45,7 +46,7 @@ def _auth_error(text: str) -> CallerError:
 @dataclass(slots=True)
 class _User:
     password: str
-    grants: _Grants = field(default_factory=dict)
+    grants: V012Grants = field(default_factory=dict)
     roles: set[str] = field(default_factory=set)
     patterns: PatternGrants = field(default_factory=PatternGrants)
     secrets: tuple[StoredSecret, ...] = ()
@@ -68,11 +69,11 @@ def _grant_path(privilege: Privilege, path: str) -> str:
     return path if privilege in PATH_PRIVILEGES or privilege is Privilege.ALL else ROOT
 
 
-def _has_grant(grants: _Grants, privilege: Privilege, path: str) -> bool:
+def _has_grant(grants: V012Grants, privilege: Privilege, path: str) -> bool:
     return privilege in grants.get(_grant_path(privilege, path), ())
 
 
-def _format_grants(grants: _Grants, path: str | None, patterns: PatternGrants | None = None) -> list[str]:
+def _format_grants(grants: V012Grants, path: str | None, patterns: PatternGrants | None = None) -> list[str]:
     """Format grants as "path : PRIVILEGE ..." lines. With `path`, include only the grants that cover it."""
     nodes = None if path is None else split_path(path)
     lines = []
@@ -86,7 +87,7 @@ def _format_grants(grants: _Grants, path: str | None, patterns: PatternGrants | 
     return lines + [f"{grant_path} : {' '.join(names)}" for grant_path, names in names_by_path.items()]
 
 
-def _grouped_rows(grants: _Grants, patterns: PatternGrants | None) -> list[tuple[str, str, bool]]:
+def _grouped_rows(grants: V012Grants, patterns: PatternGrants | None) -> list[tuple[str, str, bool]]:
     """Return 0.12 grants and grouped grants together, as (pattern, grouped privilege, grant option) rows."""
     rows = dict.fromkeys(patterns.rows() if patterns else ())
     for grant_path, granted in sorted(grants.items()):
@@ -96,7 +97,7 @@ def _grouped_rows(grants: _Grants, patterns: PatternGrants | None) -> list[tuple
     return list(rows)
 
 
-def _revoke_members(grants: _Grants, privilege: GroupedPrivilege, path: str) -> bool:
+def revoke_members(grants: V012Grants, privilege: GroupedPrivilege, path: str) -> bool:
     """Revoke the 0.12 privileges that make up a grouped privilege, on all paths within the pattern `path`.
 
     Return whether any of them had been granted.
@@ -114,11 +115,11 @@ def _revoke_members(grants: _Grants, privilege: GroupedPrivilege, path: str) -> 
     return revoked
 
 
-def _dump_grants(grants: _Grants) -> list[Any]:
+def _dump_grants(grants: V012Grants) -> list[Any]:
     return [[path, sorted(map(int, privileges))] for path, privileges in sorted(grants.items())]
 
 
-def _load_grants(dumped: Iterable[Any]) -> _Grants:
+def _load_grants(dumped: Iterable[Any]) -> V012Grants:
     return {path: set(map(Privilege, numbers)) for path, numbers in dumped}
 
 
@@ -134,10 +135,11 @@ class AuthState:
     def __init__(self, administrator: str = ADMINISTRATOR) -> None:
         self.administrator = administrator  # may do everything; cannot be dropped
         self._users: dict[str, _User] = {administrator: _User("")}
-        self._roles: dict[str, _Grants] = {}
+        self._roles: dict[str, V012Grants] = {}
         self._role_patterns: dict[str, PatternGrants] = {}  # grouped privileges, by role
         self._table_grants: dict[tuple[bool, str], TableGrants] = {}  # by (is_role, name); no empty values
         self._tag_grants: dict[tuple[bool, str], TagGrants] = {}  # likewise
+        self.grantors = Grantors()  # other modules only read it
         self._changed_users: dict[str, None] = {}  # see `take_changed_users`; not replicated
 
     # --- users --------------------------------------------------------------------------------------------------------
@@ -177,6 +179,7 @@ class AuthState:
         self._changed_users[name] = None
         self._table_grants.pop((False, name), None)
         self._tag_grants.pop((False, name), None)
+        self.grantors.forget((False, name))
 
     def set_password(self, name: str, hashed: str) -> None:
         self._user(name).password = hashed
@@ -222,6 +225,7 @@ class AuthState:
         self._role_patterns.pop(name, None)
         self._table_grants.pop((True, name), None)
         self._tag_grants.pop((True, name), None)
+        self.grantors.forget((True, name))
         for user in self._users.values():
             user.roles.discard(name)
 
@@ -264,7 +268,7 @@ class AuthState:
         """Revoke 0.12 privileges from a role, atomically."""
         _revoke(self._role(role), f"Role {role}", sorted(set(privileges)), path)
 
-    def _role(self, name: str) -> _Grants:
+    def _role(self, name: str) -> V012Grants:
         if name not in self._roles:
             raise _auth_error(f"No such role {name}")
         return self._roles[name]
@@ -345,55 +349,26 @@ class AuthState:
                     patterns |= {grant_path, f"{grant_path}.**"}
         return None if EVERYWHERE in patterns else tuple(sorted(patterns))
 
-    def _grants_of(self, name: str, is_role: bool) -> tuple[_Grants, PatternGrants]:
-        """Return the 0.12 grants and the grouped grants of a user or role, for modification."""
+    def _own_patterns(self, holder: Holder) -> PatternGrants | None:
+        is_role, name = holder
         if is_role:
-            return self._role(name), self._role_patterns.setdefault(name, PatternGrants())
-        if name == self.administrator:
-            raise _auth_error("Invalid operation, administrator has all privileges")
-        account = self._user(name)
-        return account.grants, account.patterns
+            return self._role_patterns.get(name)
+        return self._users[name].patterns if name in self._users else None
 
-    def grant_grouped(
-        self, name: str, is_role: bool, privileges: Sequence[GroupedPrivilege], paths: Sequence[str], option: bool
-    ) -> None:
-        _, patterns = self._grants_of(name, is_role)
-        for path in paths:
-            patterns.grant(privileges, path, option)
+    def copy_v012_grants(self, holder: Holder) -> V012Grants:
+        is_role, name = holder
+        grants = self._role(name) if is_role else self._user(name).grants
+        return {path: set(granted) for path, granted in grants.items()}
 
-    def revoke_grouped(
-        self,
-        name: str,
-        is_role: bool,
-        privileges: Sequence[GroupedPrivilege],
-        paths: Sequence[str],
-        *,
-        if_granted: bool = False,
-    ) -> None:
-        """Revoke grouped privileges and their 0.12 members on everything that the patterns cover, atomically.
-
-        A privilege that is not granted is an error, except in REVOKE ALL or with `if_granted`.
-        """
-        grants, patterns = self._grants_of(name, is_role)
-        grantee, revokes_all = f"{'Role' if is_role else 'User'} {name}", len(privileges) == len(GroupedPrivilege)
-        new_patterns = PatternGrants.load(patterns.dump())
-        remaining = {grant_path: set(granted) for grant_path, granted in grants.items()}
-        for path in paths:
-            for privilege in privileges:
-                revoked = new_patterns.revoke(privilege, path) | _revoke_members(remaining, privilege, path)
-                if not (revoked or revokes_all or if_granted):
-                    raise _auth_error(f"{grantee} does not have {privilege} on {path}")
-        grants.clear()
-        grants.update((grant_path, granted) for grant_path, granted in remaining.items() if granted)
-        if is_role:
-            self._role_patterns[name] = new_patterns
-        else:
-            self._user(name).patterns = new_patterns
+    def store_v012_grants(self, holder: Holder, grants: V012Grants) -> None:
+        is_role, name = holder
+        stored = self._role(name) if is_role else self._user(name).grants
+        stored.clear()
+        stored.update((path, granted) for path, granted in grants.items() if granted)
 
     def pattern_grant_bytes(self, name: str, is_role: bool) -> tuple[int, int]:
         """Return the size of the grouped grants of one user or role, and that of all."""
-        user = self._users.get(name)
-        own = self._role_patterns.get(name) if is_role else None if user is None else user.patterns
+        own = self._own_patterns((is_role, name))
         every = chain(map(attrgetter("patterns"), self._users.values()), self._role_patterns.values())
         return 0 if own is None else own.size_bytes, sum(map(attrgetter("size_bytes"), every))
 
@@ -426,28 +401,6 @@ class AuthState:
         """Return whether the user has a grant without a condition on this table, or on or in this database."""
         return user == self.administrator or any(grants.touches(scope) for _, grants in self.table_grants(user))
 
-    def change_table_privileges(
-        self,
-        name: str,
-        is_role: bool,
-        grant: bool,
-        privileges: Sequence[TablePrivilege],
-        scope: ObjectName,
-        option: bool,
-    ) -> None:
-        """Grant or revoke table privileges. `option` adds the grant option, or revokes only the grant option."""
-        self._check_grantee(name, is_role)
-        grants = self._table_grants.setdefault((is_role, name), TableGrants())
-        (grants.grant if grant else grants.revoke)(privileges, scope, option)
-        if not grants:
-            del self._table_grants[is_role, name]
-        if not grant and (by_tag := self._tag_grants.get((is_role, name))) is not None:
-            self._store_tag_grants(name, is_role, by_tag.revoked(privileges, scope, (), option))
-
-    def table_grantees(self) -> list[tuple[bool, str]]:
-        """Return (is_role, name) of the users and roles with table privileges of their own."""
-        return list({**self._table_grants, **self._tag_grants})
-
     def is_granted_to_anyone(self, privilege: TablePrivilege, scope: ObjectName) -> bool:
         """Return whether some user or role has a grant without a condition that covers a scope."""
         return any(grants.allows(privilege, scope) for grants in self._table_grants.values())
@@ -458,12 +411,6 @@ class AuthState:
             own = self._table_grants.get(holder), self._tag_grants.get(holder)
             return sum(grants.size_bytes for grants in own if grants is not None)
         return sum(map(attrgetter("size_bytes"), chain(self._table_grants.values(), self._tag_grants.values())))
-
-    def _check_grantee(self, name: str, is_role: bool) -> None:
-        if is_role:
-            self._role(name)
-        else:
-            self._grants_of(name, is_role)
 
     # --- grants by tag ------------------------------------------------------------------------------------------------
 
@@ -482,40 +429,23 @@ class AuthState:
                     held[role] = grants
         return held
 
-    def change_tag_grants(
-        self,
-        name: str,
-        is_role: bool,
-        grant: bool,
-        privileges: Sequence[TablePrivilege],
-        scope: ObjectName,
-        condition: TagCondition,
-        option: bool,
-    ) -> None:
-        """Grant or revoke table privileges for some devices; otherwise like `change_table_privileges`."""
-        self._check_grantee(name, is_role)
-        grantee = f"{'Role' if is_role else 'User'} {name}"
-        before = self._tag_grants.get((is_role, name)) or TagGrants()
-        after = (before.granted if grant else before.revoked)(privileges, scope, condition, option)
-        if grant and after.exceeds_limits:
-            limits = f"{TAG_GRANTS_MAX} privileges with conditions, and {GRANTED_VALUES_MAX} values in them"
-            raise _auth_error(f"{grantee} may have at most {limits}: test a tag that the devices share")
-        if not grant and after.options == before.options:  # silence would suggest that access has ended
-            advice = "use the scope and condition that LIST PRIVILEGES shows, or omit WHERE"
-            raise _auth_error(f"{grantee} does not have a grant within {scope} that this condition narrows: {advice}")
-        self._store_tag_grants(name, is_role, after)
+    def change_tag_grants(self, change: Callable[[TagGrants], TagGrants]) -> None:
+        """Rewrite the grants by tag of all users and roles. `change` must turn each grant into one grant."""
+        for holder in list(self._tag_grants):
+            self._rewrite_tag_grants(holder, change)
 
-    def _store_tag_grants(self, name: str, is_role: bool, grants: TagGrants) -> None:
-        if grants.options:
-            self._tag_grants[is_role, name] = grants
-        else:
-            self._tag_grants.pop((is_role, name), None)
-
-    def rename_granted_tags(self, table: ObjectName, table_id: int, new_names: Mapping[str, str]) -> None:
-        """Keep all grants on the same devices of a table whose tags got new names."""
-        self._tag_grants = {
-            holder: grants.after_rename(table, table_id, new_names) for holder, grants in self._tag_grants.items()
-        }
+    def _rewrite_tag_grants(self, holder: Holder, change: Callable[[TagGrants], TagGrants]) -> None:
+        before = self._tag_grants[holder]
+        self._tag_grants[holder] = after = change(before)
+        if after is before or not (recorded := self.grantors.of(holder)):
+            return
+        rewritten: dict[Grant, Sources] = {grant: {} for grant in before.options}
+        for grant, option in before.options.items():
+            (image,) = change(TagGrants([(grant, option)])).options
+            for source in recorded.get(grant, {NO_GRANTOR: option}).items():  # two grants can become equal
+                rewritten[image] = with_source(rewritten.get(image, {}), *source)
+        for rewritten_grant, sources in rewritten.items():
+            self.grantors.record(holder, rewritten_grant, sources)
 
     def own_tag_grants(self) -> Mapping[tuple[bool, str], TagGrants]:
         """Return the grants with conditions by (is_role, name), without those that users have through roles."""
@@ -523,15 +453,86 @@ class AuthState:
 
     def bind_granted_tags(self, holder: tuple[bool, str], table_id: int, names: Mapping[str, tuple[str, ...]]) -> None:
         """Record the names that the tested tags have in a new table, for the grants with these digests."""
-        if (grants := self._tag_grants.get(holder)) is not None:
-            self._tag_grants[holder] = TagGrants(
-                (grant.with_names_in(table_id, tags) if (tags := names.get(grant.digest)) else grant, option)
-                for grant, option in grants.options.items()
-            )
+        if holder in self._tag_grants:
+            self._rewrite_tag_grants(holder, partial(_with_names, table_id, names))
 
-    def keep_renamed_tags_of(self, table_ids: Collection[int]) -> None:
-        """Make all grants forget the renamed tags of other tables than these."""
-        self._tag_grants = {holder: grants.with_only_tables(table_ids) for holder, grants in self._tag_grants.items()}
+    # --- grants with their grantors -----------------------------------------------------------------------------------
+
+    def check_grantee(self, holder: Holder) -> None:
+        """Raise CallerError unless a user or role exists, and can be given privileges."""
+        is_role, name = holder
+        if is_role:
+            self._role(name)
+        elif name == self.administrator:
+            raise _auth_error("Invalid operation, administrator has all privileges")
+        else:
+            self._user(name)
+
+    def _option_of(self, holder: Holder, grant: Grant) -> bool | None:
+        if isinstance(grant, PathGrant):
+            patterns = self._own_patterns(holder)
+            return None if patterns is None else patterns.option_of(grant.privilege, grant.scope)
+        if grant.condition:
+            return self._tag_grants[holder].options.get(grant) if holder in self._tag_grants else None
+        tables = self._table_grants.get(holder)
+        return None if tables is None else tables.option_of(grant.privilege, grant.scope)
+
+    def grants_at(self, holder: Holder, place: Grant) -> dict[Grant, Sources]:
+        """Return a holder's own grants with the scope and privilege of `place`, which has no condition."""
+        options: dict[Grant, bool | None] = {place: self._option_of(holder, place)}
+        if isinstance(place, TagGrant) and (by_tag := self._tag_grants.get(holder)) is not None:
+            options |= {grant: by_tag.options[grant] for grant in by_tag.at(place.privilege, place.scope)}
+        recorded = self.grantors.of(holder)
+        return {
+            grant: recorded.get(grant, {NO_GRANTOR: option}) for grant, option in options.items() if option is not None
+        }
+
+    def places_within(self, holder: Holder, selection: Grant) -> list[Grant]:
+        """Return the arguments of `grants_at` for a holder's grants of a privilege within a scope."""
+        if isinstance(selection, PathGrant):
+            patterns = self._own_patterns(holder) or PatternGrants()
+            paths = patterns.paths_within(selection.privilege, selection.scope)
+            return [PathGrant(path, selection.privilege) for path in sorted(paths)]
+        kinds = [grants for grants in (self._table_grants.get(holder), self._tag_grants.get(holder)) if grants]
+        scopes = {scope for grants in kinds for scope in grants.scopes_within(selection.privilege, selection.scope)}
+        return [TagGrant(scope, selection.privilege, ()) for scope in sorted(scopes)]
+
+    def tag_grants_with(self, holder: Holder, changes: Mapping[Grant, Sources]) -> TagGrants:
+        """Return the grants by tag that a holder would have after `store_grants`."""
+        before = self._tag_grants.get(holder) or TagGrants()
+        changed = {grant: by for grant, by in changes.items() if isinstance(grant, TagGrant) and grant.condition}
+        if not changed:
+            return before
+        kept = [(grant, option) for grant, option in before.options.items() if grant not in changed]
+        return TagGrants([*kept, *((grant, any(sources.values())) for grant, sources in changed.items() if sources)])
+
+    def store_grants(self, holder: Holder, changes: Mapping[Grant, Sources]) -> None:
+        """Replace the sources of some grants of an existing holder. It loses those that have none."""
+        is_role, name = holder
+        tables = self._table_grants.setdefault(holder, TableGrants())
+        for grant, sources in changes.items():
+            option = any(sources.values()) if sources else None
+            if isinstance(grant, PathGrant):
+                patterns = (
+                    self._role_patterns.setdefault(name, PatternGrants()) if is_role else self._user(name).patterns
+                )
+                patterns.store(grant.privilege, grant.scope, option)
+            elif not grant.condition:
+                tables.store(grant.privilege, grant.scope, option)
+            self.grantors.record(holder, grant, sources)
+        if not tables:
+            del self._table_grants[holder]
+        if (by_tag := self.tag_grants_with(holder, changes)).options:
+            self._tag_grants[holder] = by_tag
+        else:
+            self._tag_grants.pop(holder, None)
+
+    def forget_stale_grantors(self) -> None:
+        """Remove the records that do not fit the accounts and grants, after a restore has replaced some of those."""
+        for holder in list(self.grantors.holders):
+            for grant, sources in list(self.grantors.of(holder).items()):
+                if self._option_of(holder, grant) != any(sources.values()):
+                    self.grantors.record(holder, grant, {})
 
     # --- lists --------------------------------------------------------------------------------------------------------
 
@@ -579,7 +580,7 @@ class AuthState:
             raise _auth_error(f"No such user : {name}")
         return self._users[name]
 
-    def _listed_role(self, name: str) -> _Grants:
+    def _listed_role(self, name: str) -> V012Grants:
         if name not in self._roles:
             raise _auth_error(f"No such role : {name}")
         return self._roles[name]
@@ -622,6 +623,8 @@ class AuthState:
         for target, source, key in pairs:
             if key in source:
                 target[key] = source[key]
+        for grant, sources in other.grantors.of((is_role, name)).items():
+            self.grantors.record((is_role, name), grant, sources)
 
     def dump(self) -> dict[str, Any]:
         """Return the state as a JSON value. Equal states give equal values."""
@@ -639,6 +642,7 @@ class AuthState:
             **({"tables": tables} if tables else {}),
             **({"tag_grants": by_tag} if by_tag else {}),
             **({"secrets": secrets} if secrets else {}),
+            **({"grantors": self.grantors.dump()} if self.grantors else {}),
         }
 
     def _dump_patterns(self) -> dict[str, Any]:
@@ -664,10 +668,18 @@ class AuthState:
             state._table_grants[is_role, name] = TableGrants.load(grants)
         for is_role, name, grants in dumped.get("tag_grants", ()):
             state._tag_grants[is_role, name] = TagGrants.load(grants)
+        state.grantors = Grantors.load(dumped.get("grantors", ()))
         return state
 
 
-def _grant(grants: _Grants, grantee: str, privileges: list[Privilege], path: str) -> None:
+def _with_names(table_id: int, names: Mapping[str, tuple[str, ...]], grants: TagGrants) -> TagGrants:
+    return TagGrants(
+        (grant.with_names_in(table_id, tags) if (tags := names.get(grant.digest)) else grant, option)
+        for grant, option in grants.options.items()
+    )
+
+
+def _grant(grants: V012Grants, grantee: str, privileges: list[Privilege], path: str) -> None:
     split_path(path)
     for privilege in privileges:
         if _has_grant(grants, privilege, path):
@@ -676,7 +688,7 @@ def _grant(grants: _Grants, grantee: str, privileges: list[Privilege], path: str
         grants.setdefault(_grant_path(privilege, path), set()).add(privilege)
 
 
-def _revoke(grants: _Grants, grantee: str, privileges: list[Privilege], path: str) -> None:
+def _revoke(grants: V012Grants, grantee: str, privileges: list[Privilege], path: str) -> None:
     for privilege in privileges:
         if not _has_grant(grants, privilege, path):
             raise _auth_error(f"{grantee} does not have {privilege.name} on {path}")

@@ -57,26 +57,27 @@ class TableGrants:
         # The copy is for catalog queries, which call this on a worker thread.
         return not scope.table and any(database == scope.database for database, _ in list(self._scopes))
 
-    def grant(self, privileges: Iterable[TablePrivilege], scope: ObjectName, option: bool) -> None:
-        for privilege in privileges:
-            if scope not in self._scopes:
-                self.size_bytes += text_bytes(scope)
-            granted = self._scopes.setdefault((scope.database, scope.table), {})
-            granted[privilege] = option or granted.get(privilege, False)
+    def option_of(self, privilege: TablePrivilege, scope: ObjectName) -> bool | None:
+        """Return whether the grant on exactly this scope has the grant option, or None if there is none."""
+        return self._scopes.get(scope, {}).get(privilege)
 
-    def revoke(self, privileges: Iterable[TablePrivilege], scope: ObjectName, only_option: bool) -> None:
-        """Revoke the privileges, or only their grant option, on the scope and on everything within it."""
-        revoked = set(privileges)
-        for key in [key for key in self._scopes if scope.covers(ObjectName(*key))]:
-            granted = self._scopes[key]
-            for privilege in revoked & granted.keys():
-                if only_option:
-                    granted[privilege] = False
-                else:
-                    del granted[privilege]
-            if not granted:
-                del self._scopes[key]
-                self.size_bytes -= text_bytes(key)
+    def scopes_within(self, privilege: TablePrivilege, scope: ObjectName) -> list[ObjectName]:
+        """Return the scopes within a scope on which the privilege is granted."""
+        keys = [scope] if scope.table else [key for key in self._scopes if scope.database in ("", key[0])]
+        return [ObjectName(*key) for key in keys if privilege in self._scopes.get(key, ())]
+
+    def store(self, privilege: TablePrivilege, scope: ObjectName, option: bool | None) -> None:
+        """Set the grant on exactly this scope, or remove it if `option` is None."""
+        if scope not in self._scopes:
+            self.size_bytes += text_bytes(scope)
+        granted = self._scopes.setdefault((scope.database, scope.table), {})
+        if option is not None:
+            granted[privilege] = option
+            return
+        granted.pop(privilege, None)
+        if not granted:
+            del self._scopes[scope]
+            self.size_bytes -= text_bytes(scope)
 
     def rows(self) -> Iterator[tuple[ObjectName, TablePrivilege, bool]]:
         """Yield (scope, privilege, grant option) in a fixed order."""
@@ -90,5 +91,5 @@ class TableGrants:
     def load(cls, dumped: Iterable[Any]) -> TableGrants:
         grants = cls()
         for database, table, privilege, option in dumped:
-            grants.grant([TablePrivilege(privilege)], ObjectName(database, table), option)
+            grants.store(TablePrivilege(privilege), ObjectName(database, table), option)
         return grants

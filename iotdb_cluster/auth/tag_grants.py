@@ -6,7 +6,7 @@ They are kept apart from `TableGrants`, so that a check that cannot apply a cond
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from hashlib import sha256
 from typing import Any, NamedTuple
@@ -15,7 +15,7 @@ import msgspec
 
 from iotdb_cluster.auth.grant_sizes import text_bytes
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
-from iotdb_cluster.auth.tag_conditions import TagCondition, split, tags_of, with_tags
+from iotdb_cluster.auth.tag_conditions import TagCondition, tags_of, with_tags
 
 ROW_PRIVILEGES = (TablePrivilege.SELECT, TablePrivilege.INSERT, TablePrivilege.DELETE)  # these can have a condition
 TAG_GRANTS_MAX = 1_000  # of one user or role; each privilege counts
@@ -94,25 +94,14 @@ class TagGrants:
         """Return whether any grant is on this database, on a table in it, or on all databases."""
         return any(granted in ("", database) for granted, _, _ in self._by_scope)
 
-    def granted(
-        self, privileges: Iterable[TablePrivilege], scope: ObjectName, condition: TagCondition, option: bool
-    ) -> TagGrants:
-        added = [(TagGrant(scope, privilege, condition), option) for privilege in privileges]
-        return TagGrants([*self.options.items(), *added])
+    def at(self, privilege: TablePrivilege, scope: ObjectName) -> Sequence[TagGrant]:
+        """Return the grants of a privilege on exactly this scope."""
+        return self._by_scope.get((*scope, privilege), ())
 
-    def revoked(
-        self, privileges: Collection[TablePrivilege], scope: ObjectName, condition: TagCondition, only_option: bool
-    ) -> TagGrants:
-        """Remove the privileges, or only their grant option, within a scope and a condition, which may be empty."""
-        kept = []
-        for grant, option in self.options.items():
-            is_affected = grant.privilege in privileges and scope.covers(grant.scope) and (option or not only_option)
-            within, rest = split(grant.condition, condition) if is_affected else (None, grant.condition)
-            if rest is not None:
-                kept.append((grant._replace(condition=rest), option))
-            if within is not None and only_option:
-                kept.append((grant._replace(condition=within), False))
-        return TagGrants(kept)
+    def scopes_within(self, privilege: TablePrivilege, scope: ObjectName) -> list[ObjectName]:
+        """Return the scopes within a scope on which the privilege is granted."""
+        scopes = [ObjectName(database, table) for database, table, own in self._by_scope if own is privilege]
+        return list(filter(scope.covers, scopes))
 
     def after_rename(self, table: ObjectName, table_id: int, new_names: Mapping[str, str]) -> TagGrants:
         if not self.touches(table.database):

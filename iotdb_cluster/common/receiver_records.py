@@ -18,6 +18,7 @@ class Receiver(msgspec.Struct, frozen=True, omit_defaults=True):
 
     A restored receiver has no `url`. Messages have failed with `error` since `failing_since_ms`, unless that is 0.
     `problems` identifies the problems of the cluster that it was last told of, at `problems_ms`.
+    It is granted to the sorted `users` and `roles`, since level 12.
     """
 
     name: str
@@ -29,6 +30,8 @@ class Receiver(msgspec.Struct, frozen=True, omit_defaults=True):
     error: str = ""
     problems: tuple[str, ...] = ()
     problems_ms: int = 0
+    users: tuple[str, ...] = ()
+    roles: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
         return f"Receiver({self.name!r})"  # without the secret
@@ -37,5 +40,9 @@ class Receiver(msgspec.Struct, frozen=True, omit_defaults=True):
     def is_active(self) -> bool:
         return self.url is not None and not self.is_paused
 
+    def is_granted_to(self, holder: tuple[bool, str]) -> bool:
+        """Return whether a user or role, given as (is_role, name), has a grant of its own."""
+        return holder[1] in (self.roles if holder[0] else self.users)
+
     def for_backup(self) -> Receiver:
-        return Receiver(self.name, None, self.address, self.options, self.is_paused)
+        return Receiver(self.name, None, self.address, self.options, self.is_paused, users=self.users, roles=self.roles)

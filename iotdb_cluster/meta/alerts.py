@@ -23,6 +23,14 @@ def replace_rule(old: AlertRule, new: AlertRule) -> AlertRule:
     return structs.replace(new, deliveries=deliveries, exemptions=old.exemptions, is_paused=old.is_paused)
 
 
+def with_receiver(rule: AlertRule, receiver: str, is_notified: bool) -> AlertRule:
+    """Return a rule with or without a receiver."""
+    others = tuple(delivery for delivery in rule.deliveries if delivery.receiver != receiver)
+    return replace_rule(
+        rule, structs.replace(rule, deliveries=(*others, Delivery(receiver)) if is_notified else others)
+    )
+
+
 def record_state(rule: AlertRule, revision: int, change: changes.AlertStateChange) -> AlertRule:
     """Return a rule after a change of its state. `revision` is that of its definition. Raises CallerError."""
     match change:

@@ -15,6 +15,7 @@ import msgspec
 from iotdb_cluster.auth import GroupedPrivilege, Privilege
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
+from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.link_records import (
     ColumnBindings,
     Connection,
@@ -770,12 +771,22 @@ class AbortPartialRestore(_Command, tag="abort_partial_restore"):
 # --- users, roles and privileges --------------------------------------------------------------------------------------
 
 
+class _OnGrants(_Command, kw_only=True, omit_defaults=True):
+    """The base of the commands that give or take away grants. Its fields have no effect below level 12.
+
+    `issuer` is the statement's user, or empty for the administrator.
+    """
+
+    issuer: str = ""
+    behavior: DropBehavior = DropBehavior.RESTRICT
+
+
 class CreateUser(_Command, tag="create_user"):
     user: str
     password_hash: str
 
 
-class DropUser(_Command, tag="drop_user"):
+class DropUser(_OnGrants, tag="drop_user"):
     user: str
 
 
@@ -824,7 +835,7 @@ class CreateRole(_Command, tag="create_role"):
     role: str
 
 
-class DropRole(_Command, tag="drop_role"):
+class DropRole(_OnGrants, tag="drop_role"):
     role: str
 
 
@@ -833,7 +844,7 @@ class GrantRoleToUser(_Command, tag="grant_role"):
     user: str
 
 
-class RevokeRoleFromUser(_Command, tag="revoke_role"):
+class RevokeRoleFromUser(_OnGrants, tag="revoke_role"):
     role: str
     user: str
 
@@ -862,7 +873,7 @@ class RevokeRolePrivileges(_Command, tag="revoke_role_privileges"):
     path: str
 
 
-class GrantGrouped(_Command, tag="grant_later"):
+class GrantGrouped(_OnGrants, tag="grant_later"):
     """Grant grouped (1.3+) privileges, with the grant option if `option`. Since level 2."""
 
     name: str
@@ -872,7 +883,7 @@ class GrantGrouped(_Command, tag="grant_later"):
     option: bool
 
 
-class RevokeGrouped(_Command, tag="revoke_later"):
+class RevokeGrouped(_OnGrants, tag="revoke_later"):
     """Revoke grouped (1.3+) privileges. Since level 2."""
 
     name: str
@@ -881,7 +892,7 @@ class RevokeGrouped(_Command, tag="revoke_later"):
     paths: Sequence[str]
 
 
-class ChangeTablePrivileges(_Command, tag="change_table_privileges"):
+class ChangeTablePrivileges(_OnGrants, tag="change_table_privileges"):
     """Grant or revoke table privileges. Since level 5."""
 
     name: str
@@ -892,7 +903,7 @@ class ChangeTablePrivileges(_Command, tag="change_table_privileges"):
     option: bool
 
 
-class ChangeTagGrants(_Command, tag="change_tag_grants"):
+class ChangeTagGrants(_OnGrants, tag="change_tag_grants"):
     """Grant or revoke table privileges for the devices that meet a condition. Since level 9.
 
     It is a kind of its own, because an earlier release would ignore a new field and grant all devices.
@@ -905,6 +916,15 @@ class ChangeTagGrants(_Command, tag="change_tag_grants"):
     scope: ObjectName
     option: bool
     condition: TagCondition
+
+
+class ChangeReceiverGrant(_OnGrants, tag="change_receiver_grant"):
+    """Grant or revoke the use of a receiver. Since level 12."""
+
+    name: str
+    is_role: bool
+    grant: bool
+    receiver: str
 
 
 # --- receivers of alerts, since level 11 ------------------------------------------------------------------------------
@@ -1096,9 +1116,11 @@ UserCommand: TypeAlias = CreateUser | CreateUsers | DropUser | GrantUserPrivileg
 RoleCommand: TypeAlias = (
     CreateRole | DropRole | GrantRoleToUser | RevokeRoleFromUser | GrantRolePrivileges | RevokeRolePrivileges
 )
-AccountCommand: TypeAlias = (
-    UserCommand | RoleCommand | GrantGrouped | RevokeGrouped | ChangeTablePrivileges | ChangeTagGrants
+PrivilegeCommand: TypeAlias = (
+    GrantGrouped | RevokeGrouped | ChangeTablePrivileges | ChangeTagGrants | ChangeReceiverGrant
 )
+GrantCommand: TypeAlias = PrivilegeCommand | DropUser | DropRole | RevokeRoleFromUser
+AccountCommand: TypeAlias = UserCommand | RoleCommand | PrivilegeCommand
 Command: TypeAlias = (
     Bootstrap
     | BootstrapPlaced

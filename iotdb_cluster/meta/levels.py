@@ -52,6 +52,7 @@ class Features(NamedTuple):
     kept_readings: bool  # a view with counters has a table of last readings, and records the rows that have stalled
     link_site_tags: bool  # a link records the column in which its center stores the site's name
     backup_histories: bool  # a cluster records each snapshot in advance, and so recognizes those of its copies
+    grantors: bool  # passed-on grants have a grantor, and receivers are granted
 
 
 FEATURE_LEVELS: Final = {
@@ -72,6 +73,7 @@ FEATURE_LEVELS: Final = {
     "kept_readings": 11,
     "link_site_tags": 11,
     "backup_histories": 12,
+    "grantors": 12,
 }
 
 

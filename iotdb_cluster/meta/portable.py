@@ -30,7 +30,7 @@ Items: TypeAlias = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON va
 
 # Sections in the order of installation: an item refers only to earlier sections.
 ACCOUNTS = ("administrator", "role", "user", "screen")
-TABLES = ("table privileges", "table database", "table", "tag grants")  # before the rows of tables
+TABLES = ("table privileges", "table database", "table", "tag grants", "grantors")  # before the rows of tables
 DEFINITIONS = (
     "template",
     "template path",
@@ -64,6 +64,7 @@ CLUSTER_SPECIFIC = {
     "DatabaseRecord.hashed_path": "a restore sets it only if it keeps the backup's buckets",
     "DatabaseRecord.staged": "staged databases are not backed up",
     "AuthState.administrator": "the name is configuration; the password is restored",
+    "Grantors._by_grantor": "an index",
     "AuthState._changed_users": "tells this node which sessions to check",
     "DatabaseRegistry._by_id": "an index by id",
     "DatabaseRegistry._sorted": "a cache",
@@ -155,6 +156,7 @@ def _export_accounts(auth: AuthState) -> dict[str, dict[str, Any]]:
         "user": users,
         "table privileges": _by_holder(dumped.get("tables", ())),
         "tag grants": _by_holder(dumped.get("tag_grants", ())),
+        "grantors": _by_holder(dumped.get("grantors", ())),
     }
 
 
@@ -177,6 +179,9 @@ def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetada
     try:
         # A fleet is restored in many entries, none of which may convert all the users before it.
         merged = export(replace(parts, auth=parts.auth.without_users()))
+        replaced = [(kind == "role", name) for kind in ("user", "role") for name in items.get(kind, ())]
+        for key in _by_holder(replaced):
+            merged["grantors"].pop(key, None)
         for section, named in items.items():
             merged[section].update(named)
         if unknown := merged["database"].keys() - parts.database_ttls.keys():
@@ -193,9 +198,7 @@ def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetada
             Screens(merged["screen"].values()),
             _load_links(merged["link"], parts, index),
             Sites(merged["site"].values()),
-            Receivers(
-                ({item["name"]: item for item in parts.receivers.dump()} | dict(items.get("receiver", {}))).values()
-            ),
+            _load_receivers(items.get("receiver", {}), parts.receivers, replaced),
             msgspec.convert(merged["uptime"].get("record", {}), Uptime),
         )
     except (KeyError, TypeError, ValueError) as error:
@@ -216,6 +219,7 @@ def _load_accounts(items: Items, earlier: AuthState) -> AuthState:
             "secrets": {name: user["secrets"] for name, user in users.items() if "secrets" in user},
             "tables": list(items["table privileges"].values()),
             "tag_grants": list(items["tag grants"].values()),
+            "grantors": list(items["grantors"].values()),
             "later": [
                 [[name, holder["grants"]] for name, holder in holders.items() if holder["grants"]]
                 for holders in (users, roles)
@@ -223,7 +227,16 @@ def _load_accounts(items: Items, earlier: AuthState) -> AuthState:
         }
     )
     auth.keep_users_of(earlier)
+    auth.forget_stale_grantors()
     return auth
+
+
+def _load_receivers(items: Mapping[str, Any], earlier: Receivers, replaced: Iterable[tuple[bool, str]]) -> Receivers:
+    """Add receivers to the earlier ones, whose grants do not pass to the accounts that replace their holders."""
+    receivers = Receivers(({item["name"]: item for item in earlier.dump()} | dict(items)).values())
+    for holder in replaced if earlier else ():
+        receivers.revoke_all(holder)
+    return receivers
 
 
 def _load_queries(items: Mapping[str, Any], parts: PortableMetadata, index: int) -> ContinuousQueries:

@@ -3,18 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
+from iotdb_cluster.auth import AuthState
+from iotdb_cluster.auth.grantors import Holder
 from iotdb_cluster.common.receiver_records import Receiver
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.named_records import NamedRecords
 from iotdb_cluster.meta.table_catalog import TableCatalog
+from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.changes import DefineRollup
 from iotdb_cluster.tables.errors import semantic_error
 
 RECEIVERS_MAX = 100
+
+
+class Notification(NamedTuple):
+    """One of the receivers of an alert."""
+
+    alert: Table
+    receiver: str
 
 
 class Receivers(NamedRecords[Receiver]):
@@ -32,6 +43,44 @@ class Receivers(NamedRecords[Receiver]):
         for receiver in self.all():
             copy._store(receiver.for_backup())
         return copy
+
+    def visible_to(self, auth: AuthState, user: str) -> Receivers:
+        """Return the receivers that a user may list, test and notify. For that user, no others exist."""
+        if user == auth.administrator:
+            return self
+        roles = [] if auth.password_of(user) is None else auth.roles_of(user)
+        visible = Receivers()
+        for receiver in self.all():
+            if user in receiver.users or not set(roles).isdisjoint(receiver.roles):
+                visible._store(receiver)
+        return visible
+
+    def check_notifiable(self, auth: AuthState, user: str, names: Iterable[str], replaced: Table | None) -> None:
+        """Raise CallerError unless a user may give an alert these receivers. A replaced alert keeps its own."""
+        visible = self.visible_to(auth, user)
+        kept = replaced.alert.receivers if replaced is not None and replaced.alert is not None else ()
+        for name in names:
+            (self if name in kept else visible).named(name)
+
+    def check_definition(self, auth: AuthState, catalog: TableCatalog, change: DefineRollup) -> None:
+        """Repeat `check_notifiable` for the definition of an alert, which a REVOKE or a DROP may have overtaken."""
+        if rule := change.rollup.alert:
+            owner = auth.administrator if change.rollup.owner is None else change.rollup.owner
+            self.check_notifiable(auth, owner, rule.receivers, catalog.get(change.database, change.table))
+
+    def granted_to(self, holder: Holder) -> list[str]:
+        """Return the names of the receivers of which a user or role has a grant of its own."""
+        return [receiver.name for receiver in self.all() if receiver.is_granted_to(holder)]
+
+    def set_granted(self, name: str, holder: Holder, is_granted: bool) -> None:
+        receiver, (is_role, account) = self.named(name), holder
+        others = set(receiver.roles if is_role else receiver.users) - {account}
+        names = tuple(sorted(others | {account} if is_granted else others))
+        self._store(replace(receiver, roles=names) if is_role else replace(receiver, users=names))
+
+    def revoke_all(self, holder: Holder) -> None:
+        for name in self.granted_to(holder):
+            self.set_granted(name, holder, False)
 
     def apply(self, command: commands.ReceiverChange, catalog: TableCatalog) -> None:
         match command:

@@ -26,6 +26,7 @@ from iotdb_cluster.meta import (
     tag_grants,
     undo_accounts,
     undo_commands,
+    undo_grants,
     undo_tables,
 )
 from iotdb_cluster.meta.backup_schedule import BackupSchedule
@@ -34,6 +35,7 @@ from iotdb_cluster.meta.cluster import ClusterState, command_error
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.grace import ExpiryGrace, apply_grace_command, holding_shortened_ttls
+from iotdb_cluster.meta.grant_changes import GrantChange, end_unsupported_grants
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.levels import LEVEL, Features, features_at
 from iotdb_cluster.meta.links import Links
@@ -498,6 +500,8 @@ class MetaState:
             self.mqtt_records.apply(command.changes, self.auth)
         elif isinstance(command, commands.ReceiverChange):
             self.receivers.apply(command, self.tables)
+            if isinstance(command, commands.DropReceiver):
+                undo_grants.forget_receiver(self, command.name)
         elif isinstance(command, commands.RecordUptime):
             if not self.restoring:  # the restore compares it with the backup's
                 self.uptime = self.uptime.seen_at(command.now_ms, command.was_interrupted)
@@ -628,7 +632,7 @@ class MetaState:
                     table_storage.check_starts(self.nodes, command.starts)
 
                 # A rename of a column needs the earlier definition, so that is read before the change.
-                parts = self.tables, self._databases, self.auth
+                parts = self.tables, self._databases, self.auth, self.receivers if self.features.grantors else None
                 before = self.tables.get(str(command.change.get("database")), str(command.change.get("table")))
                 value = table_storage.change_tables(
                     *parts, index, command, self.restoring, self._stored_ttl, self.features.line_sources
@@ -681,12 +685,15 @@ class MetaState:
         auth = self.auth
         if isinstance(command, commands.ChangeTablePrivileges | commands.ChangeTagGrants):
             undo_tables.note_later_reader(self, command)
+        if isinstance(command, commands.GrantCommand):
+            GrantChange(self, command).commit()  # it changes nothing if the command then fails
         match command:
             case commands.CreateUser(user, password_hash):
                 auth.create_user(user, password_hash)
                 self._disown(user)  # an earlier release may have dropped a user of this name
             case commands.DropUser(user):
                 auth.drop_user(user)
+                self.receivers.revoke_all((False, user))
                 self.mqtt_records.remove_user(user)
                 self.screens.forget_ended_accounts(auth)
                 self.sites.disown(user)
@@ -699,6 +706,8 @@ class MetaState:
                 auth.create_role(role)
             case commands.DropRole(role):
                 auth.drop_role(role)
+                self.receivers.revoke_all((True, role))
+                undo_grants.forget_role(self, role)
             case commands.GrantRoleToUser(role, user):
                 auth.grant_role(role, user)
             case commands.RevokeRoleFromUser(role, user):
@@ -711,17 +720,8 @@ class MetaState:
                 auth.grant_role_privileges(command.role, command.privileges, command.path)
             case commands.RevokeRolePrivileges():
                 auth.revoke_role_privileges(command.role, command.privileges, command.path)
-            case commands.GrantGrouped(name, is_role, option=option):
-                auth.grant_grouped(name, is_role, command.privileges, command.paths, option)
-            case commands.RevokeGrouped(name, is_role):
-                if_granted = self.features.repeatable_revokes
-                auth.revoke_grouped(name, is_role, command.privileges, command.paths, if_granted=if_granted)
-            case commands.ChangeTablePrivileges(
-                privileges=privileges, is_role=is_role, grant=grant, option=option, scope=scope
-            ):
-                auth.change_table_privileges(command.name, is_role, grant, privileges, scope, option)
-            case commands.ChangeTagGrants(name, is_role, grant, privileges, scope, option, condition):
-                auth.change_tag_grants(name, is_role, grant, privileges, scope, condition, option)
+            case _:  # the other commands change only grants
+                pass
 
     def _owners(self) -> set[str]:
         """Return the names of the users who own a continuous query or a view."""
@@ -769,6 +769,7 @@ class MetaState:
                 table_storage.restore_storage(self.tables, self._databases, index, command.path, command.hashed_path)
             case commands.FinishRestore():
                 tag_grants.forget_dropped_tables(self.auth, self.tables)
+                end_unsupported_grants(self.auth, self.tables)
                 self._restore = None
         return None
 

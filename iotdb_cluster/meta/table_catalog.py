@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import (
     TABLES_MAX,
 )
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta import rollups, saved_queries
+from iotdb_cluster.meta import alerts, rollups, saved_queries
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.records import NO_OWNER
@@ -389,6 +389,13 @@ class TableCatalog:
         for view in self.all_tables():
             if view.owner == user:
                 self._store(with_owner(view, NO_OWNER))
+
+    def set_notified(self, alert: Table, receiver: str, *, is_notified: bool) -> None:
+        """Add a receiver to an alert, or remove it."""
+        alert = self.current(alert)
+        if alert.rollup is not None and alert.alert is not None:
+            rule = alerts.with_receiver(alert.alert, receiver, is_notified)
+            self._store(structs.replace(alert, rollup=structs.replace(alert.rollup, alert=rule)))
 
     def adopt_views(self, view_ids: Collection[int], user: str) -> None:
         """Reverse `disown`, except for views that have had another owner since."""

@@ -12,6 +12,7 @@ from iotdb_cluster.common.errors import CallerError, Status, incomplete_restore_
 from iotdb_cluster.meta import commands, tag_grants
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
+from iotdb_cluster.meta.receivers import Receivers
 from iotdb_cluster.meta.records import NodeRecord
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.changes import (
@@ -30,6 +31,7 @@ def change_tables(
     catalog: TableCatalog,
     databases: DatabaseRegistry,
     auth: AuthState,
+    receivers: Receivers | None,
     index: int,
     command: commands.ChangeTables,
     restoring: bool,
@@ -38,7 +40,8 @@ def change_tables(
 ) -> Any:
     """Apply a meta command that changes the table catalog, and return its result.
 
-    A refusal by the catalog is returned instead of raised, which preserves its IoTDB 2.0 status code.
+    A refusal by the catalog is returned instead of raised, which preserves its IoTDB 2.0 status code. Without
+    `receivers`, those of an alert are not checked, as in the log of an earlier release.
     """
     try:
         change = msgspec.convert(command.change, AnyChange)
@@ -55,6 +58,8 @@ def change_tables(
         elif storage.dropping:
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, "lost MQTT messages are being removed: try again")
     try:
+        if receivers is not None and isinstance(change, DefineRollup):
+            receivers.check_definition(auth, catalog, change)
         removed, stored = catalog.apply(change, keeps_backslashes=keeps_backslashes)
     except CallerError as error:
         return {"refused": [error.detailed_code, error.message]}

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from msgspec import structs
 
 from iotdb_cluster.auth import AuthState
-from iotdb_cluster.meta import tag_grants
+from iotdb_cluster.meta import tag_grants, undo_grants
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.meta.undo_log import UndoableState
 from iotdb_cluster.meta.undo_records import DroppedAccount, UndoRecord
@@ -39,28 +39,36 @@ def with_dropped_members(state: UndoableState, role: DroppedAccount) -> DroppedA
     return structs.replace(role, members=members)
 
 
-def follow_renamed_tags(state: UndoableState, earlier_tables: Iterable[Table]) -> None:
+def follow_renamed_tags(state: UndoableState, earlier_tables: Sequence[Table]) -> None:
     """Keep the grants of dropped accounts on the same devices, like those of the others."""
     for record, account in state.undo.with_subject(DroppedAccount):
         if "tag_grants" in account.saved:
             auth = AuthState.load(account.saved)
             tag_grants.follow_renamed_tags(auth, state.tables, earlier_tables)
             _save(state, record, account, auth)
+    undo_grants.follow_renamed_tags(state, earlier_tables)
 
 
-def revive_account(state: UndoableState, account: DroppedAccount) -> None:
-    """Add a dropped account again. Raises CallerError if its name is taken."""
+def revive_account(state: UndoableState, account: DroppedAccount) -> str:
+    """Add a dropped account again, and return what it lacks. Raises CallerError if its name is taken."""
     auth, name = state.auth, account.name
     kind = "role" if account.is_role else "user"
     if name in auth.roles() if account.is_role else auth.password_of(name) is not None:
         raise semantic_error(f"there is a new {kind} {name}: drop it, and run UNDO again")
     auth.adopt(AuthState.load(account.saved), name, account.is_role)
     tag_grants.forget_dropped_tables(auth, state.tables)
-    if not account.is_role:
+    if account.is_role:
+        _revive_members(state, account)
+    else:
         state.tables.adopt_views(account.view_ids, name)
         state.continuous.adopt(account.query_ids, name)
         state.sites.adopt(account.site, name)
-        return
+    undo_grants.revive_receivers(state, account)
+    return undo_grants.revive_grants(state, account)
+
+
+def _revive_members(state: UndoableState, account: DroppedAccount) -> None:
+    auth, name = state.auth, account.name
     for user, identity in account.members.items():
         if account_of(auth, user) == identity:
             auth.set_roles(user, {*auth.roles_of(user), name})

@@ -7,8 +7,10 @@ from contextlib import suppress
 from typing import Any, Protocol
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.meta import commands, tag_grants, undo_accounts, undo_tables
+from iotdb_cluster.meta import commands, tag_grants, undo_accounts, undo_grants, undo_tables
 from iotdb_cluster.meta.grace import ExpiryGrace
+from iotdb_cluster.meta.grant_changes import GrantChange
+from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.meta.links import Links
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.meta.undo_log import UndoableState
@@ -36,6 +38,9 @@ class _State(UndoableState, Protocol):
 
     @property
     def restoring(self) -> bool: ...
+
+    @property
+    def features(self) -> Features: ...
 
 
 _Dispatch = Callable[[int, commands.Command], Any]
@@ -98,6 +103,7 @@ def _drop_account(
 ) -> DroppedAccount:
     name = drop.role if isinstance(drop, commands.DropRole) else drop.user
     account = undo_accounts.saved_account(state, name, isinstance(drop, commands.DropRole))
+    account = undo_grants.with_ended_grants(state, account, GrantChange(state, drop))
     dispatch(index, drop)
     return undo_accounts.with_dropped_members(state, account) if account.is_role else account
 
@@ -160,6 +166,7 @@ def _begin(state: _State, index: int, record: UndoRecord) -> dict[str, int]:
         state.undo.change(record, state=UndoState.RUNNING, attempt=index)
         return {"undo": record.id}
     merges: tuple[TableMerge | TreeMerge, ...] = ()
+    detail = record.detail
     if isinstance(subject, DroppedTables):
         undo_tables.check_newest_drop(state, record, subject)
         merges = undo_tables.revive_tables(state, index, record.number, subject)
@@ -169,10 +176,10 @@ def _begin(state: _State, index: int, record: UndoRecord) -> dict[str, int]:
     elif isinstance(subject, DroppedDatabases):
         merges = _revive_databases(state, index, subject)
     else:
-        undo_accounts.revive_account(state, subject)
+        detail = undo_accounts.revive_account(state, subject)
     progress = UndoState.RUNNING if merges else UndoState.UNDONE
     holds_writers = any(isinstance(merge, TableMerge) for merge in merges)
-    changes = {"subject": Reverted(), "merges": merges, "holds_writers": holds_writers}
+    changes = {"subject": Reverted(), "merges": merges, "holds_writers": holds_writers, "detail": detail}
     state.undo.change(record, state=progress, attempt=index, **changes)
     _forget_ended_tables(state)
     return {"undo": record.id}

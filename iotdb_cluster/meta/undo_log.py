@@ -13,6 +13,7 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.limits import TABLES_MAX
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
+from iotdb_cluster.meta.receivers import Receivers
 from iotdb_cluster.meta.sites import Sites
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import TemplateRegistry
@@ -136,6 +137,7 @@ class UndoableState(Protocol):
     templates: TemplateRegistry
     continuous: ContinuousQueries
     sites: Sites
+    receivers: Receivers
 
     @property
     def registry(self) -> DatabaseRegistry: ...

@@ -68,10 +68,36 @@ class DroppedDatabases(_Subject, frozen=True, tag="databases"):
     template_paths: dict[str, str] = {}
 
 
+class EndedGrant(msgspec.Struct, frozen=True, array_like=True):
+    """A passed-on grant that an undo can restore, with the account ids of its users. Since level 12.
+
+    `grant` is the result of `dump_grant`. The last two fields are those of `Handover`.
+    """
+
+    holder: Grantee
+    holder_account: str
+    grant: Any
+    grantor: str
+    grantor_account: str
+    option: bool
+    heir: str | None
+    earlier_option: bool | None
+
+
+class EndedNotification(msgspec.Struct, frozen=True, array_like=True):
+    """A receiver that CASCADE has taken from a revision of an alert. Since level 12."""
+
+    database: str
+    alert_id: int
+    revision: int
+    receiver: str
+
+
 class DroppedAccount(_Subject, frozen=True, tag="account"):
     """A dropped user or role. `saved` is the result of `AuthState.extract`.
 
-    A role has the account ids of its `members`. A user has the ids or names of what it owned.
+    A role has the account ids of its `members`. A user has the ids or names of what it owned. Both have the
+    passed-on `grants` that ended with them, and the `receivers` that they were granted.
     """
 
     name: str
@@ -81,6 +107,9 @@ class DroppedAccount(_Subject, frozen=True, tag="account"):
     view_ids: tuple[int, ...] = ()
     query_ids: tuple[int, ...] = ()
     site: str = ""
+    grants: tuple[EndedGrant, ...] = ()
+    receivers: tuple[str, ...] = ()
+    notifications: tuple[EndedNotification, ...] = ()
 
 
 class Reverted(_Subject, frozen=True, tag="reverted"):

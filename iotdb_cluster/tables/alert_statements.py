@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import ClassVar, NamedTuple, TypeAlias
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
+from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.wording import duration_literal
 from iotdb_cluster.tables.catalog import Table
@@ -82,14 +83,14 @@ class ResumeDevices(AlterAlert, frozen=True):
 
 
 class ReceiverStatement(TableStatement, frozen=True):
-    """The base of the statements that change or test a receiver."""
+    """The base of the statements that change, grant or test a receiver."""
 
     checks_before_audit: ClassVar[tuple[Check, ...]] = ()
     name: str
 
     def authorize(self, caller: Caller) -> None:
         caller.require_administrator(
-            "No permissions for this operation: only the administrator can change and test receivers"
+            "No permissions for this operation: only the administrator can change and grant receivers"
         )
 
     def __repr__(self) -> str:
@@ -120,6 +121,18 @@ class PauseReceiver(ReceiverStatement, frozen=True):
 class SendTestMessage(ReceiverStatement, frozen=True):
     allowed: ClassVar = Allowed.ALWAYS
 
+    def authorize(self, caller: Caller) -> None:
+        """Leave the check to the handler, which finds only the receivers that the user was granted."""
+
+
+class GrantReceiver(ReceiverStatement, frozen=True):
+    """GRANT or REVOKE NOTIFY ON RECEIVER."""
+
+    is_role: bool
+    holder: str
+    grant: bool
+    behavior: DropBehavior = DropBehavior.RESTRICT
+
 
 class DropReceiver(ReceiverStatement, frozen=True):
     if_exists: bool
@@ -127,4 +140,4 @@ class DropReceiver(ReceiverStatement, frozen=True):
 
 class ShowReceivers(ReadOnlyStatement, frozen=True):
     def authorize(self, caller: Caller) -> None:
-        """Admit every user: those who create alerts need the names, and the handler leaves out the rest."""
+        """Admit every user: the handler lists only the names of the receivers that the user was granted."""

@@ -9,6 +9,7 @@ import msgspec
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
+from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.mqtt_rules import MqttRule
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.tables.catalog import Table
@@ -436,6 +437,7 @@ class Grant(TableStatement, frozen=True):
     global_names: tuple[str, ...]
     option: bool
     condition: TagCondition = ()
+    behavior: DropBehavior = DropBehavior.RESTRICT
 
     def authorize(self, caller: Caller) -> None:
         """Leave the check to the handler, which compares the statement with the user's grant options."""

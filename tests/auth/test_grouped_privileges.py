@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import Any
 
 import pytest
 from hypothesis import given
@@ -11,6 +12,8 @@ from hypothesis import strategies as st
 from iotdb_cluster.auth import AuthState, GroupedPrivilege, Privilege
 from iotdb_cluster.auth.grouped_privileges import detailed_code, parse_privileges
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.meta import MetaState, commands
+from iotdb_cluster.meta.grant_changes import GrantChange
 
 SERIES = ["root.a.d.s", "root.a.d.t", "root.a.e.s", "root.b.d.s"]
 PATTERNS = ["root.**", "root.a.**", "root.a.d.**", "root.a.d.s"]
@@ -23,6 +26,20 @@ def covered(pattern: str) -> set[str]:
     return {path for path in SERIES if re.fullmatch(form, path)}
 
 
+def grant_grouped(auth: AuthState, *fields: Any) -> None:
+    change(auth, commands.GrantGrouped(*fields))
+
+
+def revoke_grouped(auth: AuthState, *fields: Any) -> None:
+    change(auth, commands.RevokeGrouped(*fields))
+
+
+def change(auth: AuthState, command: commands.GrantCommand) -> None:
+    state = MetaState()
+    state.auth = auth
+    GrantChange(state, command).commit()
+
+
 @given(st.lists(CHANGES, max_size=8))
 def test_permissions_match_a_set_model_after_random_grants_and_revokes(
     changes: list[tuple[bool, GroupedPrivilege, str]],
@@ -33,14 +50,14 @@ def test_permissions_match_a_set_model_after_random_grants_and_revokes(
     for grant, privilege, pattern in changes:
         inside = {item for item in held if item[0] is privilege and covered(item[1]) <= covered(pattern)}
         if grant:
-            auth.grant_grouped("user", False, [privilege], [pattern], False)
+            grant_grouped(auth, "user", False, [privilege], [pattern], False)
             held.add((privilege, pattern))
         elif inside:
-            auth.revoke_grouped("user", False, [privilege], [pattern])
+            revoke_grouped(auth, "user", False, [privilege], [pattern])
             held -= inside
         else:
             with pytest.raises(CallerError, match="does not have"):
-                auth.revoke_grouped("user", False, [privilege], [pattern])
+                revoke_grouped(auth, "user", False, [privilege], [pattern])
     auth = AuthState.load(auth.dump())
     assert {(path, name) for _, path, name, _ in auth.grouped_rows("user", False)} == {
         (path, item) for item, path in held
@@ -62,8 +79,8 @@ def test_0_12_grants_can_be_listed_and_revoked_as_1_0_privileges() -> None:
     auth.grant_user("user", [Privilege.ALL], "root.b")
     assert auth.readable("user", schema=False) == ("root.a", "root.a.**", "root.b", "root.b.**")
     assert ("", "root.a.**", "READ_DATA", False) in auth.grouped_rows("user", False)
-    auth.revoke_grouped("user", False, [READ], ["root.a.**"])
-    auth.revoke_grouped("user", False, [WRITE], ["root.b.**"])
+    revoke_grouped(auth, "user", False, [READ], ["root.a.**"])
+    revoke_grouped(auth, "user", False, [WRITE], ["root.b.**"])
     assert not auth.permits("user", "QUERY", "root.a.d.s")
     assert auth.permits("user", "QUERY", "root.b.d.s")
     assert not auth.permits("user", "INSERT", "root.b.d.s")
@@ -73,12 +90,12 @@ def test_dropping_a_role_removes_its_privileges_from_its_users() -> None:
     auth = AuthState()
     auth.create_user("user", "hash")
     auth.create_role("role")
-    auth.grant_grouped("role", True, [READ], ["root.a.**"], True)
+    grant_grouped(auth, "role", True, [READ], ["root.a.**"], True)
     auth.grant_role("role", "user")
     assert auth.permits("user", "QUERY", "root.a.d.s")
     assert auth.may_grant("user", [READ], ["root.a.d.**"])
     assert not auth.may_grant("user", [READ], ["root.**"])
-    auth.grant_grouped("user", False, [GroupedPrivilege.WRITE_DATA], ["root.b.**"], True)
+    grant_grouped(auth, "user", False, [GroupedPrivilege.WRITE_DATA], ["root.b.**"], True)
     assert auth.may_grant("user", [GroupedPrivilege.WRITE_DATA], ["root.b.d"])
     assert not auth.may_grant("user", [READ], ["root.b.d"])  # WRITE_DATA implies reading, but not granting READ_DATA
     auth.drop_role("role")

@@ -9,6 +9,8 @@ from tests.installation.installation import Installation
 from tests.installation.model import SITES
 from tests.installation.sessions import password_of, retry
 
+RESOLD = "resold.*"
+
 
 def _clause(privileges: Sequence[str], scope: str, condition: str) -> str:
     listed = "ALL" if condition and privileges == ROW_PRIVILEGES else ", ".join(privileges)
@@ -79,6 +81,25 @@ class Accounts:
                 self._access.revoke(Grant(holder, privilege, scope, tests, option))
         statement = f"REVOKE {'GRANT OPTION FOR ' * option}{_clause(privileges, scope, condition)} FROM {holder}"
         await self._edge.execute(statement, repeated="does not have")
+
+    async def grant_receiver(self, receiver: str, holder: str) -> None:
+        self._access.add(Grant(holder, "NOTIFY", f"RECEIVER {receiver}"))
+        await self._edge.execute(f"GRANT NOTIFY ON RECEIVER {receiver} TO {holder}")
+
+    async def pass_on(self) -> None:
+        """Let the seller pass a grant on to the buyer. The checks require that it stays dependent on the seller's."""
+        for user in ("seller", "buyer"):
+            if user not in self._access.users:
+                await self.create_user(user)
+        await self.grant("USER seller", ["SELECT"], RESOLD, option=True)
+        self._access.add(Grant("USER buyer", "SELECT", RESOLD))
+        await self._edge.execute(f"GRANT SELECT ON {scope_sql(RESOLD)} TO USER buyer", "seller")
+
+    async def take_back(self) -> None:
+        """Revoke the seller's grant, and with it the buyer's."""
+        for user in ("seller", "buyer"):
+            self._access.revoke(Grant(f"USER {user}", "SELECT", RESOLD))
+        await self._edge.execute(f"REVOKE SELECT ON {scope_sql(RESOLD)} FROM USER seller CASCADE")
 
     @property
     def device_scope(self) -> str:

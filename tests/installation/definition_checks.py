@@ -107,6 +107,8 @@ async def check_definitions(installation: Installation) -> None:
     expect_listed("users", {user for (user,) in await edge.select("LIST USER")}, {"root", *defined.access.users})
     expect_listed("roles", {role for (role,) in await edge.select("LIST ROLE")}, defined.access.roles)
     await check_privileges(installation, defined.access.users)
+    if "seller" in defined.access.users:
+        await edge.expect_refusal("DROP USER seller", "root", "privileges exist: SELECT ON resold.* to user buyer")
     secrets = await edge.records(f"SHOW SECRETS FOR USER {', '.join(installation.sites)}")
     expect_listed(
         "secrets",

@@ -64,6 +64,9 @@ async def define_alert(installation: Installation, name: str) -> None:
 async def set_up_alerts(installation: Installation, rng: Random, names: Iterable[str]) -> None:
     edge = installation.edge
     await edge.execute(f"CREATE RECEIVER IF NOT EXISTS {RECEIVER} URL '{installation.inbox.webhook.url}'")
+    accounts = Accounts(installation)
+    await accounts.grant_receiver(RECEIVER, "USER engineer")
+    await accounts.pass_on()  # like the grant of a receiver, this needs all nodes to be upgraded
     for name in names:
         column = rng.choice(("temp", "temp", "temp", "door"))
         form = draw_silence_form(rng) if name == ON_SILENCE else draw_value_form(rng, column)

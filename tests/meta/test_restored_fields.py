@@ -52,7 +52,7 @@ RESTORED = {
     "MetaState": "_databases auth ttl_rules templates continuous tables mqtt_rules links sites receivers uptime "
     "screens",
     "Receivers": "_by_name",
-    "Receiver": "name address options is_paused",
+    "Receiver": "name address options is_paused users roles",
     "ReceiverOptions": "console wants_problems heartbeat_ms",
     "Uptime": "seen_ms outages",
     "AlertRule": "source_name delay until is_silence charted_column defined_at deliveries exemptions is_filled "
@@ -97,7 +97,8 @@ RESTORED = {
     "ObjectName": "database table",
     "DatabaseRegistry": "_by_path _nodes",
     "DatabaseRecord": "path ttl_ms",
-    "AuthState": "_users _roles _role_patterns _table_grants _tag_grants",
+    "AuthState": "_users _roles _role_patterns _table_grants _tag_grants grantors",
+    "Grantors": "_by_holder",
     "_User": "password grants roles patterns secrets",
     "StoredSecret": "name hashed created_ms",
     "PatternGrants": "_paths size_bytes",
@@ -216,6 +217,10 @@ def populated() -> MetaState:
         commands.CreateScreen("ben", "0b", "wall", ["s=root.plant.**"], False, False),
         commands.CreateScreen("", "", "wall", [], False, False),
         commands.SetScreenToken("", "", "wall", "ef", 6),
+        commands.CreateReceiver(
+            Receiver("shift", "https://host/a", "https://host", ReceiverOptions("https://plant", True, 9), True), False
+        ),
+        commands.ChangeReceiverGrant("anna", False, True, "shift"),
         *(commands.ChangeTables.of(change) for change in TABLE_CHANGES),
         commands.ChangeTablePrivileges("anna", False, True, [TablePrivilege.SELECT], ObjectName("plant"), True),
         *(
@@ -226,9 +231,8 @@ def populated() -> MetaState:
         ),
         commands.ChangeTables.of(changes.AddColumns("plant", table="pumps", columns=(TAG,))),
         commands.ChangeTables.of(changes.RenameColumn("plant", table="pumps", column="site", new_name="place")),
-        commands.CreateReceiver(
-            Receiver("shift", "https://host/a", "https://host", ReceiverOptions("https://plant", True, 9), True), False
-        ),
+        commands.ChangeReceiverGrant("watcher", True, True, "shift"),
+        commands.GrantGrouped("ben", False, [read], ["root.plant.a"], False, issuer="anna"),
         commands.RecordUptime(10, False),
         commands.RecordUptime(50, True),
         *SITE_COMMANDS,

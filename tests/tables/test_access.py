@@ -99,7 +99,7 @@ def test_table_listings_and_grants_respect_privileges_and_grant_option(trial: Tr
     root("GRANT SELECT ON t TO USER anna WITH GRANT OPTION")
     anna("GRANT SELECT ON t TO ROLE staff")
     assert anna.code("GRANT SELECT ON ANY TO ROLE staff") == 817
-    root("REVOKE GRANT OPTION FOR SELECT ON t FROM USER anna")
+    root("REVOKE GRANT OPTION FOR SELECT ON t FROM USER anna KEEP GRANTS")
     root("GRANT SECURITY TO USER anna")
     assert anna("LIST PRIVILEGES OF USER anna") == [
         ("", "", "MANAGE_USER", False),

@@ -13,6 +13,7 @@ from msgspec import structs
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.backup.findings import PAUSED_SCHEDULE
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import KIB
@@ -68,7 +69,7 @@ class MetadataRestore:
             revoke = commands.ChangeTablePrivileges(
                 name, kind == "role", grant=False, privileges=tuple(TablePrivilege), scope=ObjectName(), option=False
             )
-            await self._meta.propose(revoke, self._deadline())
+            await self._meta.propose(structs.replace(revoke, behavior=DropBehavior.CASCADE), self._deadline())
         await self._install((*portable.ACCOUNTS, *portable.TABLES))
 
     def check_attempt(self) -> None:
@@ -92,6 +93,10 @@ class MetadataRestore:
                 f"{administrator} is the administrator here but an ordinary user in the backup: "
                 "create the new cluster with another admin_name",
             )
+        has_receiver_grants = any(receiver.users or receiver.roles for receiver in self._backup.receivers.all())
+        if (self._items["grantors"] or has_receiver_grants) and not target.features.grantors:
+            text = "the previous release cannot restore grantors or grants of receivers: upgrade all nodes first"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         if (target.links or target.sites) and not target.restoring:
             text = "this cluster has links or sites, which would act on incomplete data: drop them first"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)

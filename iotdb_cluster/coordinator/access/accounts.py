@@ -6,9 +6,11 @@ A change is acknowledged once all reachable nodes have applied it, so that none 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
+from functools import partial
 from typing import Any
 
 from iotdb_cluster.auth import SALT_BYTES, hash_password
+from iotdb_cluster.auth.grantors import NO_GRANTOR
 from iotdb_cluster.auth.grouped_privileges import HAS_ROLE, LACKS_ROLE, detailed_code, parse_privileges
 from iotdb_cluster.auth.passwords import account_id, check_password
 from iotdb_cluster.auth.privileges import privilege_of
@@ -16,19 +18,35 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.grant_warnings import (
-    GrantOptions,
     completion_with,
     revoked_role_warning,
     role_warning,
 )
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.schema.globs import Glob
+from iotdb_cluster.schema.paths import split_path
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.names import display_path
+
+
+def issuer_of(state: MetaState, user: str) -> str:
+    """Return the `issuer` of a user's commands on grants."""
+    return NO_GRANTOR if user == state.auth.administrator else user
+
+
+def grouped_command(
+    state: MetaState, user: str, change: st.ChangePrivileges
+) -> commands.GrantGrouped | commands.RevokeGrouped:
+    privileges = parse_privileges(change.privileges, change.paths, change.grant)
+    fields = change.name, change.is_role, privileges, change.paths
+    if change.grant:
+        return commands.GrantGrouped(*fields, change.option, issuer=issuer_of(state, user))
+    return commands.RevokeGrouped(*fields, issuer=issuer_of(state, user), behavior=change.behavior)
 
 
 class AccountStatements:
@@ -44,9 +62,9 @@ class AccountStatements:
             st.CreateUser: self._create_user,
             st.CreateRole: self._create_role,
             st.PrivilegeChange: self._change_privileges,
-            st.ChangePrivileges: self._change_grouped_privileges,
             st.GrantRoleToUser: self._grant_role,
-            st.RevokeRoleFromUser: self._revoke_role,
+            st.ChangePrivileges: partial(self.change_grants, NO_GRANTOR),
+            st.RevokeRoleFromUser: partial(self.change_grants, NO_GRANTOR),
             st.GrantWatermark: self._watermark,
             st.RevokeWatermark: self._watermark,
         }
@@ -76,11 +94,11 @@ class AccountStatements:
         await self.propose(commands.CreateUser(statement.user, hashed), deadline)
 
     async def drop_user(self, statement: st.DropUser, undo: UndoableStatement, deadline: Deadline) -> Completion | None:
-        options = GrantOptions(self._node.meta.state, statement.user, is_role=False)
-        account = account_of(self._node.meta.state.auth, statement.user) or ""
-        await self._settle(undo.drop(commands.DropUser(statement.user), deadline), deadline)
-        grants_warning = await options.warning(self._node.meta.state)
-        return completion_with(grants_warning, await self._kept_warning(statement.user, account))
+        state = self._node.meta.state
+        account = account_of(state.auth, statement.user) or ""
+        command = commands.DropUser(statement.user, issuer=issuer_of(state, undo.user), behavior=statement.behavior)
+        await self._settle(undo.drop(command, deadline), deadline)
+        return completion_with(await self._kept_warning(statement.user, account))
 
     async def alter_user(self, session: Session, statement: st.AlterUser, deadline: Deadline) -> None:
         """Set a password. Call this without a pause after the check of the session's privileges."""
@@ -100,10 +118,10 @@ class AccountStatements:
     async def _create_role(self, statement: st.CreateRole, deadline: Deadline) -> None:
         await self.propose(commands.CreateRole(statement.role), deadline)
 
-    async def drop_role(self, statement: st.DropRole, undo: UndoableStatement, deadline: Deadline) -> Completion | None:
-        options = GrantOptions(self._node.meta.state, statement.role, is_role=True)
-        await self._settle(undo.drop(commands.DropRole(statement.role), deadline), deadline)
-        return completion_with(await options.warning(self._node.meta.state))
+    async def drop_role(self, statement: st.DropRole, undo: UndoableStatement, deadline: Deadline) -> None:
+        issuer = issuer_of(self._node.meta.state, undo.user)
+        command = commands.DropRole(statement.role, issuer=issuer, behavior=statement.behavior)
+        await self._settle(undo.drop(command, deadline), deadline)
 
     async def _change_privileges(self, statement: st.PrivilegeChange, deadline: Deadline) -> None:
         try:
@@ -118,19 +136,27 @@ class AccountStatements:
             command = (commands.GrantUserPrivileges if statement.grant else commands.RevokeUserPrivileges)(*fields)
         await self.propose(command, deadline)
 
-    async def _change_grouped_privileges(self, change: st.ChangePrivileges, deadline: Deadline) -> Completion | None:
-        privileges = parse_privileges(change.privileges, change.paths, change.grant)
-        holder = (change.name, change.is_role, privileges, change.paths)
-        command = commands.GrantGrouped(*holder, change.option) if change.grant else commands.RevokeGrouped(*holder)
+    async def change_grants(
+        self, user: str, statement: st.ChangePrivileges | st.RevokeRoleFromUser, deadline: Deadline
+    ) -> Completion | None:
+        """Execute a statement whose effect depends on the grants that its user has passed on, or could."""
+        if isinstance(statement, st.RevokeRoleFromUser):
+            return await self._revoke_role(user, statement, deadline)
+        command = grouped_command(self._node.meta.state, user, statement)
         await self.propose(command, deadline)
-        return None if change.grant else self._remaining_grant(change, privileges)
+        return None if statement.grant else self._remaining_grant(statement, command.privileges)
 
     def _remaining_grant(self, revoke: st.ChangePrivileges, privileges: Collection[str]) -> Completion | None:
-        """Return a warning if a wider grant or a role still gives a privilege that was revoked."""
+        """Return a warning if a wider grant, a role or another grantor still gives a privilege that was revoked."""
+        globs = list(map(Glob.parse, revoke.paths))
         for role, pattern, privilege, _ in self._node.meta.state.auth.grouped_rows(revoke.name, revoke.is_role):
-            if privilege in privileges and any(
+            if privilege not in privileges:
+                continue
+            is_wider = any(
                 path == pattern or (pattern.endswith(".**") and path.startswith(pattern[:-2])) for path in revoke.paths
-            ):
+            )
+            is_own = revoke.is_role or not role
+            if is_wider or (is_own and any(glob.matches(split_path(pattern)) for glob in globs)):
                 source = f" through the role {role}" if role and not revoke.is_role else ""
                 return Completion(f"{revoke.name} still has {privilege} on {display_path(pattern)}{source}.")
         return None
@@ -142,14 +168,13 @@ class AccountStatements:
         warning = role_warning(self._node.meta.state, statement.role, statement.user)
         return Completion(warning) if warning else None
 
-    async def _revoke_role(self, statement: st.RevokeRoleFromUser, deadline: Deadline) -> Completion | None:
-        options = GrantOptions(self._node.meta.state, statement.user, is_role=False)
-        await self._change_role(
-            commands.RevokeRoleFromUser(statement.role, statement.user), statement.repeatable, deadline
+    async def _revoke_role(self, user: str, statement: st.RevokeRoleFromUser, deadline: Deadline) -> Completion | None:
+        issuer = issuer_of(self._node.meta.state, user)
+        command = commands.RevokeRoleFromUser(
+            statement.role, statement.user, issuer=issuer, behavior=statement.behavior
         )
-        state = self._node.meta.state
-        remaining = await revoked_role_warning(state, statement.role, statement.user)
-        return completion_with(remaining, await options.warning(state))
+        await self._change_role(command, statement.repeatable, deadline)
+        return completion_with(await revoked_role_warning(self._node.meta.state, statement.role, statement.user))
 
     async def _change_role(self, command: commands.Command, repeatable: bool, deadline: Deadline) -> None:
         try:

@@ -18,7 +18,6 @@ from iotdb_cluster.runtime.turns import TurnBudget, next_turn
 from iotdb_cluster.tables.grant_coverage import missing_tags
 from iotdb_cluster.tables.statements import Grant
 
-NAMES_SHOWN_MAX = 5
 COMPARISONS_PER_TURN = 200  # of two grants, before other tasks run
 VALUES_PER_COMPARISON = 100  # longer lists count as several comparisons
 _SEE_LIST = "See LIST PRIVILEGES."
@@ -93,48 +92,6 @@ async def revoked_role_warning(state: MetaState, role: str, user: str) -> str:
     held = [as_user(grant, user) for grant in held_grants(state.auth, user, is_role=False)]
     revoked = [as_user(grant, user) for grant in held_grants(state.auth, role, is_role=True)]
     return await _remaining_access(GrantReach(state), held, revoked, user)
-
-
-class GrantOptions:
-    """The grant options of a user or role before a statement that may remove some."""
-
-    def __init__(self, state: MetaState, name: str, is_role: bool) -> None:
-        self._name = name
-        self._is_role = is_role
-        self._before = held_grants(state.auth, name, is_role, only_options=True)
-
-    async def warning(self, state: MetaState, *, shows_names: bool = True) -> str:
-        """Return a warning if others have grants that a removed option could have given. No grantor is recorded."""
-        remaining = set(held_grants(state.auth, self._name, self._is_role, only_options=True))
-        lost = [self._passable(grant) for grant in self._before if grant not in remaining]
-        if not lost or not (receivers := await self._receivers(state, lost)):
-            return ""
-        names = ", ".join(receivers[:NAMES_SHOWN_MAX]) + " and others" * (len(receivers) > NAMES_SHOWN_MAX)
-        advice = f"Check LIST PRIVILEGES of {names}." if shows_names else _SEE_LIST
-        return f"Warning: any grants that {self._name} has passed on remain. {advice}"
-
-    def _passable(self, grant: TagGrant) -> TagGrant:
-        if self._is_role:  # `current_user` may have been any member
-            return grant._replace(condition=(), renamed=()) if any(test.has_user for test in grant.condition) else grant
-        return as_user(grant, self._name)
-
-    async def _receivers(self, state: MetaState, options: Sequence[TagGrant]) -> list[str]:
-        reach = GrantReach(state)
-        turn = TurnBudget(COMPARISONS_PER_TURN)
-        receivers = []
-        for is_role, name in state.auth.table_grantees():
-            if (is_role, name) == (self._is_role, self._name):
-                continue
-            for grant, option in product(held_grants(state.auth, name, is_role), options):
-                await turn.spend(_comparison_cost(grant, option))
-                if grant.privilege != option.privilege or not option.scope.covers(grant.scope):
-                    continue
-                if any(split(*pair)[0] is not None for pair in reach.condition_pairs(grant, option, grant.scope)):
-                    receivers.append(f"{'role' if is_role else 'user'} {name}")
-                    break
-            if len(receivers) > NAMES_SHOWN_MAX:
-                break
-        return receivers
 
 
 async def _holder_warning(state: MetaState, reach: GrantReach, statement: Grant, name: str, is_role: bool) -> str:

@@ -42,6 +42,10 @@ class UndoableStatement:
         self._changes = 0  # that were made, or may have been
 
     @property
+    def user(self) -> str:
+        return self._session.user
+
+    @property
     def is_recorded(self) -> bool:
         return bool(self._id)
 

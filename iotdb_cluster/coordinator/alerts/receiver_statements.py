@@ -5,14 +5,13 @@ from __future__ import annotations
 from msgspec import structs
 
 from iotdb_cluster.alerts.messages import Composer
-from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
+from iotdb_cluster.auth.grouped_privileges import detailed_code
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.receiver_records import Receiver, ReceiverOptions
 from iotdb_cluster.common.wording import duration_literal, format_utc
 from iotdb_cluster.coordinator.read.queries import StatementCall
-from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.tables.statement_handlers import AuditDetails, StatementHandlers
 from iotdb_cluster.meta import commands
@@ -22,6 +21,7 @@ from iotdb_cluster.tables import alert_statements as st
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.information_schema import Row
 
+TEST_GAP_MS = 10_000  # between the tests of one receiver on one node, except for the administrator's
 _ANY_ADDRESS = ("", "0.0.0.0", "::")
 _RESTORED = "it was restored from a backup, which has no URLs: to resume it, run ALTER RECEIVER ... URL '...'"
 
@@ -61,10 +61,11 @@ def _describe(call: StatementCall, statement: st.ReceiverStatement) -> AuditDeta
 
 
 class ReceiverStatements:
-    """Creates, changes, tests and lists receivers."""
+    """Creates, changes, grants, tests and lists receivers."""
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
+        self._tested_ms: dict[str, float] = {}  # by receiver, within the last TEST_GAP_MS
 
     def add_handlers(self, handlers: StatementHandlers) -> None:
         handlers.add(st.ReceiverStatement, self._change, _describe)
@@ -79,11 +80,14 @@ class ReceiverStatements:
             await node.meta.propose(command, deadline)
         except CallerError as error:
             if error.code is Status.QUERY_PROCESS_ERROR and not error.detailed_code:  # the meta group drops that code
-                raise semantic_error(error.message) from None
+                refusal = semantic_error(error.message)
+                if isinstance(statement, st.GrantReceiver):  # an unknown user or role
+                    refusal.detailed_code = detailed_code(error.message) or refusal.detailed_code
+                raise refusal from None
             raise
         await node.meta.settle(deadline)
 
-    async def _command(self, statement: st.ReceiverStatement) -> commands.ReceiverChange:
+    async def _command(self, statement: st.ReceiverStatement) -> commands.ReceiverChange | commands.ChangeReceiverGrant:
         match statement:
             case st.CreateReceiver(name, url, options, if_not_exists):
                 receiver = Receiver(name, url, await self._address(url), structs.replace(ReceiverOptions(), **options))
@@ -97,6 +101,10 @@ class ReceiverStatements:
                 return commands.PauseReceiver(name, is_paused)
             case st.DropReceiver(name, if_exists):
                 return commands.DropReceiver(name, if_exists)
+            case st.GrantReceiver(name, is_role, holder, grant, behavior):
+                if not self._node.meta.state.features.grantors:
+                    raise semantic_error("grants of receivers need this release on all nodes: finish the upgrade first")
+                return commands.ChangeReceiverGrant(holder, is_role, grant, name, behavior=behavior)
         raise UnhandledStatement(type(statement).__name__)
 
     async def _address(self, url: str) -> str:
@@ -105,23 +113,35 @@ class ReceiverStatements:
         except DeliveryError as error:
             raise semantic_error(str(error)) from None
 
-    async def _test(self, _: StatementCall, statement: st.SendTestMessage) -> Completion:
-        receiver = self._node.meta.state.receivers.named(statement.name)
+    async def _test(self, call: StatementCall, statement: st.SendTestMessage) -> Completion:
+        state, user = self._node.meta.state, call.session.user
+        receiver = state.receivers.visible_to(state.auth, user).named(statement.name)
+        is_administrator = user == state.auth.administrator  # others see neither the address nor errors, which have it
+        if not is_administrator:
+            self._admit_test(receiver)
         if receiver.url is None:
             raise semantic_error(f"the receiver '{receiver.name}' cannot be tested, because {_RESTORED}")
         try:
             await self._node.world.messenger.send(receiver.url, composer_for(self._node, receiver).test(receiver.name))
         except DeliveryError as error:
-            raise semantic_error(f"the test message was not delivered: {error}") from None
-        return Completion(f"Sent a test message to {receiver.address}.")
+            cause = error if is_administrator else "ask the administrator to test the receiver"
+            raise semantic_error(f"the test message was not delivered: {cause}") from None
+        return Completion(f"Sent a test message to {receiver.address if is_administrator else receiver.name}.")
+
+    def _admit_test(self, receiver: Receiver) -> None:
+        if not receiver.is_active:
+            raise semantic_error(f"the receiver '{receiver.name}' is paused: ask the administrator to resume it")
+        now_ms = self._node.world.clock.monotonic_ms()
+        self._tested_ms = {name: at_ms for name, at_ms in self._tested_ms.items() if now_ms - at_ms < TEST_GAP_MS}
+        if receiver.name in self._tested_ms:
+            raise semantic_error(
+                f"the receiver '{receiver.name}' has just been tested: wait {TEST_GAP_MS // 1000} seconds"
+            )
+        self._tested_ms[receiver.name] = now_ms
 
     async def _show(self, call: StatementCall, _: st.ShowReceivers) -> ResultSet:
-        state = self._node.meta.state
-        rows = list(map(_row, state.receivers.all()))
-        if call.session.user != state.auth.administrator:  # a name can reveal another customer
-            access = TableAccess(self._node, call.session)
-            may_notify = any(
-                access.permits(TablePrivilege.CREATE, ObjectName(item.name)) for item in access.databases()
-            )
-            rows = [(name, None, None, None, None) for name, *_ in rows if may_notify]
+        state, user = self._node.meta.state, call.session.user
+        rows = list(map(_row, state.receivers.visible_to(state.auth, user).all()))
+        if user != state.auth.administrator:
+            rows = [(name, None, None, None, None) for name, *_ in rows]
         return rows_result("Receiver Address State Error Options", rows)

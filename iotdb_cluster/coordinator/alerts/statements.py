@@ -97,9 +97,8 @@ class AlertStatements:
         plan = await self._plan(definition, source, context, zone_info(zone))
         session.require_open()
         state = node.meta.state
-        for name in statement.receivers:
-            state.receivers.named(name)
         old = state.tables.get(*statement.table)
+        state.receivers.check_notifiable(state.auth, session.user, statement.receivers, old)
         if old is not None and statement.if_not_exists:
             return None
         old = old if statement.replace else None

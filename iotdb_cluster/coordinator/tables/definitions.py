@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from msgspec import structs
@@ -14,7 +15,8 @@ from iotdb_cluster.cluster.maintenance import freeze_before_drop, freeze_erased_
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.coordinator.access.grant_warnings import GrantOptions, completion_with, grant_warning
+from iotdb_cluster.coordinator.access.accounts import grouped_command
+from iotdb_cluster.coordinator.access.grant_warnings import completion_with, grant_warning
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_schema
@@ -23,11 +25,18 @@ from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.coordinator.tables.rename_warnings import displaced_label_warning, writer_warning
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
-from iotdb_cluster.coordinator.tables.tag_grants import check_condition, check_size, may_grant, reused_name_warning
+from iotdb_cluster.coordinator.tables.tag_grants import (
+    check_condition,
+    check_size,
+    may_grant,
+    reused_name_warning,
+    table_command,
+)
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
 from iotdb_cluster.links.schemas import misdirected_tables
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.column_types import with_column_type
+from iotdb_cluster.meta.grant_changes import GrantChange
 from iotdb_cluster.meta.links import linked_tables
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.sql.ast import statements as tree
@@ -158,7 +167,7 @@ class DefinitionStatements:
         meta = self._node.meta
         session = call.session
         deadline = self._node.write_deadline()
-        if not all(may_grant(meta.state, session.user, privilege, grant) for privilege in grant.privileges):
+        if not may_grant(meta.state, session.user, grant):
             text = f"No permissions for this operation: you need these privileges ON {grant.scope} WITH GRANT OPTION"
             raise CallerError(Status.NO_PERMISSION, text, detailed_code=_NO_PERMISSION_TO_GRANT)
         if grant.condition:
@@ -171,28 +180,40 @@ class DefinitionStatements:
             granted = {privilege for role, _, privilege, _ in rows if grant.is_role or not role}
             names = tuple(name for name in names if name in granted)
         if names:
-            change = tree.ChangePrivileges(grant.grant, grant.is_role, grant.name, names, (EVERYWHERE,), grant.option)
+            fields = grant.grant, grant.is_role, grant.name, names, (EVERYWHERE,), grant.option
+            change = tree.ChangePrivileges(*fields, grant.behavior)
+            if grant.privileges:  # ALL takes two commands, and the refusal of the second must not leave the first
+                parts = (
+                    grouped_command(meta.state, session.user, change),
+                    table_command(meta.state, session.user, grant),
+                )
+                with _with_detailed_code():
+                    GrantChange(meta.state, *parts)
             await self._update_tree(session, change)
-        options = GrantOptions(meta.state, grant.name, grant.is_role)
         if grant.privileges:
             await self._change_grants(session.user, grant, deadline)
-        passed_on = await options.warning(meta.state, shows_names=session.user == meta.state.auth.administrator)
-        return completion_with(await grant_warning(meta.state, grant), passed_on)
+        return completion_with(await grant_warning(meta.state, grant))
 
-    async def _change_grants(self, grantor: str, grant: st.Grant, deadline: Deadline) -> None:
+    async def _change_grants(self, user: str, grant: st.Grant, deadline: Deadline) -> None:
         meta = self._node.meta
-        fields = grant.name, grant.is_role, grant.grant, grant.privileges, grant.scope, grant.option
         async with self._granting:
-            check_size(meta.state, grantor, grant)
-            try:
-                if grant.condition:
-                    await meta.propose(commands.ChangeTagGrants(*fields, grant.condition), deadline)
-                else:
-                    await meta.propose(commands.ChangeTablePrivileges(*fields), deadline)
-            except CallerError as error:
-                error.detailed_code = error.detailed_code or detailed_code(error.message)
-                raise
+            with _with_detailed_code():
+                check_size(meta.state, user, grant)
+                await meta.propose(table_command(meta.state, user, grant), deadline)
         await meta.settle(deadline)
+
+
+@contextmanager
+def _with_detailed_code() -> Iterator[None]:
+    """Give an error of the meta state about grants the status code of current clients."""
+    try:
+        yield
+    except CallerError as error:
+        is_denied = error.code is Status.NO_PERMISSION
+        error.detailed_code = error.detailed_code or (
+            _NO_PERMISSION_TO_GRANT if is_denied else detailed_code(error.message)
+        )
+        raise
 
 
 async def change_catalog(

@@ -90,7 +90,7 @@ def current_result(session: Session, subject: str, now: int) -> BufferedResult:
 
 
 def privileges_result(state: MetaState, session: Session, statement: st.ListPrivileges) -> BufferedResult:
-    """Return the global and table privileges of a user or role, for LIST PRIVILEGES."""
+    """Return the global, table and receiver privileges of a user or role, for LIST PRIVILEGES."""
     auth = state.auth
     name, is_role = statement.name, statement.is_role
     # Run the tree statement for its errors: it has the same access rules and rejects the same unknown names.
@@ -102,4 +102,8 @@ def privileges_result(state: MetaState, session: Session, statement: st.ListPriv
     for role, grants in auth.table_grants(name, is_role):
         rows += [(role, str(scope), privilege.value, option) for scope, privilege, option in grants.rows()]
     rows += tag_grant_rows(state, name, is_role)
+    holders = [(True, name)] if is_role else [(False, name), *((True, role) for role in auth.roles_of(name))]
+    for holder in holders:
+        role = holder[1] if holder[0] else ""
+        rows += [(role, f"RECEIVER {receiver}", "NOTIFY", False) for receiver in state.receivers.granted_to(holder)]
     return rows_result("Role Scope Privileges GrantOption:BOOLEAN", rows)

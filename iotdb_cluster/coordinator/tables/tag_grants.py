@@ -6,10 +6,12 @@ from collections.abc import Iterator
 from operator import attrgetter
 
 from iotdb_cluster.auth.grant_sizes import check_grant_bytes, text_bytes
-from iotdb_cluster.auth.table_privileges import TablePrivilege
-from iotdb_cluster.auth.tag_conditions import TagCondition, condition_text, for_user, split, tags_of
+from iotdb_cluster.auth.tag_conditions import condition_text, tags_of
 from iotdb_cluster.auth.tag_grants import TagGrant, TagGrants
-from iotdb_cluster.meta import MetaState
+from iotdb_cluster.coordinator.access.accounts import issuer_of
+from iotdb_cluster.meta import MetaState, commands
+from iotdb_cluster.meta.grant_changes import GrantChange
+from iotdb_cluster.meta.grant_draft import GrantDraft
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error
@@ -17,29 +19,26 @@ from iotdb_cluster.tables.grant_coverage import missing_tags
 from iotdb_cluster.tables.information_schema import Row
 
 
-def may_grant(state: MetaState, user: str, privilege: TablePrivilege, statement: st.Grant) -> bool:
+def may_grant(state: MetaState, user: str, statement: st.Grant) -> bool:
     """Return whether the user has the grant option for all devices that a GRANT or REVOKE concerns."""
-    if state.auth.permits_table(user, privilege, statement.scope, to_grant=True):
-        return True
-    rest: TagCondition | None = statement.condition
-    table = state.tables.get(*statement.scope)
-    for grants in state.auth.tag_grants(user).values():
-        for own in grants.on(privilege, statement.scope):
-            if rest and grants.options[own] and (statement.scope.table or not _has_reused_name(state, own)):
-                condition = own.condition if table is None else own.condition_in(table.id)
-                # For the receiver, `current_user` would be another device.
-                _, rest = split(rest, for_user(condition, user))
-    return rest is None
+    draft = GrantDraft(state.auth, state.tables)
+    grants = (TagGrant(statement.scope, privilege, statement.condition) for privilege in statement.privileges)
+    return user == state.auth.administrator or all(draft.divide_by_options(user, grant)[1] is None for grant in grants)
+
+
+def table_command(
+    state: MetaState, user: str, grant: st.Grant
+) -> commands.ChangeTablePrivileges | commands.ChangeTagGrants:
+    fields = grant.name, grant.is_role, grant.grant, grant.privileges, grant.scope, grant.option
+    issuer = issuer_of(state, user)
+    if grant.condition:
+        return commands.ChangeTagGrants(*fields, grant.condition, issuer=issuer, behavior=grant.behavior)
+    return commands.ChangeTablePrivileges(*fields, issuer=issuer, behavior=grant.behavior)
 
 
 def _renamed_tables(state: MetaState, grant: TagGrant) -> list[Table]:
     renamed = dict(grant.renamed)
     return [table for table in state.tables.all_tables() if table.id in renamed] if renamed else []
-
-
-def _has_reused_name(state: MetaState, grant: TagGrant) -> bool:
-    """Return whether a new grant with the same words would test another tag, which has taken a renamed one's name."""
-    return any(not missing_tags(table, grant.condition) for table in _renamed_tables(state, grant))
 
 
 def check_condition(state: MetaState, statement: st.Grant) -> None:
@@ -60,8 +59,7 @@ def check_size(state: MetaState, grantor: str, statement: st.Grant) -> None:
     holder = statement.is_role, statement.name
     if statement.condition:  # revoking the option for a part of a grant divides it, which also takes space
         before = auth.own_tag_grants().get(holder) or TagGrants()
-        change = before.granted if statement.grant else before.revoked
-        after = change(statement.privileges, statement.scope, statement.condition, statement.option)
+        after = GrantChange(state, table_command(state, grantor, statement)).tag_grants(holder)
         growth = after.size_bytes - before.size_bytes
     else:
         growth = text_bytes(statement.scope) if statement.grant else 0

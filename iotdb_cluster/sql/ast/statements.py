@@ -10,6 +10,7 @@ from typing import ClassVar, TypeAlias
 
 import msgspec
 
+from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
@@ -309,6 +310,7 @@ class CreateUser(Statement, frozen=True):
 class DropUser(Statement, frozen=True):
     OPERATION: ClassVar = "DELETE_USER"
     user: str
+    behavior: DropBehavior = DropBehavior.RESTRICT
 
 
 class AlterUser(Statement, frozen=True):
@@ -325,6 +327,7 @@ class CreateRole(Statement, frozen=True):
 class DropRole(Statement, frozen=True):
     OPERATION: ClassVar = "DELETE_ROLE"
     role: str
+    behavior: DropBehavior = DropBehavior.RESTRICT
 
 
 class PrivilegeChange(Statement, frozen=True):
@@ -350,6 +353,7 @@ class ChangePrivileges(Statement, frozen=True):
     privileges: tuple[str, ...]
     paths: tuple[str, ...]
     option: bool = False  # the audit log prints this name
+    behavior: DropBehavior = DropBehavior.RESTRICT
 
     @property
     def operation(self) -> str:
@@ -368,6 +372,7 @@ class RevokeRoleFromUser(Statement, frozen=True):
     role: str
     user: str
     repeatable: bool = False  # it succeeds if the user lacks the role
+    behavior: DropBehavior = DropBehavior.RESTRICT
 
 
 class GrantWatermark(Statement, frozen=True):

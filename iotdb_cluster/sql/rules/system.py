@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from lark.lexer import Token
+from msgspec import structs
 
+from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.ast.show import ShowSystem
@@ -54,8 +56,8 @@ class AccountRules:
         check_names(name, description=IDENTIFIER)
         return st.CreateUser(_new_credential(name), _new_credential(password))
 
-    def drop_user(self, name: Token) -> st.DropUser:
-        return st.DropUser(unquote(name))
+    def drop_user(self, name: Token, behavior: DropBehavior) -> st.DropUser:
+        return st.DropUser(unquote(name), behavior)
 
     def alter_user(self, name: Token, password: Token) -> st.AlterUser:
         return st.AlterUser(unquote(name), _new_credential(password))
@@ -64,8 +66,11 @@ class AccountRules:
         check_names(name, description=IDENTIFIER)
         return st.CreateRole(_new_credential(name))
 
-    def drop_role(self, name: Token) -> st.DropRole:
-        return st.DropRole(unquote(name))
+    def drop_role(self, name: Token, behavior: DropBehavior) -> st.DropRole:
+        return st.DropRole(unquote(name), behavior)
+
+    def drop_behavior(self, *words: Token) -> DropBehavior:
+        return DropBehavior.of(*words)
 
     def holder(self, kind: Token, name: Token) -> tuple[bool, str]:
         return kind.upper() == "ROLE", unquote(name)
@@ -85,7 +90,7 @@ class AccountRules:
         return self._change(True, parts)
 
     def revoke(self, *parts: Any) -> ChangePrivileges:
-        return self._change(False, parts)
+        return structs.replace(self._change(False, parts[:-1]), behavior=parts[-1])
 
     @staticmethod
     def _legacy_path(path: str) -> str:
@@ -119,9 +124,10 @@ class AccountRules:
         self._check_holder(unquote(user))
         return st.GrantRoleToUser(unquote(role), unquote(user), not SOURCE.get().grammar.legacy_keywords)
 
-    def revoke_role(self, role: Token, user: Token) -> st.RevokeRoleFromUser:
+    def revoke_role(self, role: Token, user: Token, behavior: DropBehavior) -> st.RevokeRoleFromUser:
         self._check_holder(unquote(user))
-        return st.RevokeRoleFromUser(unquote(role), unquote(user), not SOURCE.get().grammar.legacy_keywords)
+        is_repeatable = not SOURCE.get().grammar.legacy_keywords
+        return st.RevokeRoleFromUser(unquote(role), unquote(user), is_repeatable, behavior)
 
     def list_users(self, role: Token | None = None) -> st.ListUsers | st.ListUsersOfRole:
         return st.ListUsers() if role is None else st.ListUsersOfRole(unquote(role))

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 from lark.lexer import Token
 
+from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.sql.ast import show
@@ -16,6 +17,7 @@ from iotdb_cluster.sql.ast import statements as st
 from iotdb_cluster.sql.lalr import Rule
 from iotdb_cluster.sql.rules.common import Clause
 from iotdb_cluster.sql.rules.data import delete_range
+from iotdb_cluster.sql.source import SOURCE, syntax_error
 from iotdb_cluster.sql.times import int64_of, semantic_error, ttl_of
 from iotdb_cluster.sql.v012.select import int32_of
 from iotdb_cluster.sql.v012.values import IndexPredicate, Pair, V012Literal, plan_error_text
@@ -73,7 +75,6 @@ SIMPLE_RULES: Final[dict[str, Rule]] = {
     "show_triggers": lambda *_: show.ShowSystem("triggers"),
     "full_merge": lambda: st.Merge(full=True),
     "grant_role": _constructor_rule(st.GrantRoleToUser),
-    "revoke_role": _constructor_rule(st.RevokeRoleFromUser),
     "grant_privileges": _constructor_rule(st.PrivilegeChange, True),
     "revoke_privileges": _constructor_rule(st.PrivilegeChange, False),
     "user_or_role": _keyword_rule("ROLE"),
@@ -181,6 +182,16 @@ class StatementRules:
         return show.CountNodes(path, _level(level))
 
     # --- users and utilities
+    def drop_behavior(self, *words: Token) -> DropBehavior:
+        try:
+            return DropBehavior.of(*words)
+        except ValueError:
+            text, start = SOURCE.get().text, words[0].start_pos or 0
+            raise syntax_error(text, start, "expected the end, CASCADE, RESTRICT or KEEP GRANTS") from None
+
+    def revoke_role(self, role: Token, user: Token, behavior: DropBehavior) -> st.RevokeRoleFromUser:
+        return st.RevokeRoleFromUser(str(role), str(user), behavior=behavior)
+
     def grant_watermark(self, *users: Token) -> st.GrantWatermark:
         return st.GrantWatermark(_strings(users))
 

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 from lark.lexer import Token
 
 from iotdb_cluster.auth.table_privileges import ObjectName
+from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.receiver_records import ReceiverOptions
@@ -218,6 +219,12 @@ class ReceiverRules:
 
     def drop_receiver(self, if_exists: bool, name: Token) -> st.DropReceiver:
         return st.DropReceiver(fold_name(name), if_exists)
+
+    def grant_receiver(self, name: Token, holder: tuple[bool, str]) -> st.GrantReceiver:
+        return st.GrantReceiver(fold_name(name), *holder, grant=True)
+
+    def revoke_receiver(self, name: Token, holder: tuple[bool, str], behavior: DropBehavior) -> st.GrantReceiver:
+        return st.GrantReceiver(fold_name(name), *holder, grant=False, behavior=behavior)
 
     def show_receivers(self) -> st.ShowReceivers:
         return st.ShowReceivers()

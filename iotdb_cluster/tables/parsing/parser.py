@@ -56,7 +56,7 @@ _OF_ANY_SESSION = re.compile(
     r"|create\s+(?:users|secret)|drop\s+(?:secret|password)|show\s+secrets"
     r"|(?:create(?:\s+or\s+replace)?|preview|drop|show|replay|discard)\s+mqtt"
     r"|(?:create(?:\s+or\s+replace)?|preview|alter|refresh|drop|show\s+create)\s+alert|show\s+alerts"
-    r"|(?:create|alter|test|drop)\s+receiver|show\s+receivers"
+    r"|(?:create|alter|test|drop)\s+receiver|show\s+receivers|(?:grant|revoke)\s+notify\s+on\s+receiver"
     r"|(?:create|alter|drop|flush|verify)\s+(?:link|site)|show\s+(?:links|sites))\b",
     re.IGNORECASE,
 )
@@ -84,6 +84,9 @@ _FORMS = {
     ),
     r"create\s+receiver": "Write CREATE RECEIVER name URL 'https://host/path', with the URL in single quotes",
     r"alter\s+receiver": "Write ALTER RECEIVER name URL 'https://host/path', SET (option=value), PAUSE or RESUME",
+    r"(?:grant|revoke)\s+(?:notify|\w+\s+on\s+receiver)": (
+        "Write GRANT NOTIFY ON RECEIVER name TO USER name, or TO ROLE name. REVOKE has FROM instead of TO"
+    ),
     r"create\s+(?:or\s+replace\s+)?screen": (
         "Write CREATE SCREEN name [FOR USER name] CHARTS ('database=plant&table=meters&field=power&last=1d'); "
         "see docs/screens.md"

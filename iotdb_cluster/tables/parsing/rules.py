@@ -12,6 +12,7 @@ from iotdb_cluster.auth.grouped_privileges import PATH_SCOPED, SHORTHANDS
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagCondition
 from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES
+from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.sql.names import unquote
@@ -356,8 +357,13 @@ class PrivilegeRules:
         scope: ObjectName | None,
         condition: TagCondition,
         holder: tuple[bool, str],
+        behavior: DropBehavior,
     ) -> st.Grant:
-        return _with_condition(_grant(False, words, scope, holder, option), words, condition)
+        statement = _with_condition(_grant(False, words, scope, holder, option), words, condition)
+        return structs.replace(statement, behavior=behavior)
+
+    def drop_behavior(self, *words: Token) -> DropBehavior:
+        return DropBehavior.of(*words)
 
     def list_privileges(self, holder: tuple[bool, str]) -> st.ListPrivileges:
         return st.ListPrivileges(*holder)

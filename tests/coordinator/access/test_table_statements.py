@@ -96,7 +96,8 @@ EXPECTED = [
     Expected("ALTER RECEIVER r URL 'https://host/opensesame'", ADMINISTRATOR, WRITABLE, "SetReceiverUrl", AUDIT_FIRST),
     Expected("ALTER RECEIVER missing SET (problems=true)", ADMINISTRATOR, WRITABLE, "SetReceiverOptions", AUDIT_FIRST),
     Expected("ALTER RECEIVER missing PAUSE", ADMINISTRATOR, ALWAYS, "PauseReceiver", AUDIT_FIRST),
-    Expected("TEST RECEIVER missing", ADMINISTRATOR, ALWAYS, "SendTestMessage", AUDIT_FIRST),
+    Expected("GRANT NOTIFY ON RECEIVER missing TO ROLE staff", ADMINISTRATOR, WRITABLE, "GrantReceiver", AUDIT_FIRST),
+    Expected("TEST RECEIVER missing", EVERYONE, ALWAYS, "SendTestMessage", AUDIT_FIRST),
     Expected("DROP RECEIVER missing", ADMINISTRATOR, WRITABLE, "DropReceiver", AUDIT_FIRST),
     Expected("SHOW RECEIVERS", EVERYONE),
     # --- MQTT

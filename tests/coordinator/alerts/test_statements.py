@@ -178,13 +178,11 @@ def test_a_customer_sees_only_their_devices(trial: AlertTrial) -> None:
     with pytest.raises(CallerError, match="condition can name devices"):
         customer("SHOW CREATE ALERT named")
     assert "temp >" in customer("SHOW CREATE ALERT warm")[0][1]
-    assert customer("SHOW RECEIVERS") == [("hook", None, None, None, None)]
+    assert customer("SHOW RECEIVERS") == []
     assert customer("SELECT receivers FROM information_schema.alerts WHERE table_name = 'warm'") == [("1 receiver",)]
     assert (
         customer.code("CREATE ALERT own ON rooms WHEN temp > 0") == customer.code("ALTER ALERT warm MUTE FOR 1h") == 803
     )
-    sql("REVOKE CREATE ON DATABASE plant FROM USER acme")
-    assert customer("SHOW RECEIVERS") == []
 
 
 def test_an_alert_follows_renames_new_tags_wider_types_and_new_limits(trial: AlertTrial) -> None:

@@ -7,6 +7,7 @@ from contextlib import suppress
 from random import Random
 
 from tests.installation.accounts import Accounts
+from tests.installation.definition_checks import check_privileges
 from tests.installation.grants import ANY, PRIVILEGES, ROW_PRIVILEGES
 from tests.installation.installation import Installation
 from tests.installation.interfaces import INTERFACES, Batch
@@ -101,6 +102,10 @@ async def grant_visitor(installation: Installation, rng: Random) -> None:
                 await installation.edge.expect_refusal(statement, user, NO_PRIVILEGE)
     if defined.access.allows("visitor", "SELECT", defined.names["table"]):
         await check_changing_rows(installation, "visitor")
+    if "seller" in defined.access.users:
+        await Accounts(installation).take_back()
+        await check_privileges(installation, ["buyer"])
+        await Accounts(installation).pass_on()
 
 
 @step(changes=Subject.ACCOUNTS, needs=Subject.CLUSTER)

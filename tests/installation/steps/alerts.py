@@ -60,6 +60,7 @@ async def fail_receiver(installation: Installation, rng: Random) -> None:
 
     earlier = len(webhook.bodies())
     await edge.execute(f"TEST RECEIVER {RECEIVER}")
+    await edge.expect_refusal(f"TEST RECEIVER {RECEIVER}", "clerk", "does not exist")
     if not any(body["type"] == "test" for body in webhook.bodies(earlier)):
         raise Violation("a test message does not arrive", RECEIVER)
 

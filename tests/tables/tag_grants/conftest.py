@@ -23,7 +23,7 @@ def trial() -> Iterator[Trial]:
 def root(trial: Trial) -> Iterator[SqlSession]:
     yield (root := create_rooms(trial))
     for holder in ("USER acme", "USER bolt", "ROLE staff"):
-        root(f"REVOKE ALL ON ANY FROM {holder}")
+        root(f"REVOKE ALL ON ANY FROM {holder} CASCADE")
     root("DROP DATABASE plant")
     assert "tag_grants" not in trial.state().auth.dump()
 

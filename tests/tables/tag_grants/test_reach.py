@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.common.blocks import Devices
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import MetaState, portable
 from iotdb_cluster.tables.granted_devices import GrantedDevices
 from iotdb_cluster.tables.layout import device_of_tags
@@ -82,17 +83,19 @@ def test_revoke_finds_a_grant_with_the_old_name_of_a_tag(root: SqlSession) -> No
         "DROP USER seller",
     ],
 )
-def test_grants_that_were_passed_on_are_reported(trial: Trial, root: SqlSession, statement: str) -> None:
+def test_grants_that_were_passed_on_are_listed_and_revoked(trial: Trial, root: SqlSession, statement: str) -> None:
     root("CREATE ROLE sellers")
     root("CREATE USERS seller WITH ROLE sellers")
     root(f"GRANT SELECT {NORTH} TO ROLE sellers WITH GRANT OPTION")
     root("GRANT SELECT ON rooms WHERE site = 'south' TO USER acme")
     SqlSession(trial, user="seller")("GRANT SELECT ON rooms WHERE site = 'north' AND unit = 'a' TO USER bolt")
-    warning = root.message(statement)
+    listed = "exist: SELECT ON plant.rooms WHERE site = 'north' AND unit = 'a' from seller to user bolt. End"
+    with pytest.raises(CallerError, match=listed):
+        root(statement)
+    root(f"{statement} CASCADE")
     for drop in sorted({"DROP ROLE sellers", "DROP USER seller"} - {statement}):
         root(drop)
-    assert "passed on remain" in warning
-    assert ("user bolt" in warning, "acme" in warning) == (True, False)
+    assert [len(root(f"LIST PRIVILEGES OF USER {user}")) for user in ("acme", "bolt")] == [1, 0]
 
 
 def test_a_grant_by_the_old_name_of_a_tag_warns(root: SqlSession, acme: SqlSession) -> None:
