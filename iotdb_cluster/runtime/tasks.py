@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from itertools import count
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+RECHECK_S = 0.01
 
 
 class Tasks:
@@ -48,10 +50,22 @@ class Tasks:
 
 async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
     """Cancel tasks and wait until they have ended, ignoring their results and exceptions."""
-    for task in tasks:
-        if not (isinstance(task, asyncio.Task) and task.cancelling()):  # only once: it may be waiting for a worker
-            task.cancel()
+    # Each is cancelled only once, because it may be waiting for a worker. But a cancellation that is already pending
+    # may be that of the task's own timeout, which then withdraws it.
+    undecided = [task for task in tasks if not _cancel_unless_pending(task)]
+    pauses_s = count(RECHECK_S, RECHECK_S)  # equal pauses could meet every timeout of a polling task
+    while undecided:
+        await asyncio.wait(undecided, timeout=next(pauses_s))
+        undecided = [task for task in undecided if not _cancel_unless_pending(task)]
     await asyncio.gather(*tasks, return_exceptions=True)
+
+
+def _cancel_unless_pending(task: asyncio.Future[Any]) -> bool:
+    """Cancel a task and return True, unless it is still handling an earlier cancellation."""
+    if isinstance(task, asyncio.Task) and task.cancelling() and not task.done():
+        return False
+    task.cancel()
+    return True
 
 
 async def shielded(work: Awaitable[T]) -> T:

@@ -13,8 +13,10 @@ from iotdb_cluster.query.operators import joining
 from iotdb_cluster.raft import log as raft_log
 from iotdb_cluster.runtime import node_tasks
 from iotdb_cluster.runtime.node_tasks import RETRIES, STREAK_GAP_MS, FatalTask, NodeTasks
+from iotdb_cluster.runtime.tasks import cancel_and_wait, completes_within
 from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.storage.shards import positions
+from tests.support.raft_drivers import run_virtual
 
 
 class Harness:
@@ -69,6 +71,27 @@ def test_a_loop_whose_cleanup_fails_still_ends_with_its_node(harness: Harness) -
 
     harness.run(lambda: harness.tasks.keep_running("sweeper", loop), 100)
     assert harness.tasks.failures["sweeper"].count == 1
+
+
+def test_a_task_is_cancelled_although_its_own_timeout_has_just_expired() -> None:
+    async def wait_and_clean_up() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.sleep(0.5)
+
+    async def poll() -> None:
+        while True:
+            await completes_within(wait_and_clean_up(), 1_000)
+
+    async def main() -> bool:
+        task = asyncio.create_task(poll())
+        await asyncio.sleep(1.2)
+        assert task.cancelling()
+        await cancel_and_wait(task)
+        return task.cancelled()
+
+    assert run_virtual(main)
 
 
 def violation_in(module: object) -> InvariantViolation:

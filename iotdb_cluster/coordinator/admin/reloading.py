@@ -26,7 +26,7 @@ from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.coordinator.admin.cluster_wide import call_members
 from iotdb_cluster.meta import NodeRecord
-from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.runtime.world import read_outside
 from iotdb_cluster.sql.ast.statements import LoadConfiguration
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.admin.reloading")
@@ -66,7 +66,7 @@ class ConfigReloader:
         """
         settings = self._node.settings
         try:
-            loaded = await self._node.world.workers.run(self._read, pool=Pool.SYNC)
+            loaded = await read_outside(self._node.world.workers, "the configuration directory", self._read)
             certificates = settings.credentials.renew_certificates(loaded.settings.credentials)
         except (BadConfiguration, OSError, ValueError) as error:
             logger.warning("the configuration was not loaded: %s", error)
