@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from enum import StrEnum
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, SystemFault, check
@@ -103,6 +103,13 @@ class NodeTasks(Tasks):
 
     def _on_failure(self, name: str, error: BaseException) -> None:
         self.record_failure(name, error)
+
+    def on_loop_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        """Report the exception of a callback, such as a timer, like that of a task. Other errors are only logged."""
+        if "handle" in context and "exception" in context:
+            self.record_failure("timers", context["exception"])
+        else:
+            loop.default_exception_handler(context)
 
     def record_failure(self, name: str, error: BaseException) -> None:
         """Log an error that a task did not expect and keep it for `iotdb doctor`, or stop the node if it is fatal."""

@@ -170,6 +170,7 @@ async def _serve(configuration: _Configuration) -> str:
     machine = partial(machine_stats, [port for _, port in addresses])
     node: ClusterNode = ClusterNode(world, settings, facts, configuration.read_again, process_usage, machine)
     loop = asyncio.get_running_loop()
+    loop.set_exception_handler(node.tasks.on_loop_error)
     stop_requested: asyncio.Future[str] = loop.create_future()
     opened: list[PortThread] = []
 

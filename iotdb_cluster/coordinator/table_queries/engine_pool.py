@@ -55,7 +55,7 @@ class EnginePool:
 
     def __init__(self, node: NodeContext, queue: QueryQueue) -> None:
         self._node, self._queue = node, queue
-        self._tasks = Tasks(lambda error: logger.error("the table query engine failed", exc_info=error))
+        self._tasks = Tasks(lambda error: node.tasks.record_failure("table query engines", error))
         self._loading = asyncio.Lock()
         self._is_loaded = self._is_sampling = False
         self._return_at_ms = math.inf  # when freed memory is due to be returned to the system
