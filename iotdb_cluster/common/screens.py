@@ -13,6 +13,7 @@ from iotdb_cluster.common.password_masking import SECRET_PREFIX
 # With the prefix of secrets, a token is masked wherever those are. It is longer, so it never counts as a secret.
 TOKEN_PREFIX = f"{SECRET_PREFIX}screen"
 TOKEN_RANDOM_BYTES = 20
+CHARTS_PER_SCREEN_MAX = 12
 
 
 class Screen(msgspec.Struct, frozen=True):
@@ -30,19 +31,11 @@ class Screen(msgspec.Struct, frozen=True):
     shared_ms: int = 0
 
 
-class ScreenScope(NamedTuple):
-    """What the charts of a screen read: tables as (database, name), and patterns of the tree as their nodes."""
-
-    tables: frozenset[tuple[str, str]]
-    patterns: tuple[tuple[str, ...], ...]
-
-
 class SharedScreen(NamedTuple):
-    """The screen that a session has opened with a token. The session may only read, and only within `scope`."""
+    """The screen that a session has opened with a token. The session may only read what these charts show."""
 
     name: str
     charts: tuple[str, ...]
-    scope: ScreenScope
 
 
 def generate_token(random: Random) -> str:

@@ -11,6 +11,7 @@ from typing import Any
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Block, Tablet
+from iotdb_cluster.common.chart_requests import ChartCall, ChartQuery, ChartRequest
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
@@ -32,6 +33,7 @@ from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.schema.series_specs import lossless_notice, parse_request, series_spec
 from iotdb_cluster.coordinator.table_statements import TableStatements
+from iotdb_cluster.coordinator.tables.charts import chart_query
 from iotdb_cluster.coordinator.tree_statements import TreeStatements
 from iotdb_cluster.coordinator.write.names import parse_blocks
 from iotdb_cluster.coordinator.write.parts import WriteFailure
@@ -62,6 +64,7 @@ from iotdb_cluster.sql.ast.expressions import Binary, Constant, ConstantKind, Pa
 from iotdb_cluster.sql.ast.queries import Query, SelectItem
 from iotdb_cluster.sql.ast.statements import Delete, DeleteStorageGroups, DeleteTimeseries, SetStorageGroup
 from iotdb_cluster.sql.request_names import parse_path, parse_series_path
+from iotdb_cluster.tables.charts.reach import link_denial
 from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session, is_long_running, is_query
 
 _LISTING = re.compile(r"\s*(?:show|count|desc|describe)\b", re.IGNORECASE)
@@ -115,11 +118,16 @@ class CoordinatorHandler:
     async def open_screen(self, token: str, address: str, *, is_repeated: bool) -> tuple[str, Credential, SharedScreen]:
         return await self._logins.check_screen(token, address, is_repeated=is_repeated)
 
+    async def chart_query(self, session: Session, call: ChartCall[ChartRequest]) -> ChartQuery:
+        return await chart_query(self._node, session, call)
+
     # --- statements ---------------------------------------------------------------------------------------------------
 
     async def execute(
         self, session: Session, statement: str, kind: StatementKind, *, fetch_rows: int, timeout_ms: int, query_id: int
     ) -> ResultSet | Completion | None:
+        if session.screen is not None:
+            raise link_denial()
         call = StatementCall(session, statement, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
         is_table_statement = session.tables or (session.dialect.ts_blocks and is_allowed_in_tree_session(statement))
         session.require_open()

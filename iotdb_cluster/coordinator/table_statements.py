@@ -12,7 +12,6 @@ from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
 from iotdb_cluster.common.postgres.queries import BoundParameter
-from iotdb_cluster.coordinator.access.screen_limits import require_table_read
 from iotdb_cluster.coordinator.access.statement_clock import confirm_clock_for
 from iotdb_cluster.coordinator.corrections.batches import BatchGuard
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
@@ -100,14 +99,11 @@ class TableStatements:
 
     async def execute(self, call: StatementCall, kind: StatementKind) -> ResultSet | Completion | None:
         """Parse and execute a table statement. `kind` restricts it to a query or an update, or allows both."""
-        is_screen = call.session.screen is not None
-        if kind != "update" and call.text.startswith(line_requests.PREFIX) and not is_screen:
+        if kind != "update" and call.text.startswith(line_requests.PREFIX):
             return results.rows_result(
                 "Response", [(await self._executors.influx.serve_import(call.session, call.text),)]
             )
         statement, context = await self._parse(call)
-        if is_screen:
-            require_table_read(statement)
         if isinstance(statement, st.ExecuteStatement):
             return await self.execute_prepared(call, await self._executed(call, statement), statement.parameters, kind)
         if isinstance(statement, st.TreeStatement):

@@ -18,7 +18,7 @@ from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.list_statements import list_result
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
-from iotdb_cluster.coordinator.access.screen_limits import require_tree_read
+from iotdb_cluster.coordinator.access.screen_links import revoke_links_after_reset
 from iotdb_cluster.coordinator.access.statement_clock import confirm_clock_for
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.admin.administration import Administration
@@ -118,8 +118,6 @@ class TreeStatements:
         It is parsed in the session's dialect, unless `grammar` names another.
         """
         statement = await self._parse(call.text, call.zone, grammar or call.session.dialect)
-        if call.session.screen is not None:
-            require_tree_read(call.session.screen.scope, statement)
         if isinstance(statement, Query) and statement.into and call.session.dialect.grammar.into_paths:
             await self._select_into(call, statement, kind)
             return None
@@ -236,7 +234,7 @@ class TreeStatements:
             return None
         if isinstance(statement, st.AlterUser):
             await self._audit.run_statement(session, statement, self._accounts.alter_user(session, statement, deadline))
-            return None
+            return await revoke_links_after_reset(self._node, session, [statement.user])
         if isinstance(statement, st.SetTtl | st.UnsetTtl):
             return await self._audit.run_statement(session, statement, self._change_ttl(session, statement))
         if isinstance(statement, st.CreateSeries):

@@ -14,6 +14,7 @@ from typing import Any, Literal, Protocol, TypeAlias
 
 from iotdb_cluster.common.addresses import HostPort
 from iotdb_cluster.common.blocks import Block, Tablet
+from iotdb_cluster.common.chart_requests import ChartCall, ChartQuery, ChartRequest
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage
@@ -72,7 +73,7 @@ class Session:
     route: ClientRoute | None = None  # set if the client may connect to the addresses that it is told
     waited_ms: float = 0.0  # how long the current statement has waited at its port
     is_trial: bool = False  # the port has no permit for that statement, so it raises `Deferred` unless it is cheap
-    screen: SharedScreen | None = None  # set if the client has the token of a screen instead of a login
+    screen: SharedScreen | None = None  # set if the client has a screen's token, with which it can run no statement
 
     def named_statements(self) -> NamedStatements:
         """Return the session's prepared statements. Raises CallerError if it cannot use any."""
@@ -202,6 +203,7 @@ class ResultHeader:
     * `physical`: each column's position in a row, if different columns share a name.
     * `warnings`: why the query probably means something else.
     * `undo`: as in `Completion`, for a destructive statement with a result set.
+    * `shown_sql`: what the console shows as the query of a chart.
     """
 
     columns: Sequence[str]
@@ -214,6 +216,7 @@ class ResultHeader:
     physical: Sequence[int] | None = None
     warnings: tuple[str, ...] = ()
     undo: str = ""
+    shown_sql: str = ""
 
     def column_positions(self) -> list[int]:
         """Return the position of each selected column within a row."""
@@ -330,6 +333,10 @@ class ClientHandler(Protocol):
         self, user: str, password: str, address: str, interface: ClientInterface, is_proxied: bool = False
     ) -> Credential:
         """Check the password or secret of a client, or its proxy, at "host:port". Raises WRONG_LOGIN_PASSWORD."""
+        ...
+
+    async def chart_query(self, session: Session, call: ChartCall[ChartRequest]) -> ChartQuery:
+        """Return the query for a request about a chart. For a screen's link, it reads only what the chart shows."""
         ...
 
     async def open_screen(self, token: str, address: str, *, is_repeated: bool) -> tuple[str, Credential, SharedScreen]:

@@ -44,7 +44,6 @@ from iotdb_cluster.coordinator.access.login_history import PASSWORD, LoginHistor
 from iotdb_cluster.rpc.accounts import Credential, UserAccount
 from iotdb_cluster.rpc.client_records import ClientInterface
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.tables.screen_charts import scope_of
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.access.logins")
 
@@ -241,7 +240,7 @@ class Logins:
             self._audit.log_login(user, address, None, screen_name=screen.name)
         account = self._account_of(user)
         credential = Credential(account, password_drops=account.password_drops)
-        return user, credential, SharedScreen(screen.name, screen.charts, scope_of(screen.charts))
+        return user, credential, SharedScreen(screen.name, screen.charts)
 
     async def _refuse_token(self, token: str, address: str) -> NoReturn:
         try:

@@ -11,7 +11,6 @@ from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.postgres.queries import PostgresSession
-from iotdb_cluster.coordinator.access.screen_limits import HIDDEN_SYSTEM_COLUMNS
 from iotdb_cluster.coordinator.table_queries.system_tables import SystemTables
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.query.requests import FindPartitions, ReadCounters, Steps
@@ -103,11 +102,7 @@ class ClusterTableReader:
 
     def system_rows(self, table: Table) -> Steps[pa.Table]:
         rows = yield from SystemTables(self._node, self._session, self._now_ms).rows(table.name)
-        hidden = () if self._session.screen is None else HIDDEN_SYSTEM_COLUMNS
-        arrays = [
-            array_of([None if column.name in hidden else row[index] for row in rows], column.type)
-            for index, column in enumerate(table.columns)
-        ]
+        arrays = [array_of([row[index] for row in rows], column.type) for index, column in enumerate(table.columns)]
         return pa.Table.from_arrays(arrays, list(table.by_name))
 
 

@@ -9,7 +9,6 @@ from iotdb_cluster.auth.tag_grants import ROW_PRIVILEGES, TagGrants
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
-from iotdb_cluster.coordinator.access.screen_limits import covers_object, screen_denial
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.tables.alert_statements import definition_of
@@ -45,7 +44,6 @@ class TableAccess:
     def __init__(self, node: NodeContext, session: Session) -> None:
         self._node = node
         self._user, self._account = session.user, session.account
-        self._screen = session.screen
 
     @property
     def user(self) -> str:
@@ -64,8 +62,6 @@ class TableAccess:
 
     def require(self, privilege: TablePrivilege, scope: ObjectName, *, by_tag: bool = False) -> bool:
         """Raise CallerError unless the user has a privilege. Return whether it is limited to some devices."""
-        if self._is_off_screen(scope):
-            raise screen_denial()
         if privilege is TablePrivilege.INSERT:  # a denial would be final, but a restore may yet add the grant or table
             self._node.meta.state.check_admits_writers()
         if scope.database == INFORMATION_SCHEMA:
@@ -127,14 +123,8 @@ class TableAccess:
             raise self.denial(privilege, ObjectName(table.database, table.name))
         return granted
 
-    def _is_off_screen(self, scope: ObjectName) -> bool:
-        """Return whether the session has only a screen's token, which does not cover a table or database."""
-        return self._screen is not None and not covers_object(self._screen.scope, self._node.meta.state.tables, scope)
-
     def _is_visible(self, scope: ObjectName) -> bool:
         state = self._node.meta.state
-        if self._is_off_screen(scope):
-            return False
         if scope.database == KEPT_DATABASE:
             return self.acts_as(None)
         if scope.database == INFORMATION_SCHEMA or state.auth.sees_table(self._user, scope):

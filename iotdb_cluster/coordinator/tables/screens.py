@@ -5,14 +5,15 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import starmap
 
-from iotdb_cluster.auth.table_privileges import ObjectName
+from msgspec import structs
+
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.screens import generate_token
+from iotdb_cluster.common.screens import Screen, generate_token
 from iotdb_cluster.common.secrets import hash_secret
+from iotdb_cluster.coordinator.access.screen_links import revoke_link
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.results import rows_result
@@ -21,8 +22,8 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session
 from iotdb_cluster.tables import screen_statements as st
+from iotdb_cluster.tables.charts.definition import parse_chart
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.screen_charts import scope_of
 
 LINK_PREFIX = "/console/#screen?token="  # follows the address of any node's web port
 
@@ -38,7 +39,6 @@ class ScreenStatements:
         handlers.add(st.ShowScreens, self._show)
 
     async def _change(self, call: StatementCall, statement: st.ScreenChange) -> ResultSet | Completion | None:
-        world = self._node.world
         screen = (*self._owner(call.session.user if statement.user is None else statement.user), statement.name)
         match statement:
             case st.CreateScreen():
@@ -50,13 +50,25 @@ class ScreenStatements:
             case st.UnshareScreen():
                 await self._propose(commands.SetScreenToken(*screen, "", 0))
             case st.ShareScreen():
-                self._require_password(call.session)
-                token = generate_token(world.random)
-                await self._propose(commands.SetScreenToken(*screen, hash_secret(token), world.clock.wall_ms()))
-                return rows_result("Link", [(LINK_PREFIX + token,)])
+                return await self._share(call.session, Screen(*screen, ()))
             case _:
                 raise UnhandledStatement(type(statement).__name__)
         return None
+
+    async def _share(self, session: Session, screen: Screen) -> ResultSet:
+        world = self._node.world
+        self._require_password(session)
+        token = generate_token(world.random)
+        screen = structs.replace(screen, token_hash=hash_secret(token), shared_ms=world.clock.wall_ms())
+        await self._propose(
+            commands.SetScreenToken(screen.user, screen.account, screen.name, screen.token_hash, screen.shared_ms)
+        )
+        try:
+            self._require_password(session)
+        except CallerError:  # a reset of the password has overtaken this link, and may have missed it
+            await revoke_link(self._node, screen)
+            raise
+        return rows_result("Link", [(LINK_PREFIX + token,)])
 
     def _owner(self, user: str) -> tuple[str, str]:
         """Return the `user` and `account` of a user's screens."""
@@ -68,7 +80,7 @@ class ScreenStatements:
     def _missing_table_warning(self, session: Session, charts: Sequence[str]) -> Completion | None:
         """Warn of a charted table that the session cannot see. That is no error, because a write may yet create it."""
         access = TableAccess(self._node, session)
-        for name in starmap(ObjectName, sorted(scope_of(charts).tables)):
+        for name in sorted({chart.table for chart in map(parse_chart, charts) if chart.table is not None}):
             if access.spelled_table(name) is None:
                 text = f"Warning: the table '{name}' does not exist or is not granted, so its chart will fail"
                 return Completion(f"{text}: see SHOW TABLES.")

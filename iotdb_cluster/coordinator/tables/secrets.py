@@ -16,11 +16,12 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.secrets import fingerprint_of, generate_secret, hash_secret
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.login_history import PASSWORD, LoginHistory
+from iotdb_cluster.coordinator.access.screen_links import revoke_links_after_reset
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.tables.statement_handlers import AuditDetails, StatementHandlers
 from iotdb_cluster.meta import commands
-from iotdb_cluster.rpc.handler import ResultSet
+from iotdb_cluster.rpc.handler import Completion, ResultSet
 from iotdb_cluster.runtime.turns import paced, paced_batches
 from iotdb_cluster.tables import secret_statements as st
 from iotdb_cluster.tables.information_schema import Row
@@ -53,7 +54,7 @@ class SecretStatements:
         handlers.add(st.AccountChange, self._change, _describe)
         handlers.add(st.ShowSecrets, self._show)
 
-    async def _change(self, call: StatementCall, statement: st.AccountChange) -> ResultSet | None:
+    async def _change(self, call: StatementCall, statement: st.AccountChange) -> ResultSet | Completion | None:
         world = self._node.world
 
         def propose(command: commands.Command) -> Awaitable[None]:
@@ -73,6 +74,7 @@ class SecretStatements:
                 await propose(commands.DropSecrets(name, list(users), if_exists))
             case st.DropPassword(users):
                 await propose(commands.DropPasswords(list(users)))
+                return await revoke_links_after_reset(self._node, call.session, users)
             case _:
                 raise UnhandledStatement(type(statement).__name__)
         return None

@@ -17,6 +17,7 @@ from iotdb_cluster.common.histogram import BOUNDS_MS
 from iotdb_cluster.coordinator.table_queries.function_names import table_function_names
 from iotdb_cluster.operations.findings import CHECKUP_REQUESTS, findings_of, group_findings, placement_findings
 from iotdb_cluster.rpc.handler import Session
+from iotdb_cluster.server.http.chart_routes import CHART_CALLS
 from iotdb_cluster.server.http.console.pages import HEADERS, INDEX_PAGE, StaticFile, pages
 from iotdb_cluster.server.http.rest.bodies import JsonBody, RestVersion
 from iotdb_cluster.server.http.rest.calls import CallService, RestCall
@@ -106,7 +107,7 @@ def add_console(
     }
     calls = {name: RestCall(lambda _: None, run, msgspec.json.encode, is_query=True) for name, run in reports.items()}
     calls["clients"] = RestCall(_read_client_search, clients, msgspec.json.encode, is_query=True)
-    for name, call in (calls | CONSOLE_CALLS).items():
+    for name, call in (calls | CONSOLE_CALLS | CHART_CALLS).items():
         router.add_post(CONSOLE + name, make_handler(CONSOLE + name, call))
 
 

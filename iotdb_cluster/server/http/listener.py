@@ -352,7 +352,7 @@ class _Site:
         permit = Permit(self.connections.of(request))
 
         async def execute(parsed: Any, admitted: Session, consume: Consumer) -> ResultTail:
-            query = call.prepare(clients, parsed)
+            query = await call.prepare(clients, session, parsed)
             return await clients.track_call(path, session, run_query(clients, admitted, query, consume))
 
         def attempt(parsed: Any, consume: Consumer) -> Awaitable[ResultTail]:

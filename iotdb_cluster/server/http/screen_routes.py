@@ -1,4 +1,4 @@
-"""The only routes that accept the token of a screen: its definition, and the queries of its charts."""
+"""The only routes that accept the token of a screen: its definition, and the requests about its charts."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ import msgspec
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.server.http.console_routes import CONSOLE, CONSOLE_CALLS
+from iotdb_cluster.server.http.chart_routes import CHART_CALLS
+from iotdb_cluster.server.http.console_routes import CONSOLE
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.rest.calls import CallService, RestCall
 from iotdb_cluster.server.http.rest.queries import QueryCall
@@ -44,5 +45,5 @@ async def _definition(clients: CallService, session: Session, _: None) -> dict[s
 
 SCREEN_CALLS: dict[str, RestCall | QueryCall] = {
     f"{SCREEN_ROUTES}definition": RestCall(lambda _: None, _definition, msgspec.json.encode, is_query=True),
-    **{SCREEN_ROUTES + name: call for name, call in CONSOLE_CALLS.items()},
+    **{SCREEN_ROUTES + name: call for name, call in CHART_CALLS.items()},
 }

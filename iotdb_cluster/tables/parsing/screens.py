@@ -7,9 +7,9 @@ from lark.lexer import Token
 from iotdb_cluster.common.password_masking import SECRET_PREFIX
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.tables import screen_statements as st
+from iotdb_cluster.tables.charts.definition import check_screen_charts
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.parsing.names import written_name
-from iotdb_cluster.tables.screen_charts import scope_of
 
 NAME_CHARS_MAX = 64
 _NameAndUser = tuple[str, str | None]
@@ -36,7 +36,7 @@ class ScreenRules:
     def screen_charts(self, *tokens: Token) -> tuple[str, ...]:
         charts = tuple(str(unquote(token)) for token in tokens)
         _refuse_secret(" ".join(charts))
-        scope_of(charts)
+        check_screen_charts(charts)
         return charts
 
     def create_screen(

@@ -2,28 +2,36 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import product
 from pathlib import Path
-from unittest.mock import patch
+from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
+from iotdb_cluster.common import chart_requests as requests
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.password_masking import without_passwords
-from iotdb_cluster.common.screens import TOKEN_PREFIX
+from iotdb_cluster.common.screens import CHARTS_PER_SCREEN_MAX, TOKEN_PREFIX
+from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.meta import MetaState, commands, screens
 from iotdb_cluster.schema.globs import Glob
+from iotdb_cluster.server.http.chart_routes import CHART_CALLS
+from iotdb_cluster.server.http.rest.queries import QueryCall, run_query
+from iotdb_cluster.tables.charts.definition import SCREEN_CHARS_MAX
 from iotdb_cluster.tables.line_protocol.requests import PREFIX
-from iotdb_cluster.tables.screen_charts import CHARTS_PER_SCREEN_MAX, SCREEN_CHARS_MAX
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
-ROOMS = "database=plant&table=rooms&field=temp&last=1d"
-PRESSES = "s=root.hall.*.temp&s=root.yard.%60gate.1%60.**"
+ROOMS = "database=plant&table=rooms&field=temp&all="
+WAGES = "database=plant&table=wages&all="
+PRESSES = "s=root.hall.*.temp&s=root.yard.%60gate.1%60.**&all="
 ADDRESS = "192.0.2.1:5000"
 PLANT = (
     "CREATE DATABASE plant",
@@ -66,6 +74,19 @@ def display(trial: Trial, token: str, node: int = 1, *, tables: bool = True) -> 
     opening = sql.service.handler.open_screen(token, ADDRESS, is_repeated=False)
     sql.session.user, sql.session.credential, sql.session.screen = trial.run(opening)
     return sql
+
+
+def sites(trial: Trial, token: str, chart: str = ROOMS, node: int = 1) -> list[str]:
+    """Return the sites of which a link can read points."""
+    points = requests.Points(requests.Lines(["site"]), requests.Bounds())
+    return sorted(site for _, site, _ in read(trial, token, chart, points, node))
+
+
+def read(trial: Trial, token: str, chart: str, request: requests.RowRequest, node: int = 1) -> list[tuple[Any, ...]]:
+    sql = display(trial, token, node)
+    query = trial.run(sql.service.handler.chart_query(sql.session, requests.ChartCall([chart], request)))
+    sql.session = replace(sql.session, screen=None, tables=query.database is not None, database=query.database)
+    return sql(query.sql)
 
 
 def assert_revoked(trial: Trial, token: str, node: int = 1) -> None:
@@ -114,6 +135,8 @@ def test_a_chart_of_a_missing_table_gets_a_warning_that_reveals_no_names(trial: 
         ("CREATE SCREEN s CHARTS ('database=information_schema&table=queries')", "names neither"),
         ("CREATE SCREEN s CHARTS ('s=**')", "names neither"),
         ("CREATE SCREEN s CHARTS ('s=root.`a')", "not a legal path"),
+        ("CREATE SCREEN s CHARTS ('s=root.a FROM root')", "not a legal path"),
+        (f"CREATE SCREEN s CHARTS ('{ROOMS}&where=site=north')", "filter 'site=north' is malformed"),
         (f"CREATE SCREEN s CHARTS ({', '.join([repr(ROOMS)] * (CHARTS_PER_SCREEN_MAX + 1))})", "at most 12 charts"),
         (f"CREATE SCREEN s CHARTS ('{ROOMS}&by={'x' * SCREEN_CHARS_MAX}')", "characters"),
         (f"CREATE SCREEN {'s' * 65}", "up to 64"),
@@ -138,74 +161,26 @@ def test_users_cannot_use_up_the_screens_of_the_administrator(trial: Trial) -> N
         root("CREATE SCREEN more")
 
 
-def test_a_token_reads_only_the_charted_tables_even_if_the_plan_is_cached(trial: Trial) -> None:
-    root = SqlSession(trial)
-    wall = display(trial, share(root, "wall", ROOMS))
-    assert wall("SELECT count(*) FROM rooms") == wall("COUNT DEVICES FROM rooms") == [(2,)]
-    assert len(wall("DESC rooms")) == 3
-    assert wall("SELECT table_name FROM information_schema.tables WHERE database = 'plant'") == [("rooms",)]
-    for statement in (
-        "SELECT * FROM wages",
-        "SELECT * FROM totals",
-        "SELECT * FROM rooms WHERE temp < (SELECT max(paid) FROM wages)",
-        "DESC wages",
-        "SHOW DEVICES FROM wages",
-        *(f"SELECT * FROM information_schema.{name}" for name in ("queries", "statements", "connections", "nodes")),
-        "/* why */ EXPLAIN ANALYZE SELECT * FROM rooms",
-        "EXECUTE IMMEDIATE 'SELECT * FROM rooms'",
-        *("SHOW QUERIES", "SHOW CLUSTER", "LIST USER", "SHOW SCREENS", "SHOW SECRETS", "SHOW CREATE TABLE rooms"),
-    ):
-        root(statement)
-        assert wall.code(statement) == 803, statement
-    for statement in (
-        "INSERT INTO rooms (time, temp) VALUES (2, 2)",
-        *("DELETE FROM rooms", "DROP TABLE rooms", "SHARE SCREEN wall", "CREATE SECRET s FOR USER root"),
-    ):
-        assert wall.code(statement) == 803, statement
-    assert wall.code(PREFIX + "{}") == 700
-    assert wall.code("SELECT * FROM missing") == 803
+def test_a_token_runs_no_statement(trial: Trial) -> None:
+    token = share(SqlSession(trial), "wall", ROOMS, PRESSES)
+    for statement in ("SELECT temp FROM rooms", "DESC rooms", "SHARE SCREEN wall", "DROP TABLE rooms", PREFIX + "{}"):
+        assert display(trial, token).code(statement) == 803, statement
+    assert display(trial, token, tables=False).code("SELECT temp FROM root.hall.p1") == 803
 
 
-def test_a_token_reads_the_alerts_on_its_tables_but_not_who_gets_them(trial: Trial) -> None:
-    root = SqlSession(trial)
-    root("CREATE DATABASE watch")
-    root("CREATE ALERT watch.warm ON rooms WHEN temp > 1")
-    root("CREATE ALERT watch.costly ON wages WHEN paid > 1")
-    root("ALTER ALERT watch.warm MUTE FOR 1h")
-    root("REFRESH ALERT watch.warm")
-    wall = display(trial, share(root, "wall", ROOMS))
-    assert wall("SELECT table_name, owner, muted FROM information_schema.alerts") == [("warm", None, None)]
-    assert wall("SELECT site FROM watch.warm") == [("south",)]
-    for statement in ("SELECT * FROM watch.costly", "SHOW RECEIVERS", "PREVIEW ALERT ON rooms WHEN temp > 1"):
-        assert wall.code(statement) == 803, statement
-
-
-def test_a_token_reads_only_the_charted_series(trial: Trial) -> None:
-    root = SqlSession(trial, tables=False)
-    wall = display(trial, share(SqlSession(trial), "wall", PRESSES), tables=False)
-    for statement in (
-        "SELECT hall.p1.temp FROM root",
-        "SELECT LAST yard.`gate.1`.* FROM root",
-        "SELECT avg(temp) FROM root.hall.* ORDER BY avg(temp) DESC, DEVICE ALIGN BY DEVICE",
-        "SHOW TIMESERIES root.hall.*.temp",
-        "COUNT TIMESERIES root.yard.`gate.1`.**",
+@pytest.mark.parametrize(("is_link", "limit_s"), [(True, 20), (False, 60)])
+def test_the_queries_of_a_link_have_a_shorter_time_limit(trial: Trial, is_link: bool, limit_s: int) -> None:
+    sql = display(trial, share(SqlSession(trial), "wall", ROOMS)) if is_link else SqlSession(trial)
+    route, clock = CHART_CALLS["chart-rows"], trial.nodes[1].context.world.clock
+    assert isinstance(route, QueryCall)
+    query = trial.run(route.prepare(sql.service, sql.session, requests.ChartCall([ROOMS], requests.Extent())))
+    began_ms = clock.monotonic_ms()
+    with (
+        patch.object(TableQueries, "execute", lambda *_: asyncio.Event().wait()),
+        pytest.raises(CallerError) as failure,
     ):
-        assert wall(statement) == root(statement) != []
-    for statement in (
-        "SELECT cost FROM root.hall.p1",
-        "SELECT * FROM root.hall.p1",
-        "SELECT temp FROM root.hall.**",
-        "SELECT temp FROM root.hall.p1 WHERE cost > 1",
-        "SELECT * FROM root.yard.`gate.1` WHERE root.hall.p1.cost > 1",
-        "SELECT avg(temp) FROM root.hall.p1 HAVING max_value(cost) > 1",
-        "SELECT temp FROM root.hall.p1 ORDER BY cost",
-        "SELECT temp INTO root.hall.p2(temp) FROM root.hall.p1",
-        "EXPLAIN SELECT temp FROM root.hall.p1",
-        *("SHOW TIMESERIES", "SHOW DEVICES", "SHOW QUERIES", "SHOW VARIABLES", "LIST USER", "SHOW SECRETS"),
-    ):
-        root(statement)
-        assert wall.code(statement) == 803, statement
-    assert wall.code("DELETE FROM root.hall.p1.temp") == 803
+        trial.run(run_query(sql.service, sql.session, query, AsyncMock()), 100_000)
+    assert (failure.value.code, round((clock.monotonic_ms() - began_ms) / 1000)) == (Status.TIME_OUT, limit_s)
 
 
 def test_a_pattern_includes_another_only_if_it_matches_all_its_paths() -> None:
@@ -221,12 +196,14 @@ def test_a_pattern_includes_another_only_if_it_matches_all_its_paths() -> None:
 def test_a_token_has_the_current_grants_of_its_owner_and_ends_with_the_account() -> None:
     with Trial(2, nodes=1, replication=1) as trial:
         root = fill(trial)
-        token = share(root, "wall FOR USER anna", ROOMS, "database=plant&table=totals", PRESSES)
-        assert display(trial, token)("SELECT site FROM rooms") == [("north",)]
-        assert display(trial, token)("SELECT * FROM totals") == [("north", 10)]
-        assert display(trial, token, tables=False)("SELECT temp FROM root.hall.p1") == []
+        root("CREATE VIEW doubled AS SELECT time, site, 2 * paid AS paid FROM wages")
+        doubled = "database=plant&table=doubled&all="
+        token = share(root, "wall FOR USER anna", ROOMS, doubled, PRESSES)
+        assert sites(trial, token) == sites(trial, token, doubled) == ["north"]
+        assert read(trial, token, PRESSES, requests.SeriesPoints(["root.hall.p1.temp"], requests.Bounds())) == []
         root("REVOKE SELECT ON DATABASE plant WHERE site = 'north' FROM USER anna")
-        assert display(trial, token).code("SELECT site FROM rooms") == 803
+        with pytest.raises(CallerError, match="no privilege"):
+            sites(trial, token)
 
         account = trial.state().screens.all()[0].account
         root("DROP USER anna")
@@ -246,6 +223,57 @@ def test_a_login_with_a_secret_cannot_share_a_screen(trial: Trial) -> None:
         share(anna, "own", ROOMS)
     anna.session.credential = trial.run(anna.service.handler.login("anna", "secret-1843", ADDRESS, "HTTP"))
     share(anna, "own", ROOMS)
+
+
+def log_in(trial: Trial, user: str, password: str) -> SqlSession:
+    sql = SqlSession(trial, user=user)
+    sql.session.credential = trial.run(sql.service.handler.login(user, password, ADDRESS, "HTTP"))
+    return sql
+
+
+@pytest.mark.parametrize(
+    ("user", "reset", "tables"),
+    [
+        ("root", "ALTER USER anna SET PASSWORD 'reset-2291'", True),
+        ("root", "DROP PASSWORD FOR USER anna", True),
+        ("helpdesk", "ALTER USER anna SET PASSWORD 'reset-2291'", False),
+    ],
+)
+def test_links_end_when_another_account_resets_the_password(user: str, reset: str, tables: bool) -> None:
+    with Trial(7) as trial:
+        root = fill(trial)
+        root("CREATE USER helpdesk 'secret-1843'")
+        SqlSession(trial, tables=False)("GRANT MANAGE_USER ON root.** TO USER helpdesk")
+        anna = log_in(trial, "anna", "secret-1843")
+        ended = [share(anna, "own", ROOMS), share(root, "given FOR USER anna", ROOMS)]
+        kept = [share(root, "wall", ROOMS), share(root, "wall FOR USER helpdesk", ROOMS)]
+        anna("ALTER USER anna SET PASSWORD 'changed-7730'")
+        root("ALTER USER root SET PASSWORD 'changed-7730'")
+        assert [sites(trial, token) for token in ended] == [["north"]] * 2
+
+        assert "Revoked the link of 2 screens" in SqlSession(trial, 2, user, tables=tables).message(reset)
+        for token, node in product(ended, trial.nodes):
+            assert_revoked(trial, token, node)
+        for token in kept:
+            display(trial, token, 3)
+        assert len(root("SHOW SCREENS")) == 4
+
+
+def test_a_link_that_is_overtaken_by_a_reset_is_not_returned() -> None:
+    with Trial(8, nodes=1, replication=1) as trial:
+        root = fill(trial)
+        anna, meta = log_in(trial, "anna", "secret-1843"), trial.nodes[1].context.meta
+        anna("CREATE SCREEN own")
+        propose = type(meta).propose
+
+        async def after_reset(self: Any, command: commands.Command, *more: Any, **options: Any) -> Any:
+            if isinstance(command, commands.SetScreenToken) and command.token_hash:
+                await root.rows("ALTER USER anna SET PASSWORD 'reset-2291'")
+            return await propose(self, command, *more, **options)
+
+        with patch.object(type(meta), "propose", after_reset), pytest.raises(CallerError, match="current password"):
+            anna("SHARE SCREEN own")
+        assert [screen.token_hash for screen in trial.state().screens.all()] == [""]
 
 
 def test_a_token_is_no_password_and_is_neither_stored_nor_logged(
@@ -279,12 +307,13 @@ def test_a_link_works_on_every_node_until_it_is_revoked() -> None:
     with Trial(3) as trial:
         root = fill(trial)
         first = share(root, "wall", ROOMS)
-        root("CREATE OR REPLACE SCREEN wall CHARTS ('database=plant&table=wages')")
+        root(f"CREATE OR REPLACE SCREEN wall CHARTS ('{WAGES}')")
         trial.restart_all()
         trial.until_serving()
         assert MetaState.load(trial.state().dump()).screens.all() == trial.state().screens.all()
-        assert display(trial, first, 2)("SELECT count(*) FROM wages") == [(2,)]
-        assert display(trial, first, 2).code("SELECT count(*) FROM rooms") == 803
+        assert sites(trial, first, WAGES, 2) == ["north", "south"]
+        with pytest.raises(CallerError, match="what its charts show"):
+            sites(trial, first, ROOMS, 2)
 
         second = share(root, "wall", ROOMS)
         assert_revoked(trial, first, 3)
@@ -305,7 +334,7 @@ def test_a_restore_brings_back_screens_and_their_links() -> None:
         root("CREATE USER anna 'another-person'")
         replaced = share(root, "other FOR USER anna", ROOMS)
         assert "result" in run_job(target, "restore")
-        assert [display(target, token)("SELECT count(*) FROM rooms") for token in tokens] == [[(2,)], [(1,)]]
+        assert [sites(target, token) for token in tokens] == [["north", "south"], ["north"]]
         assert_revoked(target, replaced)
 
 
@@ -313,4 +342,7 @@ def test_the_example_of_the_manual_returns_a_link() -> None:
     example = (Path(__file__).parents[3] / "docs" / "screens.md").read_text().split("```")[1].removeprefix("text")
     with Trial(6, nodes=1, replication=1) as trial:
         *_, ((link,),) = map(SqlSession(trial), example.strip().splitlines())
-        assert display(trial, link.partition("token=")[2])("SELECT count(*) FROM cold.rooms") == [(0,)]
+        now_ms = trial.nodes[1].context.world.clock.wall_ms()
+        SqlSession(trial)(f"INSERT INTO cold.rooms VALUES ({now_ms}, 'north', 'a', 1), ({now_ms}, 'south', 'b', 2)")
+        (chart,) = trial.state().screens.all()[0].charts
+        assert sites(trial, link.partition("token=")[2], chart) == ["north"]

@@ -200,10 +200,10 @@ def test_every_view_of_a_suspended_node_is_out_of_date(page: Any, node: Processe
 
 def test_a_view_that_could_not_load_tries_again(page: Any, node: Processes) -> None:
     write(node, "retried", (now(page), "a", 1))
-    page.route("**/table-query", lambda route: route.fulfill(status=502, body="<h1>Bad Gateway</h1>"))
+    page.route("**/chart-summary", lambda route: route.fulfill(status=502, body="<h1>Bad Gateway</h1>"))
     visit(page, "explore?database=cold&table=retried")
     page.locator(".message").get_by_text("HTTP status 502").wait_for()
-    page.unroute("**/table-query")
+    page.unroute("**/chart-summary")
     page.clock.fast_forward(20_000)
     expect_texts(page.locator(".legend td.at"), ["1"])
 

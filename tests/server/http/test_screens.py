@@ -10,6 +10,7 @@ from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
 from typing import Any
+from urllib.parse import urlencode
 from urllib.request import urlopen
 
 import pytest
@@ -26,6 +27,20 @@ ROOMS = "database=cold&table=rooms&field=temp&last=2h"
 CUSTOMER = "north", "secret-1843"
 # The minutes before now in which a room is too warm.
 WARM_MINUTES = {("north", MARKUP): range(20), ("north", "n2"): range(40, 60), ("south", "s1"): range(30)}
+# Appended to the module of charts. The width of a chart selects its windows, so their times are left out.
+SPY = """
+const show = Chart.prototype.show;
+Chart.prototype.show = function (picture, ...more) {
+  window.drawn = picture.lines.map(({ series, values, earlier }) => ({
+    id: series.id,
+    values: values.filter((value) => value !== null && value !== undefined),
+    earlier: earlier?.value ?? null,
+    newest: picture.newest?.get(series.id)?.value ?? null,
+    episodes: picture.episodes,
+  }));
+  return show.call(this, picture, ...more);
+};
+"""
 
 
 class Plant:
@@ -107,20 +122,30 @@ def click(page: Any, name: str) -> None:
 
 def test_only_the_routes_of_screens_accept_a_token(plant: Plant) -> None:
     token = plant.share("routes", ROOMS).partition("token=")[2]
-    body = json.dumps({"sql": "SELECT count(*) FROM rooms", "database": "cold"})
+    query = json.dumps({"sql": "SELECT count(*) FROM rooms", "database": "cold"})
+    count = json.dumps({"charts": [ROOMS], "request": {"kind": "GroupCount"}})
     with closing(HttpCaller(plant.port)) as caller:
 
         def post(route: str, who: str = "") -> tuple[int, Any]:
-            return caller.call("POST", route, body, who, Authorization=f"Bearer {token}")
+            return caller.call(
+                "POST", route, count if "chart" in route else query, who, Authorization=f"Bearer {token}"
+            )
 
         assert post("/console/screen/definition")[1] == {"name": "routes", "charts": [ROOMS], "precision": "ms"}
-        for route in ("/console/table-query", "/console/overview", "/rest/table/v1/query", "/write?db=cold"):
-            assert post("/console/screen/table-query")[1]["values"] == [[270]]
+        for route in (
+            "/console/table-query",
+            "/console/chart-rows",
+            "/console/overview",
+            "/rest/table/v1/query",
+            "/write?db=cold",
+        ):
+            assert post("/console/screen/chart-rows")[1]["values"] == [[3]]
             assert post(route)[0] in (400, 401), route  # although this connection has just used the token
         assert post("/rest/table/v1/query", f"root:{token}")[0] == 401
-        assert post("/console/screen/table-query", "root:root")[0] == 401
+        assert post("/console/screen/chart-rows", "root:root")[0] == 401
+        assert post("/console/screen/table-query")[0] == post("/console/screen/query")[0] == 404
         plant.sql("DROP SCREEN routes")
-        assert post("/console/screen/table-query")[0] == 401
+        assert post("/console/screen/chart-rows")[0] == 401
     logs = "".join(path.read_text() for path in (plant.cluster.member(1).directory / "logs").iterdir())
     assert "screen=routes" in logs
     assert token not in logs
@@ -155,6 +180,43 @@ def test_a_link_can_show_every_kind_of_chart(plant: Plant, page: Any) -> None:
     assert not page.locator(".wrong, .stale").count()
     page.set_viewport_size({"width": 360, "height": 700})
     page.wait_for_function("() => document.documentElement.scrollWidth <= innerWidth")
+
+
+def drawn_picture(page: Any, url: str) -> Any:
+    """Open a page with one chart, and return what it draws."""
+    page.goto("about:blank")
+    page.goto(url)
+    page.wait_for_function("() => window.drawn")
+    return page.evaluate("drawn")
+
+
+def test_a_link_draws_the_values_that_explore_draws(plant: Plant, page: Any) -> None:
+    old = time.time_ns() // 1_000_000 - 3 * 24 * 60 * MINUTE_MS
+    changes = ", ".join(f"({old + number**2 * MINUTE_MS}, {number})" for number in range(10))
+    plant.sql(f"INSERT INTO root.boiler.b1(time, setpoint) VALUES {changes}", "/rest/v2/nonQuery")
+    north = f"{ROOMS}&" + urlencode({"where": '["site","north"]'})
+    charts = [f"{north}&mode={mode}" for mode in ("devices", "top", "increase")]
+    charts += [f"{ROOMS}&mode=mean&by=site", "s=root.hall.*.temp&last=1h", "s=root.hall.**&mode=mean&all="]
+    page.route(
+        "**/chart/chart.js", lambda route: route.fulfill(response=(real := route.fetch()), body=real.text() + SPY)
+    )
+    page.goto(f"{plant.origin}/console/")
+    log_in(page, "root", "root")
+
+    for chart in (*charts, "s=root.boiler.b1.setpoint&last=1d"):
+        explored = drawn_picture(page, f"{plant.origin}/console/#explore?{chart}")
+        assert drawn_picture(page, plant.share("same", chart)) == explored, chart
+        assert any(line["values"] or line["earlier"] for line in explored), chart
+    assert [(line["values"], line["earlier"], line["newest"]) for line in explored] == [([], 9, 9)]
+
+
+def test_a_links_filter_limits_its_episodes_and_counts(plant: Plant, page: Any) -> None:
+    page.goto(plant.share("south", f"{ROOMS}&" + urlencode({"where": '["site","south"]'})))
+    expect_texts(page.locator(".open td:first-child"), ["south · s1"])
+    expect_texts(page.locator(".open td:last-child"), ["4"])
+    expect_texts(page.locator(".count b"), ["1 of 1"])
+    page.locator('.plot[data-episodes="1"]').wait_for()
+    assert "north" not in page.inner_text("body")
 
 
 def test_a_display_says_that_it_is_out_of_date_and_recovers_after_a_restart(plant: Plant, page: Any) -> None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import WEB_UNSTREAMED_BYTES_MAX
 from iotdb_cluster.common.precision import PER_MS, from_ms
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest.bodies import HttpError, JsonBody, RestVersion, read_json
 from iotdb_cluster.server.http.rest.calls import CallService
 from iotdb_cluster.server.http.rest.queries import RestQuery
@@ -40,7 +41,7 @@ def read_panel(version: RestVersion, data: bytes) -> Panel:
     )
 
 
-def panel_query(clients: CallService, panel: Panel) -> RestQuery:
+async def panel_query(clients: CallService, _: Session, panel: Panel) -> RestQuery:
     """Return the query of a panel. It has no row limit, so its size is limited instead."""
     precision = clients.handler.properties().timestamp_precision
     start, end = from_ms(panel.start_ms, precision), from_ms(panel.end_ms, precision)

@@ -19,6 +19,7 @@ from iotdb_cluster.server.http.rest.responses import JsonEncoder
 STREAMED_BATCH_BYTES = MIB  # small, so that a slow client's query is not closed as idle between two fetches
 GROUP_BYTES_MIN = MIB // 2  # smaller batches are collected, because each thread switch has a cost
 COLUMN_OVERHEAD_BYTES = 200
+SCREEN_QUERY_MS_MAX = 20_000
 _RESULT_TOO_LARGE = 708
 
 
@@ -33,6 +34,12 @@ class RestQuery:
     time_divisor: int = 1
     tables: bool = False
     database: str | None = None
+    is_for_screen: bool = False  # the node has written it for a screen's link, so it runs as the screen's owner
+    shown_sql: str = ""  # for the result's header
+
+
+async def _unchanged(_: CallService, __: Session, query: RestQuery) -> RestQuery:
+    return query
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +48,7 @@ class QueryCall:
 
     read: Callable[[bytes], Any]
     make_encoder: Callable[[ResultHeader], JsonEncoder]
-    prepare: Callable[[CallService, Any], RestQuery] = lambda _, query: query
+    prepare: Callable[[CallService, Session, Any], Awaitable[RestQuery]] = _unchanged
 
 
 class ResultTail(NamedTuple):
@@ -83,6 +90,9 @@ async def run_query(clients: CallService, session: Session, query: RestQuery, co
     """Run a query and pass its batches to `consume`. Return the last ones, saving small results a thread switch."""
     handler, query_id = clients.handler, clients.next_query_id()
     timeout_ms, fetch_rows = handler.query_timeout_ms(query.sql), min(query.rows_max + 1, FETCH_ROWS_MAX)
+    if query.is_for_screen:
+        session = replace(session, screen=None)
+        timeout_ms = min(timeout_ms, SCREEN_QUERY_MS_MAX)
     if query.tables:
         session = replace(session, tables=True, database=query.database)
     try:
@@ -106,6 +116,7 @@ async def _read(
 ) -> ResultTail:
     if result.header.non_align:
         raise CallerError(Status.UNSUPPORTED_OPERATION, "DISABLE ALIGN is not supported here: omit it")
+    header = replace(result.header, shown_sql=query.shown_sql) if query.shown_sql else result.header
     group: list[RowBatch] = []
     count, size, group_bytes, is_streaming = 0, 0, 0, False
     while (batch := await result.fetch(fetch_rows)) is not None:
@@ -114,7 +125,7 @@ async def _read(
         count, size = count + len(batch), size + batch.nbytes
         if count > query.rows_max:
             if query.truncates:
-                return ResultTail(result.header, [*group, batch[: query.rows_max - count]], truncated=True)
+                return ResultTail(header, [*group, batch[: query.rows_max - count]], truncated=True)
             raise result_too_large(f"Dataset row size exceeded the given max row size ({query.rows_max})")
         if query.bytes_max is not None and size > query.bytes_max:
             raise result_too_large(f"the response exceeds {query.bytes_max // MIB} MiB: select fewer rows or columns")
@@ -126,12 +137,12 @@ async def _read(
         if group_bytes < GROUP_BYTES_MIN:
             continue
         if is_streaming:
-            await consume(result.header, group)
+            await consume(header, group)
         else:
             with result.processing(group_bytes):
-                is_streaming = await consume(result.header, group)
+                is_streaming = await consume(header, group)
             if is_streaming:
                 scope.reschedule(None)  # each fetch still has a timeout
                 fetch_rows = min(fetch_rows, 1 + count * STREAMED_BATCH_BYTES // size)
         group, group_bytes = [], 0
-    return ResultTail(result.header, group)
+    return ResultTail(header, group)

@@ -157,7 +157,8 @@ export async function rows(sql, limit = 1000, signal = undefined, database = und
   };
 }
 
-const transpose = (columns) => (columns[0] ?? []).map((_, row) => columns.map((column) => column[row]));
+/** Converts columns to rows. */
+export const transpose = (columns) => (columns[0] ?? []).map((_, row) => columns.map((column) => column[row]));
 
 /** Runs a query like `rows`, and returns each row as an array. */
 export const tuples = async (...query) => transpose((await rows(...query)).columns);

@@ -4,7 +4,7 @@ import { labeled, openForm, textInput } from "../dialog.js";
 import { button, dropDown, fill, grid, make, note } from "../dom.js";
 import { countOf, formatSecond, isNumeric } from "../formats.js";
 import { sqlName } from "../query/vocabulary.js";
-import { quoteName } from "../schema/tables.js";
+import { filterConditions, quoteName } from "../schema/tables.js";
 import { PLAIN_SUCCESS, executeUpdate, isAdministrator, tuples } from "../server.js";
 import { debounce } from "../ticking.js";
 import { durationText, worstText } from "./episode_list.js";
@@ -34,7 +34,7 @@ function definitionOf(source, { field, kind, limit, delay }) {
   const name = sqlName(field); // messages show the condition, so it has no needless quotes
   const test = kind === "silent" ? `SILENT(${name})` : `${name} ${kind === "high" ? ">" : "<"} ${operand}`;
   const table = `${quoteName(source.database)}.${quoteName(source.table.name)}`;
-  return `ON ${table} WHEN ${[test, ...source.conditions].join(" AND ")}${delay && ` FOR ${delay}`}`;
+  return `ON ${table} WHEN ${[test, ...filterConditions(source.filters)].join(" AND ")}${delay && ` FOR ${delay}`}`;
 }
 
 async function previewOf(source, definition, signal) {
@@ -146,7 +146,7 @@ export async function openAlertForm(source, done) {
   const receivers = (await listReceivers()).map(({ Receiver }) => Receiver);
   const form = new AlertForm(source, receivers);
   form.name.addEventListener("input", () => fill(form.sql, form.statement()));
-  const devices = source.conditions.length ? "each device that the chart's filters select" : "each device";
+  const devices = source.filters.length ? "each device that the chart's filters select" : "each device";
   const content = [
     hint(`It watches ${devices} in ${source.database}.${source.table.name}, including those that are added later.`),
     form.condition,

@@ -8,10 +8,14 @@ export const IS_OPEN = "end_time IS NULL";
 export const LATE_SECONDS_MIN = 60; // a shorter lag of an alert is normal
 
 /** Returns the latest episodes that satisfy a condition, at most `limit` for each alert, and their `total`. */
-export async function collectEpisodes(alerts, condition, limit, signal) {
+export const collectEpisodes = (alerts, condition, limit, signal) =>
+  mergeEpisodes(alerts, (alert) => unlessDenied(readEpisodes(alert, [condition], limit, signal), null));
+
+/** Merges the results of `read(alert)`, which are { episodes, total }, or null if the alert cannot be read. */
+export async function mergeEpisodes(alerts, read) {
   const all = { episodes: [], total: 0, totals: new Map() }; // `totals` lacks the alerts that the user may not read
   for (const alert of alerts) {
-    const own = await unlessDenied(readEpisodes(alert, [condition], limit, signal), null);
+    const own = await read(alert);
     if (!own) continue;
     all.episodes.push(...own.episodes);
     all.total += own.total;

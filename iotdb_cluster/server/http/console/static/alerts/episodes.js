@@ -5,6 +5,7 @@
 
 import { linkTo } from "../address.js";
 import { MINUTE } from "../explore/ranges.js";
+import { chartTuples } from "../explore/requests.js";
 import { tagText } from "../formats.js";
 import { SYSTEM_DATABASE, listColumns, quoteName, where } from "../schema/tables.js";
 import { DENIED, perMs, records, scalar, toMs, tuples } from "../server.js";
@@ -17,8 +18,6 @@ export const listAlerts = (signal) =>
   records("SELECT * FROM alerts ORDER BY database, table_name", ALERTS_MAX, signal, SYSTEM_DATABASE);
 
 export const sqlName = (alert) => `${quoteName(alert.database)}.${quoteName(alert.table_name)}`;
-
-export const watches = (alert, { database, name }) => alert.source_database === database && alert.source_table === name;
 
 /** Returns the result of a query, or `fallback` if the user lacks its privilege. */
 export const unlessDenied = (query, fallback) =>
@@ -36,7 +35,7 @@ export const withTags = async (alert, signal) => ({
   tags: await tagsOf({ database: alert.database, name: alert.table_name }, signal),
 });
 
-/** Returns an alert of `withTags` with the current names of its tags in the source, as `sourceTags`. */
+/** Returns an alert with the current names of its tags in the source, as `sourceTags`. */
 export async function withSourceTags(alert, signal) {
   const source = { database: alert.source_database, name: alert.source_table };
   return { ...alert, sourceTags: source.name ? await unlessDenied(tagsOf(source, signal), null) : null };
@@ -56,6 +55,13 @@ export async function readEpisodes(alert, conditions, limit, signal) {
   const [rows, unitsPerMs] = [await tuples(sql, limit, signal, alert.database), await perMs()];
   const total = rows.length < limit ? rows.length : await scalar(`SELECT count(*) ${source}`, signal, alert.database);
   return { episodes: rows.map((row) => episodeOf(alert, row, unitsPerMs)), total: Number(total) };
+}
+
+/** Returns an alert's latest episodes for the devices of some charts. `selected` has the rest of the request. */
+export async function readChartedEpisodes(alert, charts, selected, signal) {
+  const request = { kind: "Episodes", database: alert.database, alert: alert.table_name, ...selected };
+  const [rows, unitsPerMs] = [await chartTuples(charts, request, signal), await perMs()];
+  return rows.map((row) => episodeOf(alert, row, unitsPerMs));
 }
 
 export const deviceName = ({ values }) => values.map(tagText).join(" · ");

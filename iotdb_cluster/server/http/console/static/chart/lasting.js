@@ -6,7 +6,7 @@
 import { hasValue } from "../formats.js";
 import { colorOf } from "./colors.js";
 
-export const TYPICAL_READINGS_MIN = 8; // fewer say little about how a series is recorded
+const TYPICAL_READINGS_MIN = 8; // fewer say little about how a series is recorded
 const JITTER_MAX = 0.1; // of a regular interval
 const MOST = 0.75;
 
@@ -14,7 +14,10 @@ const MOST = 0.75;
 export const readingsOf = ({ times }, { values, lasts }) =>
   values.flatMap((value, index) => (hasValue(value) ? [{ time: times[index], value: lasts?.[index] ?? value }] : []));
 
-/** Guesses whether readings in time order are recorded on change. Otherwise, a long pause is an outage. */
+/**
+ * Guesses whether readings in time order are recorded on change. Otherwise, a long pause is an outage.
+ * `tables/charts/lasting.py` has the same rule for readings that are not loaded.
+ */
 export function seemLasting(readings, isNumber) {
   const steps = readings.slice(1).map(({ time, value }, before) => ({
     length: time - readings[before].time,

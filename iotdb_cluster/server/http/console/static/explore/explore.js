@@ -337,7 +337,7 @@ class Explorer {
     const bounds = range.last ? recentBounds(range.last) : picture;
     const [next, present] = await Promise.all([
       range.last ? loadNew(this.source, picture, bounds, signal) : picture,
-      loadPresent(this.source, this.selection, picture.plan, bounds, signal),
+      loadPresent(this.source, picture.plan, bounds, signal),
     ]);
     const isZooming = this.chart.picture.to !== picture.to;
     if (!signal.aborted && !isZooming) this.show({ ...next, ...present });

@@ -1,6 +1,6 @@
 // Decides which lines of a picture last from one value to the next, and loads their values from before it.
 
-import { TYPICAL_READINGS_MIN, readingsOf, seemLasting } from "../chart/lasting.js";
+import { readingsOf, seemLasting } from "../chart/lasting.js";
 import { hasValue } from "../formats.js";
 import { loadStep } from "./points.js";
 
@@ -15,10 +15,9 @@ async function guessLasting(source, picture, line, signal) {
   if (!picture.step && shown.length >= RECENT_READINGS) return seemLasting(shown, series.isNumber);
   const key = JSON.stringify([source.table, series.id]);
   if (guesses.has(key)) return guesses.get(key);
-  const readings = (await source.recent(series, RECENT_READINGS, signal)).reverse();
-  const isLasting = seemLasting(readings, series.isNumber);
+  const { isLasting, isTypical } = await source.guessLasting(series, signal);
   if (guesses.size >= GUESSES_MAX) guesses.clear();
-  if (readings.length >= TYPICAL_READINGS_MIN) guesses.set(key, isLasting);
+  if (isTypical) guesses.set(key, isLasting);
   return isLasting;
 }
 

@@ -7,11 +7,15 @@ import { loadIncreases } from "./increases.js";
 import { withLasting } from "./lasting_lines.js";
 import { load } from "./points.js";
 import { recentBounds } from "./ranges.js";
-import { RANKINGS } from "./selection.js";
+import { RANKINGS, paramsOf } from "./selection.js";
 import { TableSource } from "./table_source.js";
 import { TreeSource } from "./tree_source.js";
 
-export const sourceOf = (selection, signal) => (selection.table ? TableSource : TreeSource).open(selection, signal);
+/** Opens the source of a selection. A screen passes the `chart` as it is stored, because its link can read no other. */
+export function sourceOf(selection, signal, chart = undefined) {
+  chart ??= String(paramsOf(selection.table ? { ...selection, paths: [] } : selection));
+  return (selection.table ? TableSource : TreeSource).open(selection, [chart], signal);
+}
 
 /** Returns the `bounds` of a range, and for "all data" the `extent` from which they follow. */
 export async function boundsOf(source, range, signal) {
@@ -30,10 +34,10 @@ export function planOf(source, selection, bounds, signal) {
 }
 
 /** Loads the parts of a picture that can change without a new point in its range: `newest` and `episodes`. */
-export async function loadPresent(source, selection, plan, bounds, signal) {
+export async function loadPresent(source, plan, bounds, signal) {
   const [newest, episodes] = await Promise.all([
     plan.isMean || !plan.series.length ? null : source.newest(plan, signal),
-    bandsOf(source, selection, plan, bounds, signal),
+    bandsOf(source, plan, bounds, signal),
   ]);
   return { newest, episodes };
 }
@@ -46,7 +50,7 @@ export async function loadPicture(source, selection, plan, bounds, width, signal
       : load(source, plan, bounds, width, signal).then((loaded) =>
           withLasting(source, loaded, selection.drawing, signal),
         ),
-    loadPresent(source, selection, plan, bounds, signal),
+    loadPresent(source, plan, bounds, signal),
   ]);
   return { ...picture, ...present };
 }

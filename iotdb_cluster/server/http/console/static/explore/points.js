@@ -7,7 +7,7 @@
 //   windows(plan), points(plan)         { samples, sql }; the SQL is for the user
 //   planIncrease(), increases(plan)     the same for the bars of counters; only tables have these two
 //   newest(plan, signal, before)        the id of each series -> { time, value }, by default before the future
-//   recent(series, count)               the newest samples of one series, in descending order
+//   guessLasting(series)                { isLasting, isTypical }, from the newest readings of one series
 //   lastSeen(bounds)                    { devices: [{ name, time, selection }], isComplete }; the time may be null
 //   countReporting(bounds)              the number of devices that `lastSeen` would give a time, or null if unknown
 //
@@ -17,11 +17,9 @@
 import { readingsOf } from "../chart/lasting.js";
 import { assemble } from "../chart/picture.js";
 import { hasValue, isNumeric, readable } from "../formats.js";
-import { toTimestamp } from "../server.js";
-import { DAY, HOUR, MINUTE, SECOND, stepOf } from "./ranges.js";
+import { DAY, SECOND, stepOf } from "./ranges.js";
 
 export const LINES_PER_PAGE = 20;
-export const ROWS_MAX = 200_000;
 const RAW_PER_PIXEL = 2; // up to this many points per pixel are drawn without aggregation
 const [WINDOWS_MIN, WINDOWS_MAX] = [100, 2_000];
 const SAMPLES_MAX = 12_000; // windows of all lines together
@@ -37,21 +35,6 @@ export function readableSample(sample, type, unitsPerMs) {
   for (const part of ["value", "low", "high"].filter((part) => hasValue(sample[part])))
     sample[part] = isBoolean ? Boolean(sample[part]) : readable(sample[part], type, unitsPerMs);
   return sample;
-}
-
-/** Returns the condition that a time column is within bounds. */
-export const timeCondition = (column, { from, to }, unitsPerMs) =>
-  Object.entries({ ">=": from, "<": to })
-    .filter(([, ms]) => ms !== undefined)
-    .map(([operator, ms]) => `${column} ${operator} ${toTimestamp(ms, unitsPerMs)}`)
-    .join(" AND ");
-
-/** Writes whole milliseconds as a duration literal. */
-export function durationOf(ms) {
-  const [unit, size] = Object.entries({ d: DAY, h: HOUR, m: MINUTE, s: SECOND, ms: 1 }).find(
-    ([, size]) => ms % size === 0,
-  );
-  return `${ms / size}${unit}`;
 }
 
 /** Returns the items of a page of a listing, or of its last page if there are fewer. */

@@ -1,17 +1,17 @@
-// The queries that chart series of the tree. See `points.js` for the methods of a source.
+// Reads the chart of series of the tree. See `points.js` for the methods of a source.
 
 import { hasValue, isNumeric } from "../formats.js";
 import { futureStart } from "../present.js";
-import { fixedListing } from "../schema/listing.js";
-import { belowRoot, lastNode, parentPath, unquote } from "../schema/paths.js";
-import { listSeries, newestOf } from "../schema/series.js";
-import { perMs, rows, toMs, toTimestamp, tuples } from "../server.js";
-import { LINES_PER_PAGE, ROWS_MAX, canAverage, durationOf, pageOf, readableSample, timeCondition } from "./points.js";
+import { fixedListing, listing } from "../schema/listing.js";
+import { lastNode, parentPath, unquote } from "../schema/paths.js";
+import { newestIn } from "../schema/series.js";
+import { perMs, toMs } from "../server.js";
+import { LINES_PER_PAGE, canAverage, pageOf, readableSample } from "./points.js";
+import { chartRows, chartScalar, chartSummary, chartTuples } from "./requests.js";
 
-const NUMBER_PARTS = { value: "avg", low: "min_value", high: "max_value", count: "count" };
-const LANE_PARTS = { ...NUMBER_PARTS, value: "last_value" };
-const BLOB_PARTS = { value: "last_value", count: "count" };
-const ORDERED_TYPES = { BOOLEAN: "INT32", TEXT: "STRING" }; // min_value and max_value need these casts
+const PARTS = ["value", "low", "high", "count"]; // the columns of a series' windows
+const BLOB_PARTS = ["value", "count"];
+const pathsOf = (series) => series.map(({ id }) => id);
 const unique = (items) => [...new Set(items)];
 
 /** Returns the patterns for the devices of the series that a pattern matches. */
@@ -33,8 +33,7 @@ function measurementOf(node, matches) {
     unit,
     isUniform,
     deviceCount: members.length,
-    operand: isUniform && numbers.length ? node : `CAST(${node} AS DOUBLE)`,
-    from: unique(patterns.flatMap(devicesOf)).join(", "),
+    measurement: { node, devices: unique(patterns.flatMap(devicesOf)), needsCast: !(isUniform && numbers.length) },
   };
 }
 
@@ -53,18 +52,21 @@ function concatenated(listings) {
 
 export class TreeSource {
   /** Resolves the selected paths and patterns. */
-  static async open({ paths }, signal) {
+  static async open({ paths }, charts, signal) {
     const listings = [];
-    for (const path of paths) {
+    for (const pattern of paths.keys()) {
       signal.throwIfAborted();
-      listings.push(await listSeries(path)); // without the signal, because later pages outlive it
+      // These requests lack the signal, because later pages outlive it.
+      const fetchSeries = (limit, offset) => chartSummary(charts, { kind: "SeriesPage", pattern, limit, offset });
+      const count = () => chartScalar(charts, { kind: "SeriesCount", pattern });
+      listings.push(await listing(fetchSeries, count, ({ path }) => path));
     }
     if (!listings.some(({ total }) => total)) throw new Error(`series not found or not readable: ${paths.join(", ")}`);
-    return new TreeSource(paths, listings, await perMs());
+    return new TreeSource(paths, charts, listings, await perMs());
   }
 
-  constructor(paths, listings, unitsPerMs) {
-    Object.assign(this, { paths, unitsPerMs, labels: [] });
+  constructor(paths, charts, listings, unitsPerMs) {
+    Object.assign(this, { paths, charts, unitsPerMs, labels: [] });
     const matches = listings.flatMap(({ items }, index) =>
       items.map((series) => ({ ...series, pattern: paths[index] })),
     );
@@ -84,17 +86,10 @@ export class TreeSource {
     this.averaged = [...byMeasurement].map(([node, members]) => measurementOf(node, members)).filter(Boolean);
   }
 
-  during(bounds) {
-    return timeCondition("time", bounds, this.unitsPerMs);
-  }
-
   async extent(signal, bounds) {
-    const where = bounds ? ` WHERE ${this.during(bounds)}` : "";
     const times = [];
-    for (const operand of this.paths.map(belowRoot)) {
-      const sql = `SELECT min_time(${operand}), max_time(${operand}) FROM root${where} GROUP BY LEVEL = 0`;
-      times.push(...(await tuples(sql, 1, signal)).flat());
-    }
+    for (const pattern of this.paths.keys())
+      times.push(...(await chartTuples(this.charts, { kind: "Extent", bounds, pattern }, signal)).flat());
     return times.filter(hasValue).map((time) => toMs(time, this.unitsPerMs));
   }
 
@@ -132,20 +127,16 @@ export class TreeSource {
     return { series, isMean: true, paging };
   }
 
-  async planTop(bounds, count, { aggregate, order }, signal) {
-    const { node, type, unit, operand, from, isUniform } = this.averaged[0];
-    const name = aggregate === "avg" ? aggregate : `${aggregate}_value`;
-    const selected = `FROM ${from} WHERE ${this.during(bounds)}`;
+  async planTop({ from, to }, count, { aggregate, order }, signal) {
+    const { node, type, unit, measurement, isUniform } = this.averaged[0];
+    const request = { kind: "TopSeries", measurement, isUniform, bounds: { from, to }, count, aggregate, order };
     let scores; // [device, score]
     if (isUniform) {
-      const score = `${name}(${operand})`;
-      const ranked = `HAVING ${score} >= 0 OR ${score} < 0 ORDER BY ${score} ${order}, DEVICE LIMIT ${count}`;
-      scores = await tuples(`SELECT ${score} ${selected} ${ranked} ALIGN BY DEVICE`, count, signal);
+      scores = await chartTuples(this.charts, request, signal);
     } else {
-      // ALIGN BY DEVICE requires one type, so each series gets a column.
-      const { names, columns } = await rows(`SELECT ${name}(${node}) ${selected}`, 1, signal);
+      const { names, columns } = await chartRows(this.charts, request, signal);
       scores = names.map((column, index) => [
-        parentPath(column.slice(name.length + 1, -1)),
+        parentPath(column.slice(column.indexOf("(") + 1, -1)),
         Number(columns[index]?.[0] ?? NaN),
       ]);
       scores = scores
@@ -168,79 +159,68 @@ export class TreeSource {
     });
   }
 
-  async windows({ series, isMean, hasLasts }, { from, to }, step, signal) {
-    const [start, end] = [from, to].map((ms) => toTimestamp(ms, this.unitsPerMs));
-    const windows = `GROUP BY ([${start}, ${end}), ${durationOf(step)})`;
-    if (isMean) return this.meanWindows(series, windows, signal);
-    const numberParts = hasLasts ? { ...NUMBER_PARTS, last: "last_value" } : NUMBER_PARTS;
-    const partsOf = ({ isNumber, type }) => (isNumber ? numberParts : type === "BLOB" ? BLOB_PARTS : LANE_PARTS);
-    const callOf = ({ id, type }, name) => {
-      const needsCast = type in ORDERED_TYPES && [LANE_PARTS.low, LANE_PARTS.high].includes(name);
-      return `${name}(${needsCast ? `CAST(${belowRoot(id)} AS ${ORDERED_TYPES[type]})` : belowRoot(id)})`;
-    };
-    const select = (items) => `SELECT ${items.join(", ")}\nFROM root\n${windows}`;
-    const calls = series.flatMap((entry) => Object.values(partsOf(entry)).map((name) => callOf(entry, name)));
-    const { times, columns } = await this.readColumns(select(calls), calls.length, signal);
+  async windows({ series, isMean, hasLasts }, bounds, step, signal) {
+    if (isMean) return this.meanWindows(series, bounds, step, signal);
+    const partsOf = ({ isNumber, type }) =>
+      type === "BLOB" ? BLOB_PARTS : isNumber && hasLasts ? [...PARTS, "last"] : PARTS;
+    const typed = series.map(({ id, type }) => ({ path: id, type }));
+    const request = { kind: "SeriesWindows", series: typed, bounds, step, hasLasts };
+    const { times, columns, sql } = await this.readColumns(request, series.flatMap(partsOf).length, signal);
     const samples = series.flatMap((entry) =>
       this.samples(
         entry,
         times,
-        Object.keys(partsOf(entry)).map((part) => [part, columns.shift()]),
+        partsOf(entry).map((part) => [part, columns.shift()]),
       ),
     );
-    return { samples, sql: select(series.map((entry) => callOf(entry, partsOf(entry).value))) };
+    return { samples, sql };
   }
 
-  /** Runs a query of `count` columns. The node omits those of unreadable series, which would shift the others. */
-  async readColumns(sql, count, signal) {
-    const result = await rows(sql, ROWS_MAX, signal);
+  /** Reads a result of `count` columns. The node omits those of unreadable series, which would shift the others. */
+  async readColumns(request, count, signal) {
+    const result = await chartRows(this.charts, request, signal);
     if (result.names.length !== count) throw new Error("a selected series was deleted, or you lack READ_DATA on it");
     return result;
   }
 
-  async meanWindows(series, windows, signal) {
-    const select = ({ operand, from }, names) =>
-      `SELECT ${names.map((name) => `${name}(${operand})`).join(", ")}\nFROM ${from}\n${windows}, LEVEL = 0`;
-    const [parts, samples] = [Object.keys(NUMBER_PARTS), []];
+  async meanWindows(series, bounds, step, signal) {
+    const [samples, queries] = [[], []];
     for (const entry of series) {
-      const { times, columns } = await rows(select(entry, Object.values(NUMBER_PARTS)), ROWS_MAX, signal);
-      const depths = columns.length / parts.length; // LEVEL returns a column for each length of path
+      const request = { kind: "MeanWindows", measurement: entry.measurement, bounds, step };
+      const { times, columns, sql } = await chartRows(this.charts, request, signal);
+      queries.push(sql);
+      const depths = columns.length / PARTS.length; // LEVEL returns a column for each length of path
       for (let depth = 0; depth < depths; depth++)
         samples.push(
           ...this.samples(
             entry,
             times,
-            parts.map((part, index) => [part, columns[index * depths + depth]]),
+            PARTS.map((part, index) => [part, columns[index * depths + depth]]),
           ),
         );
     }
-    return { samples, sql: series.map((entry) => select(entry, ["avg"])).join(";\n") };
+    return { samples, sql: queries.join(";\n") };
   }
 
   async points({ series }, bounds, signal) {
-    const sql = `SELECT ${series.map(({ id }) => belowRoot(id)).join(", ")}\nFROM root\nWHERE ${this.during(bounds)}`;
-    const { times, columns } = await this.readColumns(sql, series.length, signal);
+    const request = { kind: "SeriesPoints", paths: pathsOf(series), bounds };
+    const { times, columns, sql } = await this.readColumns(request, series.length, signal);
     return { sql, samples: series.flatMap((entry, index) => this.samples(entry, times, [["value", columns[index]]])) };
   }
 
-  async recent(series, count, signal) {
-    const sql = `SELECT ${belowRoot(series.id)} FROM root WHERE ${this.during({ to: futureStart() })}`;
-    const { times, columns } = await this.readColumns(`${sql} ORDER BY TIME DESC LIMIT ${count}`, 1, signal);
-    return this.samples(series, times, [["value", columns[0]]]);
+  guessLasting({ id, isNumber }, signal) {
+    return chartSummary(this.charts, { kind: "SeriesLasting", path: id, isNumber, before: futureStart() }, signal);
   }
 
-  newest({ series }, signal, before) {
-    const paths = series.map(({ id }) => id);
-    return newestOf(paths, signal, before);
+  async newest({ series }, signal, before = futureStart()) {
+    const request = { kind: "SeriesNewest", paths: pathsOf(series), before };
+    return newestIn(await chartRows(this.charts, request, signal), this.unitsPerMs);
   }
 
   /** Returns the newest time of each device that has a selected field as `times`, and whether there are `more`. */
   async timesOfField(node, bounds, signal) {
-    const operands = this.patternsByField.get(node).map(belowRoot).join(", ");
-    const sql = `SELECT LAST ${operands} FROM root WHERE ${this.during(bounds)} ORDER BY TIME ASC`;
-    const { times, columns, more } = await rows(sql, ROWS_MAX, signal);
+    const { times: withPoints, more } = await chartSummary(this.charts, { kind: "SeriesLastSeen", node, bounds }, signal);
     const withoutPoints = more ? [] : (this.seriesByField.get(node) ?? []).map(({ path }) => [path, null]);
-    const withPoints = (columns[0] ?? []).map((path, row) => [path, toMs(times[row], this.unitsPerMs)]);
     // Later entries replace earlier ones, which leaves the newest time of each device.
     const entries = [...withoutPoints, ...withPoints].map(([path, time]) => [parentPath(path), { path, time }]);
     return { times: new Map(entries), more };

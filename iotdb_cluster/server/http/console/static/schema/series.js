@@ -37,13 +37,15 @@ export function listSeries(pattern, { containing, signal } = {}) {
 }
 
 /** Fetches the newest points of series, except those dated in the future, as path -> { time, value }. */
-export async function newestOf(paths, signal, before = futureStart()) {
+export async function newestOf(paths, signal) {
   const unitsPerMs = await perMs();
-  const { times, columns } = await rows(
-    `SELECT LAST ${paths.map(belowRoot).join(", ")} FROM root WHERE time < ${toTimestamp(before, unitsPerMs)}`,
-    paths.length,
-    signal,
-  );
+  const operands = paths.map(belowRoot).join(", ");
+  const sql = `SELECT LAST ${operands} FROM root WHERE time < ${toTimestamp(futureStart(), unitsPerMs)}`;
+  return newestIn(await rows(sql, paths.length, signal), unitsPerMs);
+}
+
+/** Converts the result of SELECT LAST to path -> { time, value }. */
+export function newestIn({ times, columns }, unitsPerMs) {
   const [names = [], values, types] = columns;
   const valueAt = (row) =>
     types[row] === "INT64"

@@ -24,6 +24,15 @@ export function hasAnyOf(column, values) {
   return tests.length > 1 ? `(${tests.join(" OR ")})` : tests[0];
 }
 
+/** Returns the conditions for a chart's filters, which are [column, value] pairs. */
+export const filterConditions = (filters) =>
+  [...Map.groupBy(filters, ([column]) => column)].map(([column, pairs]) =>
+    hasAnyOf(
+      column,
+      pairs.map(([, value]) => value),
+    ),
+  );
+
 const contains = (expression, text) => `strpos(lower(${expression}), lower(${quoteString(text)})) > 0`;
 
 /** Returns whether a column describes devices, which tags and attributes do. */
@@ -51,12 +60,6 @@ export async function listTables(database, signal) {
   }));
   const rank = ({ kind }) => Number(kind === "alert");
   return tables.sort((a, b) => byName(a.database, b.database) || rank(a) - rank(b) || byName(a.name, b.name));
-}
-
-/** Returns whether a name denotes a view with a query, which has no devices. */
-export async function isSavedQuery({ database, name }, signal) {
-  const sql = `SELECT table_type FROM tables WHERE ${inDatabase(database)} AND table_name = ${quoteString(name)}`;
-  return (await readCatalog(sql, signal))[0]?.[0] === "VIEW";
 }
 
 export async function listColumns({ database, name }, signal) {

@@ -41,11 +41,7 @@ export async function openAddChart(selection, range, picture) {
       selection.mode !== "silent" && labeled("Range", rangeChoice),
     ),
     inputs,
-    make(
-      "p",
-      { class: "soft" },
-      "Whoever has the screen's link can read what its owner can in the charted tables or series.",
-    ),
+    make("p", { class: "soft" }, "Whoever has the screen's link can read this chart's devices, fields and range."),
   ];
   openForm("Add to screen", "Add chart", content, async () => {
     const params = paramsOf(selection);

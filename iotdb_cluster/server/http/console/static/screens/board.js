@@ -1,10 +1,12 @@
 // Shows a screen: its open episodes and the numbers of reporting devices, and below them its charts.
 
-import { EPISODE_HEADINGS, IS_OPEN, collectEpisodes, episodeCells, problemOf } from "../alerts/episode_list.js";
-import { listAlerts, watches, withSourceTags, withTags } from "../alerts/episodes.js";
+import { EPISODE_HEADINGS, episodeCells, mergeEpisodes, problemOf } from "../alerts/episode_list.js";
+import { readChartedEpisodes, withSourceTags } from "../alerts/episodes.js";
 import { fill, grid, make, refill } from "../dom.js";
+import { chartScalar, chartSummary } from "../explore/requests.js";
 import { selectionOf } from "../explore/selection.js";
 import { countOf, number } from "../formats.js";
+import { RequestError } from "../server.js";
 import { Tile } from "./tile.js";
 
 export const POLL_MS = 10_000;
@@ -27,6 +29,19 @@ function reportingLine({ subject, reporting }) {
   return line(kind, `${number(count)} of ${number(total)}`, `reporting in ${period}`);
 }
 
+/** Returns an alert's latest open episodes for some charts and their `total`, or null if the node refuses them. */
+async function readOpenEpisodes(alert, charts, signal) {
+  try {
+    const episodes = await readChartedEpisodes(alert, charts, { limit: EPISODES_SHOWN_MAX }, signal);
+    if (episodes.length < EPISODES_SHOWN_MAX) return { episodes, total: episodes.length };
+    const request = { kind: "OpenEpisodeCount", database: alert.database, alert: alert.table_name };
+    return { episodes, total: Number(await chartScalar(charts, request, signal)) };
+  } catch (error) {
+    if (!(error instanceof RequestError) || error.status !== 200) throw error;
+    return null; // the board says that the alert cannot be read
+  }
+}
+
 export class Board {
   episodes = make("section", { class: "card open", "aria-label": "Open episodes", hidden: true });
   counts = make("section", { class: "card counts", "aria-label": "Reporting devices", hidden: true });
@@ -43,14 +58,11 @@ export class Board {
   async refresh(charts, signal) {
     signal.throwIfAborted();
     this.showCharts([...new Set(charts)]);
-    const tables = charts.flatMap((chart) => selectionOf(new URLSearchParams(chart)).table ?? []);
+    const ofTables = charts.filter((chart) => selectionOf(new URLSearchParams(chart)).table);
+    const listed = ofTables.length ? await chartSummary(ofTables, { kind: "Alerts", hasStates: true }, signal) : [];
     const alerts = [];
-    for (const listed of tables.length ? await listAlerts(signal) : []) {
-      if (!tables.some((table) => watches(listed, table))) continue;
-      const alert = await withTags(listed, signal);
-      alerts.push(this.controlsOf ? await withSourceTags(alert, signal) : alert);
-    }
-    const open = await collectEpisodes(alerts, IS_OPEN, EPISODES_SHOWN_MAX, signal);
+    for (const alert of listed) alerts.push(this.controlsOf ? await withSourceTags(alert, signal) : alert);
+    const open = await mergeEpisodes(alerts, (alert) => readOpenEpisodes(alert, ofTables, signal));
     signal.throwIfAborted();
     this.showEpisodes(alerts, open);
   }

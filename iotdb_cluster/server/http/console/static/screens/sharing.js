@@ -32,8 +32,8 @@ function showLink(screen, link) {
 /** Asks whether to create a link, and shows it. Calls `done()` once it exists. */
 export function openSharing(screen, done) {
   const reach =
-    `Whoever has the link sees this screen without a login. It can read all that ${screen.owner} may read in the ` +
-    "charted tables and series, whatever the charts' filters are, and change nothing.";
+    `Whoever has the link sees this screen without a login. It can read only the charts' devices, fields and ranges ` +
+    `and those devices' episodes, as far as ${screen.owner} may, and change nothing.`;
   const content = [
     make("p", {}, reach),
     screen.sharedAt !== null && make("p", { class: "warn" }, "The current link stops working, on every display."),

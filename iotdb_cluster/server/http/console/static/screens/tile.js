@@ -35,7 +35,7 @@ export class Tile {
   /** Creates the tile of a chart's URL parameters. `changed()` is called when `reporting` may have changed. */
   constructor(text, controls, changed) {
     const params = new URLSearchParams(text);
-    Object.assign(this, { selection: selectionOf(params), range: rangeOf(params) ?? DEFAULT_RANGE, changed });
+    Object.assign(this, { text, selection: selectionOf(params), range: rangeOf(params) ?? DEFAULT_RANGE, changed });
     const { table, fields, filters, paths } = this.selection;
     const filterTexts = filters.map(([column, value]) => `${column} = ${tagText(value)}`);
     this.title = table ? `${table.name}${fields.length ? `: ${fields.join(", ")}` : ""}` : paths.join(", ");
@@ -81,7 +81,7 @@ export class Tile {
 
   async load(signal) {
     const { selection, range } = this;
-    const source = await sourceOf(selection, signal);
+    const source = await sourceOf(selection, signal, this.text);
     const mode = modeOf(selection, source);
     const details = [modeText(mode, selection)];
     const warning = await futureWarning(source, signal);
@@ -98,7 +98,8 @@ export class Tile {
       signal.throwIfAborted();
       const isEmpty = !picture.times.length && !picture.lines.some(({ earlier }) => earlier);
       this.element.dataset.shows = "chart";
-      this.chart.show(picture);
+      // A link reads nothing after a fixed range, so it does not know the newest values.
+      this.chart.show("to" in range ? { ...picture, newest: null } : picture);
       fill(this.message, isEmpty && make("p", { class: "warn" }, "No points in this range."), warning);
       const { size, total } = plan.paging ?? {};
       details.push(rangeText(range), total > size && `only ${number(size)} of ${number(total)}`);
