@@ -219,7 +219,8 @@ export class TreeSource {
 
   /** Returns the newest time of each device that has a selected field as `times`, and whether there are `more`. */
   async timesOfField(node, bounds, signal) {
-    const { times: withPoints, more } = await chartSummary(this.charts, { kind: "SeriesLastSeen", node, bounds }, signal);
+    const request = { kind: "SeriesLastSeen", node, bounds };
+    const { times: withPoints, more } = await chartSummary(this.charts, request, signal);
     const withoutPoints = more ? [] : (this.seriesByField.get(node) ?? []).map(({ path }) => [path, null]);
     // Later entries replace earlier ones, which leaves the newest time of each device.
     const entries = [...withoutPoints, ...withPoints].map(([path, time]) => [parentPath(path), { path, time }]);
