@@ -116,7 +116,7 @@ SUBPACKAGES = {
     "query": "aggregation devices expressions functions operators metadata planner shard_reads",
     "coordinator": "access schema read write jobs admin tables table_queries views alerts corrections undo lines "
     "mqtt links",
-    "tables": "scans line_protocol mqtt parsing writes pg_catalog charts",
+    "tables": "scans line_protocol mqtt charts parsing writes pg_catalog",
 }
 # The parts of `table_sql`, with those that each may import besides `errors` and `expressions`.
 QUERY_STAGES: dict[str, set[str]] = {
