@@ -1,7 +1,9 @@
 # One node in a container; see docs/containers.md. From the top of the source tree:
 #   docker build -t iotdb-cluster -f deploy/Dockerfile .
-#   docker run -d --name iotdb -p 127.0.0.1:55560:55560 -p 127.0.0.1:18080:18080 -v iotdb:/var/lib/iotdb iotdb-cluster
-#   docker exec -it iotdb iotdb sql
+#   docker run -d --name iotdb -e IOTDB_ADMIN_PASSWORD=... -p 127.0.0.1:55560:55560 -p 127.0.0.1:18080:18080 \
+#     -v iotdb:/var/lib/iotdb iotdb-cluster
+#   docker exec -it iotdb iotdb sql --password
+# The host counts as another machine, so it cannot log in with the default password.
 FROM python:3.14-slim
 
 # The dependency versions that are tested, in a layer of their own

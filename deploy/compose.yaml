@@ -1,4 +1,5 @@
 # Three containers, each with its own volume; see docs/containers.md.
+# Set IOTDB_ADMIN_PASSWORD and IOTDB_CLUSTER_SECRET in deploy/.env, then:
 #   docker compose -f deploy/compose.yaml up -d --build
 #   docker compose -f deploy/compose.yaml exec node1 iotdb nodetool status
 # All ports are published on the host's loopback interface only. Read docs/security.md before you change that.
@@ -12,6 +13,9 @@ x-node: &node
     dockerfile: deploy/Dockerfile
   # Docker cannot exempt an exit code from restarts, so a removed node idles instead (--idle-if-refused).
   restart: unless-stopped
+  environment:
+    IOTDB_ADMIN_PASSWORD: ${IOTDB_ADMIN_PASSWORD:?put the password of root into deploy/.env, see docs/containers.md}
+    IOTDB_CLUSTER_SECRET: ${IOTDB_CLUSTER_SECRET:?put a random text into deploy/.env, see docs/containers.md}
   stop_grace_period: 1m
   mem_limit: ${IOTDB_MEMORY:-2g}
   ulimits:

@@ -8,6 +8,7 @@ because the probation after one would otherwise decide where the leaders are dur
 from __future__ import annotations
 
 import argparse
+import base64
 import http.client
 import itertools
 import json
@@ -24,12 +25,12 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from bench.harness.http import AUTHORIZATION
-from bench.harness.lab import HUNG_MS, WEB_PORT, Lab, enter_namespaces
+from bench.harness.lab import HUNG_MS, PASSWORD, WEB_PORT, Lab, enter_namespaces
 from bench.harness.launcher import FAILURES
 from bench.harness.report import finish_run, print_heading, print_row
 from bench.harness.thrift import RequestFailed
 
+AUTHORIZATION = "Basic " + base64.b64encode(f"root:{PASSWORD}".encode()).decode()
 FAULTS = "sync:300 sync:2000 hung:0 cpu:100 cpu:400 loss:5 loss:20 delay:200 delay:320 oneway:0 full:500 full:0"
 TABLES = 8
 REQUEST_PAUSE_S = 0.2

@@ -33,8 +33,9 @@ def _configuration_page() -> str:
             "A node reads two property files from `conf/` (or the directory given with `-c`) at startup. The syntax "
             "is `key=value`; `#` starts a comment, and a backslash escapes a character or continues a line. The last "
             "assignment of a key applies, and command-line options override both files. An unknown key is logged "
-            "together with the closest known key. *Common* keys must have the same value on all nodes: the first "
-            "startup compares them and reports each difference.",
+            "together with the closest known key. One that looks like a [security](security.md) key stops the start, "
+            "and fails a reload. *Common* keys must have the same value on all nodes: the first startup compares them "
+            "and reports each difference.",
             118,
         ),
         "",

@@ -47,11 +47,14 @@ def node(argv: Sequence[str]) -> int:
     gc.disable()  # imports create little garbage, and each collection would scan all earlier modules
     from iotdb_cluster.cluster.config import BadConfiguration
     from iotdb_cluster.server.arguments import parse_arguments, read_settings
+    from iotdb_cluster.server.other_machines import check_peer_security
     from iotdb_cluster.server.processes.protocol import ASSIGNMENT_VARIABLE
 
     try:
         arguments = parse_arguments(argv)
         loaded = read_settings(arguments)
+        if ASSIGNMENT_VARIABLE not in os.environ:  # otherwise the supervisor has checked it
+            check_peer_security(loaded.settings)
         if loaded.settings.processes == 1 or ASSIGNMENT_VARIABLE in os.environ:
             from iotdb_cluster.server.node import main
         else:

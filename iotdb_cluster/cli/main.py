@@ -33,6 +33,7 @@ COMMANDS = {
     "nodetool": ("nodetool.commands:run", "Inspect, back up, restore or rebalance a running cluster"),
     "node": ("foreground:node", "Run a node in the foreground, or one per core"),
     "add": ("foreground:add", "Add a node or a machine to a running cluster"),
+    "secret": ("secret:secret", "Create the secret of a cluster on several machines"),
     "remove": ("nodetool.remove:main", "Remove a node or a machine from a running cluster"),
     "top": ("top:top", "Watch a running cluster: rates, latencies, the busiest devices"),
     "doctor": ("doctor:doctor", "Check a cluster and its machines for problems and suggest fixes"),

@@ -79,7 +79,7 @@ def files(names: tuple[str, ...], target: Path, force: bool) -> None:
     """Write property files, systemd units, or files for Prometheus and Grafana. Without a NAME, list them."""
     paths = [*sorted(_directory("conf").glob("*.properties")), *sorted(_directory("deploy").iterdir())]
     # The container image is built from a source tree.
-    sources = {path.name: path for path in paths if path.name not in ("Dockerfile", "compose.yaml")}
+    sources = {path.name: path for path in paths if path.name not in ("Dockerfile", "compose.yaml", ".env")}
     if not names:
         click.echo("\n".join(sources))
         return

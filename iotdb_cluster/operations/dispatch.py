@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from iotdb_cluster.auth.passwords import DEFAULT_PASSWORD
 from iotdb_cluster.backup.repository.stores import redact_location
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import NodePeers
@@ -15,10 +16,26 @@ from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status, check
 from iotdb_cluster.common.findings import LocatedFinding
 from iotdb_cluster.coordinator.assembly import Coordinator
-from iotdb_cluster.operations.admin_port import AdminPort, Arguments
+from iotdb_cluster.operations.admin_port import AdminPort, Arguments, Sender
 from iotdb_cluster.operations.findings import CHECKUP_REQUESTS, findings_of
 from iotdb_cluster.rpc.handler import Session
 
+# Every user of the machine may send these. They change nothing, read no rows and open no path that the sender names.
+PUBLIC_REQUESTS = (
+    nodetool.GetBusiestDevices,
+    nodetool.GetGroups,
+    nodetool.GetHeader,
+    nodetool.GetHealth,
+    nodetool.GetHostedGroups,
+    nodetool.GetLoad,
+    nodetool.GetMigration,
+    nodetool.GetPartitions,
+    nodetool.GetPlacement,
+    nodetool.GetRing,
+    nodetool.GetSnapshotTransfers,
+    nodetool.GetStatus,
+    nodetool.RunCheckup,
+)
 AUDITED_REQUESTS = (
     nodetool.AbortRestore,
     nodetool.Backup,
@@ -64,7 +81,7 @@ class Dispatcher:
         self._kinds = {kind.command(): kind for kind in self._handlers}
         port.handler = self._handle
 
-    async def _handle(self, arguments: Arguments) -> nodetool.Response:
+    async def _handle(self, arguments: Arguments, sender: Sender) -> nodetool.Response:
         """Execute a request of the nodetool port and return its response. Raises CallerError."""
         command = arguments.get("command")
         kind = self._kinds.get(str(command))
@@ -73,11 +90,28 @@ class Dispatcher:
         request = msgspec.convert(arguments, kind)
         if not self._can_serve(request):
             return self._forming()
+        user = (
+            "nodetool" if sender.is_own_user or kind in PUBLIC_REQUESTS else await self._log_in(sender, kind.command())
+        )
         work = self._handlers[kind](request)
         if kind not in AUDITED_REQUESTS or getattr(request, "dry_run", False):
             return await work
         details = {name: redact_location(str(value)) for name, value in arguments.items() if name != "command"}
-        return await self._coordinator.audit.run_operation("nodetool", "this machine", kind.command(), details, work)
+        return await self._coordinator.audit.run_operation(user, "this machine", kind.command(), details, work)
+
+    async def _log_in(self, sender: Sender, command: str) -> str:
+        """Return the administrator's name if the sender has that password. Otherwise raise CallerError."""
+        user, password = sender.login or ("", "")
+        # Every user of this machine knows the default password.
+        if user == self._node.meta.state.auth.administrator and password != DEFAULT_PASSWORD:
+            await self._coordinator.logins.check(user, password, sender.address)
+            return user
+        reason = (
+            f"{command} needs the node's own user or root: run it as one of them, or give the administrator's name and "
+            "password (-u, -pw), which must not be the default one"
+        )
+        self._coordinator.audit.log_nodetool_denial(user, sender.address, command, reason)
+        raise CallerError(Status.NO_PERMISSION, reason)
 
     def _can_serve(self, request: nodetool.Request[Any]) -> bool:
         # force-meta reads the log itself

@@ -1,4 +1,4 @@
-"""Warns the operator about a default password, a missing cluster secret or TLS, and expiring certificates."""
+"""Warns the operator about what remains open, and about expiring certificates."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ import logging
 from collections.abc import Iterator
 
 from iotdb_cluster.auth import verify_password
+from iotdb_cluster.auth.passwords import DEFAULT_PASSWORD
 from iotdb_cluster.cluster.config import Settings, is_loopback
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.sql_names import tree_name
 from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger("iotdb_cluster.cluster.operations.exposure")
-
-DEFAULT_PASSWORD = Settings.admin_password
 
 
 class SecurityWarnings:
@@ -37,13 +37,19 @@ class SecurityWarnings:
             logger.warning(warning.sentence)
 
     async def warnings(self) -> list[Finding]:
-        """Return a warning if other machines can log in with the default password."""
-        if not _accepts_remote_logins(self._node.settings) or not await self._has_default_password():
-            return []
-        user = self._node.meta.state.auth.administrator
-        what = f"other machines can connect to this node, and the password of {user} is still {DEFAULT_PASSWORD!r}"
-        do = f"ALTER USER {user} SET PASSWORD '...', or listen only on the loopback interface (rpc_address=127.0.0.1)"
-        return [Finding.problem(what, do)]
+        """Return a warning for each way in which a stranger could still enter the cluster through this node."""
+        settings = self._node.settings
+        warnings = [_optional_security_warning(settings)] if settings.internal_security_optional else []
+        warnings += settings.credentials.permission_warnings()
+        if _accepts_remote_logins(settings) and await self._has_default_password():
+            user = self._node.meta.state.auth.administrator
+            what = (
+                f"every program on this machine, but no other machine, can log in because the password of {user} is "
+                f"still {DEFAULT_PASSWORD!r}"
+            )
+            do = f"ALTER USER {tree_name(user)} SET PASSWORD '...', or listen only on loopback (rpc_address=127.0.0.1)"
+            warnings.append(Finding.problem(what, do))
+        return warnings
 
     def certificate_warnings(self) -> list[Finding]:
         """Return a warning for each of this node's certificates that expires soon, and for each failed renewal."""
@@ -88,12 +94,20 @@ def _accepts_remote_logins(settings: Settings) -> bool:
     return not all(map(is_loopback, hosts))
 
 
+def _optional_security_warning(settings: Settings) -> Finding:
+    address = settings.address
+    what = (
+        f"with internal_security_optional=true, anyone who can reach ports {address.meta_port} and {address.data_port} "
+        f"of {address.host} can join this cluster and copy its data"
+    )
+    if settings.credentials.authenticates_peers:
+        return Finding.problem(what, "once every node has the secret or TLS, remove that key and reload each node")
+    return Finding.problem(what, "add a secret with `iotdb secret`; see docs/security.md, The cluster secret")
+
+
 def _missing_protections(settings: Settings) -> Iterator[str]:
-    """Yield a description of the risk for each protection that is not configured."""
-    credentials, address = settings.credentials, settings.address
-    if not credentials.cluster_secret:
-        ports = f"ports {address.meta_port} and {address.data_port} of {address.host}"
-        yield f"without cluster_secret_file, anyone who can reach {ports} can act as a node of this cluster"
+    """Yield a description of the risk for each kind of TLS that is not configured."""
+    credentials = settings.credentials
     if credentials.internal_tls is None:
         yield "without internal_tls_certificate, traffic between nodes is not encrypted"
     if credentials.client_tls is None:

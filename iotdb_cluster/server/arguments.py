@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.config.memory import default_memtable_bytes, default_
 from iotdb_cluster.cluster.config.property_files import FILES, PropertyFile, load
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.command_names import name_of, own_name
-from iotdb_cluster.server.credentials import permission_warnings, read_credentials
+from iotdb_cluster.server.credentials import with_credentials
 from iotdb_cluster.server.homes import default_home, home_of
 from iotdb_cluster.server.memory import usable_bytes
 
@@ -145,11 +145,10 @@ def read_settings(arguments: NodeArguments) -> LoadedSettings:
     defaults = _memory_defaults(load(files, arguments.overrides, home).settings)
     loaded = load([defaults, *files], arguments.overrides, home)
     settings = replace(
-        loaded.settings,
+        with_credentials(loaded.settings, conf),
         accept_loss=arguments.accept_loss,
         joins=arguments.joins,
         replaces=arguments.replaces,
-        credentials=read_credentials(loaded.settings),
     )
     # A supervisor checks this itself, because its processes can also join through each other.
     if (
@@ -160,4 +159,4 @@ def read_settings(arguments: NodeArguments) -> LoadedSettings:
         raise BadConfiguration(
             f"seed_nodes names only this node, {settings.address.name}: to join a cluster, list one of its members"
         )
-    return replace(loaded, settings=settings, notices=(*loaded.notices, *permission_warnings(settings)))
+    return replace(loaded, settings=settings)

@@ -1,24 +1,43 @@
-"""Reads the files with secrets that the configuration names."""
+"""Reads the secrets that the configuration or the environment names."""
 
 from __future__ import annotations
 
+import codecs
 import hashlib
+import os
 import ssl
+import stat
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 from iotdb_cluster.cluster.config import BadConfiguration, Settings
 from iotdb_cluster.cluster.config.credentials import Credentials, LoadedTls, TlsFile
+from iotdb_cluster.cluster.config.property_files import parse_password
 from iotdb_cluster.runtime.certificates import Certificate, format_time, parse_certificates
 from iotdb_cluster.runtime.sockets import create_context
+from iotdb_cluster.server.command_names import name_of
 
 SECRET_BYTES_MIN = 16
 SECRET_BYTES_MAX = 4_096
 HANDSHAKE_ROUNDS = 3  # enough for both ends of any TLS version to verify each other
 KEY_MISMATCHES = ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED")  # the second is for a key of another type
-GENERATE_SECRET_COMMAND = "python3 -c 'import secrets; print(secrets.token_hex(32))'"
+SECRET_FILE = "cluster.secret"  # beside the property files
+SECRET_VARIABLE = "IOTDB_CLUSTER_SECRET"
+PASSWORD_VARIABLE = "IOTDB_ADMIN_PASSWORD"
+
+
+def with_credentials(settings: Settings, conf: Path) -> Settings:
+    """Return the settings with the cluster secret, the certificates and the administrator's first password.
+
+    `conf` is the directory of the property files. Raises BadConfiguration, naming the key and the file.
+    """
+    if not settings.cluster_secret_file and SECRET_VARIABLE not in os.environ and os.path.lexists(conf / SECRET_FILE):
+        settings = replace(settings, cluster_secret_file=str((conf / SECRET_FILE).absolute()))
+    password = _read_password(settings)
+    return replace(settings, credentials=read_credentials(settings), admin_password=password)
 
 
 def read_credentials(settings: Settings) -> Credentials:
@@ -27,6 +46,7 @@ def read_credentials(settings: Settings) -> Credentials:
         _read_secret(settings.cluster_secret_file),
         _internal_tls(settings.internal_tls_certificate, settings.internal_tls_key, settings.internal_tls_ca),
         _client_tls(settings.rpc_tls_certificate, settings.rpc_tls_key),
+        _exposed_files(settings),
     )
 
 
@@ -51,33 +71,65 @@ def current_digests(files: Iterable[TlsFile]) -> list[bytes]:
     return digests
 
 
-def permission_warnings(settings: Settings) -> list[str]:
-    """Return a warning for each secret file that every user of this machine can read."""
+def _exposed_files(settings: Settings) -> dict[str, str]:
+    """Return the path of each secret file that every user of this machine can read, by key."""
     secrets = {
+        "admin_password_file": settings.admin_password_file,
         "cluster_secret_file": settings.cluster_secret_file,
         "internal_tls_key": settings.internal_tls_key or settings.internal_tls_certificate,
         "rpc_tls_key": settings.rpc_tls_key or settings.rpc_tls_certificate,
     }
-    return [
-        f"{key}: every user of this machine can read {path}: run chmod 600 on it"
-        for key, path in secrets.items()
-        if path and Path(path).stat().st_mode & 0o004
-    ]
+    return {key: path for key, path in secrets.items() if path and _is_readable_by_all(Path(path).resolve())}
+
+
+def _is_readable_by_all(path: Path) -> bool:
+    return bool(path.stat().st_mode & stat.S_IROTH) and all(each.stat().st_mode & stat.S_IXOTH for each in path.parents)
+
+
+def _given_values(key: str, path: str, variable: str) -> dict[str, bytes]:
+    """Return the content of a key's file and that of an environment variable, if they are set, by their description."""
+    values = {variable: os.fsencode(os.environ[variable])} if variable in os.environ else {}
+    if path:
+        try:
+            values[f"{key}={path}"] = Path(path).read_bytes()
+        except OSError as error:
+            advice = ": give the file to the user that runs the node" if isinstance(error, PermissionError) else ""
+            raise BadConfiguration(f"{key}={path}: {error.strerror}{advice}") from None
+    return values
+
+
+def _only_value(values: Mapping[str, bytes]) -> tuple[str, bytes]:
+    if len(set(values.values())) > 1:
+        raise BadConfiguration(f"{' and '.join(values)} give different values: set only one of them")
+    return next(iter(values.items()))
 
 
 def _read_secret(path: str) -> bytes:
-    if not path:
+    given = _given_values("cluster_secret_file", path, SECRET_VARIABLE)
+    if not given:
         return b""
-    try:
-        secret = Path(path).read_bytes().strip()
-    except OSError as error:
-        raise BadConfiguration(f"cluster_secret_file={path}: {error.strerror}") from None
+    source, secret = _only_value({source: value.strip() for source, value in given.items()})
     if not SECRET_BYTES_MIN <= len(secret) <= SECRET_BYTES_MAX:
         raise BadConfiguration(
-            f"cluster_secret_file={path}: the secret must have {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not "
-            f"{len(secret)}; generate one with {GENERATE_SECRET_COMMAND}"
+            f"{source}: the secret must have {SECRET_BYTES_MIN} to {SECRET_BYTES_MAX} bytes, not {len(secret)}; "
+            f"`{name_of('secret')}` creates one"
         )
     return secret
+
+
+def _read_password(settings: Settings) -> str:
+    """Return the password with which this node would form a cluster. An empty source is an error, not the default."""
+    given = _given_values("admin_password_file", settings.admin_password_file, PASSWORD_VARIABLE)
+    if not given:
+        return settings.admin_password
+    values = {source: value.removeprefix(codecs.BOM_UTF8).rstrip(b"\r\n") for source, value in given.items()}
+    if settings.admin_password != Settings.admin_password:
+        values["admin_password"] = settings.admin_password.encode()
+    source, content = _only_value(values)
+    try:
+        return parse_password(content)
+    except ValueError as error:
+        raise BadConfiguration(f"{source}: {error}") from None
 
 
 def _internal_tls(certificate: str, key: str, authority: str) -> LoadedTls | None:

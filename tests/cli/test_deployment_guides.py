@@ -26,6 +26,8 @@ pytestmark = [
 
 DEPLOYMENT = "".join((ROOT / f"docs/{name}.md").read_text() for name in ("deployment", "containers", "upgrading"))
 POD_USER = "5556"
+POD_SECRET = "5f" * 32
+POD_PASSWORD = "harbor-2290"
 SYSTEMCTL = """#!/bin/bash -e
 unit() { sed -n "s/^$1=//p" /etc/systemd/system/iotdb.service; }
 case "$*" in
@@ -94,12 +96,12 @@ def wait_for(machine: Machine, path: str, address: str = "127.0.0.1:18080") -> s
     return machine.run(f"until curl -sf http://{address}{path}; do [ $SECONDS -lt 180 ]; sleep 0.5; done")
 
 
-def write(machine: Machine, value: int) -> None:
-    machine.run(f"iotdb sql -e 'INSERT INTO root.plant.d(time, s) VALUES ({value}, {value})'")
+def write(machine: Machine, value: int, password: str = "root") -> None:
+    machine.run(f"iotdb sql --password {password} -e 'INSERT INTO root.plant.d(time, s) VALUES ({value}, {value})'")
 
 
-def assert_sum(machine: Machine, expected: int) -> None:
-    assert f"{expected}.0" in machine.run("iotdb sql -e 'SELECT sum(s) FROM root.plant.d'")
+def assert_sum(machine: Machine, expected: int, password: str = "root") -> None:
+    assert f"{expected}.0" in machine.run(f"iotdb sql --password {password} -e 'SELECT sum(s) FROM root.plant.d'")
     assert " NO " not in machine.run("iotdb nodetool migration --wait; iotdb nodetool digest")
 
 
@@ -118,8 +120,16 @@ def test_operations_guide_runs_as_the_service_user(subnet: Subnet, image: Path) 
 
 
 def test_services_are_upgraded_added_and_replaced(subnet: Subnet, image: Path, source: Path, tmp_path: Path) -> None:
+    creator = subnet.add(9, image)
+    creator.run(block_with("iotdb secret -c"))
+    creator.run(f"cp -a /etc/iotdb/cluster.secret {tmp_path}")
+
+    def set_optional(machine: Machine, value: str) -> None:
+        machine.run(f"sed -i '/^internal_security_optional=/s/=.*/={value}/' /etc/iotdb/iotdb-cluster.properties")
+
     def configure(host: int, installation: Path) -> Machine:
         machine = subnet.add(host, installation)
+        machine.run(f"install -o iotdb -m 600 {tmp_path}/cluster.secret /etc/iotdb")  # the previous release ignores it
         for line in block_with("cluster_rpc_ip=").replace("ip=10.0.0.1", f"ip=10.0.0.{host}").splitlines():
             key = line.partition("=")[0]
             machine.run(f"sed -i -e '$a {line}' -e '/^{key}=/d' /etc/iotdb/iotdb-cluster.properties")
@@ -144,8 +154,12 @@ def test_services_are_upgraded_added_and_replaced(subnet: Subnet, image: Path, s
 
     for value, machine in zip((1, 10, 100), machines, strict=True):
         write(machine, value)
+        set_optional(machine, "true")
         replay(machine, block_with("systemctl stop"), source)
         assert iotdb_cluster.__version__ in wait_for(machine, "/health")
+    for machine in machines:
+        set_optional(machine, "false")
+    machines[0].run("iotdb sql -e 'LOAD CONFIGURATION'")
 
     write(join(4, ""), 1_000)
     machines[2].close()
@@ -167,7 +181,9 @@ def test_pods_are_added_replaced_and_restarted(subnet: Subnet, image: Path) -> N
             for i in 0 1 2 3; do echo 10.0.0.$((i + 1)) iotdb-$i.iotdb; done >> /etc/hosts
             install -d -g {POD_USER} -m 2775 /var/lib/iotdb  # as fsGroup leaves a volume
             rm /etc/iotdb/*
-            install -m 644 {ROOT}/deploy/container.properties /etc/iotdb/iotdb-cluster.properties""")
+            install -m 644 {ROOT}/deploy/container.properties /etc/iotdb/iotdb-cluster.properties
+            echo {POD_SECRET} | install -g {POD_USER} -m 440 /dev/stdin /etc/iotdb/cluster.secret
+            echo {POD_PASSWORD} | install -g {POD_USER} -m 440 /dev/stdin /etc/iotdb/admin.password""")
         start(ordinal)
 
     def start(ordinal: int) -> None:
@@ -186,12 +202,12 @@ def test_pods_are_added_replaced_and_restarted(subnet: Subnet, image: Path) -> N
         create(ordinal)
     for ordinal in range(3):
         wait_until_ready(ordinal)
-    write(pods[0], 1)
+    write(pods[0], 1, POD_PASSWORD)
 
     apply_patch(block_with("kubectl scale"))
     create(3)
     wait_until_ready(3)
-    write(pods[3], 10)
+    write(pods[3], 10, POD_PASSWORD)
 
     pods[2].close()
     create(2)
@@ -204,7 +220,7 @@ def test_pods_are_added_replaced_and_restarted(subnet: Subnet, image: Path) -> N
     for ordinal in (3, 2, 1, 0):
         pods[ordinal].run("kill $(cat /var/lib/iotdb/node.pid)")
         assert processes[ordinal].wait(COMMAND_S_MAX) == 0
-        write(pods[(ordinal + 1) % 4], 100 * 10**ordinal)
+        write(pods[(ordinal + 1) % 4], 100 * 10**ordinal, POD_PASSWORD)
         start(ordinal)
         wait_until_ready(ordinal)
-    assert_sum(pods[2], 111_111)
+    assert_sum(pods[2], 111_111, POD_PASSWORD)

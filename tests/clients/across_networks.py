@@ -6,6 +6,8 @@ That target builds the Java clients, and runs this module for each layout with t
 All addresses, ports and processes are in private namespaces, which end with this program.
 """
 
+import os
+import secrets
 import subprocess
 import sys
 import tempfile
@@ -151,6 +153,9 @@ def write_row(writers: dict[str, subprocess.Popen[str]], number: int, situation:
 def main(layout: str, *classpaths: str) -> None:
     enter_namespaces("tests.clients.across_networks")
     create_machines()
+    os.environ |= dict.fromkeys(("IOTDB_ADMIN_PASSWORD", "IOTDB_PASSWORD"), "network-7731")  # for nodes and clients
+    if layout == "subnet":
+        os.environ["IOTDB_CLUSTER_SECRET"] = secrets.token_hex()
     with tempfile.TemporaryDirectory(prefix="networks-") as directory:
         cluster = Cluster(Path(directory), {"loopback": True, "subnet": False}[layout])
         routes = create_routes(cluster)

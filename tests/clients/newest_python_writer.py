@@ -3,6 +3,7 @@
 Each line of input is a time to write. The response is the number of this writer's rows in each model.
 """
 
+import os
 import sys
 from typing import Any
 
@@ -17,9 +18,10 @@ def count(session: Any, source: str) -> int:
 
 
 def main(name: str, *addresses: str) -> None:
-    tree = Session.init_from_node_urls(list(addresses))
+    password = os.environ.get("IOTDB_PASSWORD", "root")
+    tree = Session.init_from_node_urls(list(addresses), password=password)
     tree.open()
-    tables = TableSession(TableSessionConfig(node_urls=list(addresses)))
+    tables = TableSession(TableSessionConfig(node_urls=list(addresses), password=password))
     for time in map(int, sys.stdin):
         tree.insert_record(f"root.net.{name}", time, ["v"], [TSDataType.INT32], [1])
         tables.execute_non_query_statement(f"INSERT INTO net.t VALUES ({time}, '{name}', 1)")

@@ -33,7 +33,7 @@ OVERDUE_MS = 4_000
 DAMAGE = re.compile(r"corrupt|damage|repaired|replicas differ|salvaged")
 REJECTIONS = re.compile(r"rejected|refused|failed login")
 KEPT_ROWS = re.compile(r"keeps|kept|edge lacks")
-TEST_MACHINE = re.compile(r"other machines can connect|synced write|open file limit|memory are avail")
+TEST_MACHINE = re.compile(r"is still 'root'|synced write|open file limit|memory are avail")
 
 
 async def check_catch_up(cluster: Cluster) -> None:

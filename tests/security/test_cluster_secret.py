@@ -30,7 +30,7 @@ ME = PeerIdentity(3, b"\x01\xff", "data", "cluster", 9)
 def secret(tmp_path: Path) -> Path:
     path = tmp_path / "secret"
     path.write_text(SECRET + "\n")
-    path.chmod(0o644)
+    path.chmod(0o600)
     return path
 
 
@@ -91,8 +91,8 @@ NO_SECRET = PeerSecurity()
         (with_secret(SECRET), with_secret(SECRET), "works"),
         (with_secret(SECRET, optional=True), NO_SECRET, "works"),
         (NO_SECRET, with_secret(SECRET, optional=True), "works"),
-        (NO_SECRET, with_secret(SECRET), "this cluster has a secret: set cluster_secret_file"),
-        (with_secret(SECRET), NO_SECRET, "does not have the cluster secret: set cluster_secret_file on that node"),
+        (NO_SECRET, with_secret(SECRET), "this cluster has a secret: copy cluster.secret"),
+        (with_secret(SECRET), NO_SECRET, "does not have the cluster secret: restart that node with it"),
         (with_secret(SECRET), with_secret("another one"), "cluster_secret_file must have the same content"),
         (
             with_secret(SECRET, optional=True),
@@ -180,7 +180,7 @@ def test_node_without_the_secret_is_rejected_with_a_configuration_hint(
             strangers.write(3, seed_nodes=seeds)
             code, output = strangers.fails(3, "-a")
             assert code == 3
-            assert "this cluster has a secret: set cluster_secret_file" in output
+            assert "this cluster has a secret: copy cluster.secret" in output
 
             (tmp_path / "wrong").write_text("x" * 32)
             strangers.write(3, seed_nodes=seeds, cluster_secret_file=tmp_path / "wrong")
@@ -198,7 +198,6 @@ def test_node_without_the_secret_is_rejected_with_a_configuration_hint(
         assert insert_and_count(cluster.ports[2], 2) == 2
         assert remove(["127.0.0.1", str(cluster.member(3).meta_port), "-c", str(cluster.member(1).conf)]) == 0
         assert insert_and_count(cluster.ports[0], 3) == 3
-        assert f"every user of this machine can read {secret}: run chmod 600" in cluster.log(1)
         for number in (1, 2, 3):
             assert SECRET not in cluster.log(number)
         assert "refused a connection from" in cluster.log(1) + cluster.log(2)
@@ -229,7 +228,7 @@ def test_member_restarted_without_the_secret_logs_the_missing_key(
         before = len(cluster.log(2))
         cluster.launch(2)
         end = time.monotonic() + 30
-        while "this cluster has a secret: set cluster_secret_file" not in cluster.log(2)[before:]:
+        while "this cluster has a secret: copy cluster.secret" not in cluster.log(2)[before:]:
             assert time.monotonic() < end, cluster.log(2)[before:]
             time.sleep(0.1)
         cluster.loopback.stop([cluster.member(2)], quietly=True)

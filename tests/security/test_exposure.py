@@ -43,7 +43,7 @@ def test_local_cluster_listens_only_on_loopback(new_cluster: Callable[..., Proce
             assert set(addresses) == {*member.needed_ports, member.nodetool_port, member.web_port}
             assert set(addresses.values()) == {"0100007F"}, "127.0.0.1"
             assert ADVICE not in cluster.log(member.number)
-            (line,) = [line for line in cluster.log(member.number).splitlines() if "cluster_secret_file" in line]
+            (line,) = [line for line in cluster.log(member.number).splitlines() if "internal_tls_certificate" in line]
             assert " INFO " in line
             assert "this node is reachable only from this machine" in line
             assert "without rpc_tls_certificate, clients send passwords" in line
@@ -62,13 +62,13 @@ def test_exposed_node_warns_until_the_root_password_is_changed(
 
         lines = status().stdout.splitlines()
         assert lines[1].endswith("->        on")
-        assert lines[2].startswith("warning: other machines can connect")
+        assert lines[2].startswith("warning: every program on this machine, but no other machine, can log in")
         assert ADVICE in lines[2]
         report = json.loads(status("--json").stdout)
         assert report["nodes"] == [[cluster.member(1).seed, "on"]]
         assert ADVICE in report["warnings"][0]
         assert len(re.findall(re.escape(ADVICE), cluster.log(1))) == 1
-        assert re.search(" WARNING .* without cluster_secret_file, anyone who can reach ports", cluster.log(1))
+        assert re.search(" WARNING .* without rpc_tls_certificate, clients send passwords", cluster.log(1))
 
         session = Session("127.0.0.1", cluster.ports[0], "root", "root")
         session.open(False)

@@ -87,6 +87,20 @@ def test_compose_publishes_listening_ports_on_loopback(tmp_path: Path, name: str
     assert all(everything.count(port) == 1 for _, port, _ in published)
 
 
+@pytest.mark.parametrize("name", SERVICES)
+def test_compose_requires_a_password_and_a_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str) -> None:
+    for variable, value in SERVICES[name]["environment"].items():
+        assert value.startswith(f"${{{variable}:?"), "Compose must stop if it is not set"
+        monkeypatch.setenv(variable, f"value of {variable}")
+    settings = container_settings([str(word) for word in SERVICES[name]["command"]], tmp_path)
+    assert settings.admin_password == "value of IOTDB_ADMIN_PASSWORD"
+    assert settings.credentials.cluster_secret == b"value of IOTDB_CLUSTER_SECRET"
+
+
+def test_the_image_does_not_contain_the_secrets_of_compose() -> None:
+    assert "deploy/.env" in (ROOT / ".dockerignore").read_text().splitlines()
+
+
 def test_no_two_compose_services_build_the_same_tag() -> None:
     tags = [service.get("image", name) for name, service in SERVICES.items() if "build" in service]
     assert len(set(tags)) == len(tags) == len(SERVICES)

@@ -77,8 +77,8 @@ class Subnet(ExitStack):
         self._switch = self.enter_context(closing(Machine(directory / "switch")))
         self._switch.run("ip link add name lan up type bridge")
 
-    def add(self, host: int, image: Path) -> Machine:
-        """Create the machine 10.0.0.`host` from the files of a closed machine."""
+    def add(self, host: int, image: Path | None = None) -> Machine:
+        """Create the machine 10.0.0.`host`, with the files of the closed machine `image` if there is one."""
         self._count += 1
         port = f"port{self._count}"
         machine = self.enter_context(closing(Machine(self._directory / port, image)))

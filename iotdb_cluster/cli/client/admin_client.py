@@ -19,6 +19,7 @@ from iotdb_cluster.runtime import sockets
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, REFUSED, UNREACHABLE
 
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
+_REFUSALS = (Status.START_UP_ERROR, Status.NO_PERMISSION, Status.WRONG_LOGIN_PASSWORD)
 
 
 class AdminUnreachable(Exception):
@@ -56,10 +57,19 @@ class NodetoolClient:
     """Sends typed requests to a nodetool port, and prints the results of `nodetool` commands.
 
     `received` is the JSON object of the latest response. `--json` prints that instead of the decoded response, so that
-    it shows exactly the fields of the node's release.
+    it shows exactly the fields of the node's release. `login` is a user and password, sent only if the node needs them.
     """
 
-    def __init__(self, host: str, port: int, tls: ssl.SSLContext | None = None, *, as_json: bool = False) -> None:
+    def __init__(
+        self,
+        host: str,
+        port: int,
+        tls: ssl.SSLContext | None = None,
+        *,
+        as_json: bool = False,
+        login: tuple[str, str] | None = None,
+    ) -> None:
+        self._login = login
         self._host = host
         self._port = port
         self._tls = tls
@@ -68,7 +78,11 @@ class NodetoolClient:
 
     def send(self, request: Request[ResponseT], timeout_s: float = 10) -> ResponseT | Failure | Forming:
         """Send a request and return its response, or raise `AdminUnreachable`."""
-        self.received = send_admin_request(self._host, self._port, msgspec.to_builtins(request), timeout_s, self._tls)
+        fields = msgspec.to_builtins(request)
+        self.received = send_admin_request(self._host, self._port, fields, timeout_s, self._tls)
+        if self._login is not None and self.received.get("code") == Status.NO_PERMISSION:
+            fields |= {"user": self._login[0], "password": self._login[1]}
+            self.received = send_admin_request(self._host, self._port, fields, timeout_s, self._tls)
         try:
             if "error" in self.received:
                 return msgspec.convert(self.received, Failure)
@@ -95,8 +109,8 @@ class NodetoolClient:
         `advice` follows the error if the node does not respond.
         """
         response = self.send_or_exit_if_unreachable(request, timeout_s, advice)
-        if isinstance(response, Failure) and response.code == Status.START_UP_ERROR:
-            exit_with(f"refused: {response.error.removeprefix('504: ')}", REFUSED)
+        if isinstance(response, Failure) and response.code in _REFUSALS:
+            exit_with(f"refused: {response.error.removeprefix(f'{response.code}: ')}", REFUSED)
         if isinstance(response, Failure):
             exit_with(f"error: {response.error}", UNREACHABLE)
         return response

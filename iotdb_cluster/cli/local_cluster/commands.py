@@ -12,7 +12,7 @@ from shlex import quote
 import click
 from click.core import ParameterSource
 
-from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, LoopbackNode, StartError
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, LoopbackNode, StartError, login_hint
 from iotdb_cluster.cli.local_cluster.stop import pid_on_port, stop_node
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.processor import require_instructions
@@ -123,7 +123,7 @@ def _start(cluster: LoopbackCluster, default_nodes: int, options: StartOptions, 
         click.echo(f"{len(started)} of {len(present)} nodes started in {time.monotonic() - started_at:.1f} s")
     else:
         click.echo(f"all {len(present)} nodes are running" if len(present) > 1 else "the node is running")
-    click.echo(f"clients connect to 127.0.0.1, port {ports}, user root, password root")
+    click.echo(f"clients connect to 127.0.0.1, port {ports}, {login_hint()}")
     click.echo(f"console: http://127.0.0.1:{first.web_port}")
     if first.postgres_port is not None:
         click.echo(f"PostgreSQL clients: postgresql://root@127.0.0.1:{first.postgres_port}/DATABASE")

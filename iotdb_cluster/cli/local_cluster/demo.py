@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import os
 import signal
 import sys
 import time
@@ -22,11 +23,12 @@ from iotdb_cluster.cli.client.connection import (
     ServerConnection,
 )
 from iotdb_cluster.cli.local_cluster import demo_data
-from iotdb_cluster.cli.local_cluster.loopback import PORT_OFFSET_RANGE, LoopbackCluster, LoopbackNode
+from iotdb_cluster.cli.local_cluster.loopback import PORT_OFFSET_RANGE, LoopbackCluster, LoopbackNode, login_hint
 from iotdb_cluster.cli.shell.shell import PROMPT, Shell
 from iotdb_cluster.common.processor import require_instructions
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.command_names import name_of
+from iotdb_cluster.server.credentials import PASSWORD_VARIABLE
 from iotdb_cluster.server.exit_codes import REFUSED, TERMINATED, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.homes import DATA, DEMO_DATA
 from iotdb_cluster.server.local_zone import machine_zone
@@ -85,7 +87,7 @@ def _run(cluster: LoopbackCluster, data: Path) -> None:
         raise CommandFailed(
             f"lost the connection to the demo node: {error}; see {node.directory}/logs", UNREACHABLE
         ) from None
-    click.echo(f"\nConsole:    http://127.0.0.1:{node.web_port}  (user root, password root)")
+    click.echo(f"\nConsole:    http://127.0.0.1:{node.web_port}  ({login_hint()})")
     shell = name_of("sql") + node.port_option
     click.echo(f"Table SQL:  {shell} --database {demo_data.TABLE_DATABASE}")
     click.echo(f"Tree SQL:   {shell}")
@@ -137,7 +139,9 @@ def choose_ports(cluster: LoopbackCluster, offsets: Sequence[int]) -> None:
 
 
 def _load_and_query(node: LoopbackNode) -> None:
-    login = LoginOptions("127.0.0.1", node.client_port, "root", "root", machine_zone())
+    login = LoginOptions(
+        "127.0.0.1", node.client_port, "root", os.environ.get(PASSWORD_VARIABLE, "root"), machine_zone()
+    )
     with closing(login.connect(CURRENT_DIALECT)) as tree:
         existing = _sample_series(tree)
         for path, statement in demo_data.create_statements():

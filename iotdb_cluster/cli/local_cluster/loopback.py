@@ -38,6 +38,7 @@ from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.server.arguments import read_property_files
 from iotdb_cluster.server.command_names import name_of
+from iotdb_cluster.server.credentials import PASSWORD_VARIABLE, SECRET_FILE
 from iotdb_cluster.server.exit_codes import DATA_UNUSABLE, UNREACHABLE, CommandFailed
 from iotdb_cluster.server.homes import CHECKOUT, REMOVED_FILE, is_alive, permission_error, running_node
 from iotdb_cluster.server.memory import usable_bytes
@@ -584,6 +585,11 @@ def spawn(
     )
 
 
+def login_hint() -> str:
+    """Return how to log in to a cluster that was first started with this environment."""
+    return f"user root, password {f'${PASSWORD_VARIABLE}' if PASSWORD_VARIABLE in os.environ else 'root'}"
+
+
 def _is_connected(port: int) -> bool:
     """Return whether a connection, and not a listener, keeps a node from using this port."""
     return port_taken(port) and bool(connection_on(port))
@@ -667,7 +673,9 @@ def _set_key(member: LoopbackNode, name: str, value: str) -> None:
 
 def _shared_keys(member: LoopbackNode) -> dict[str, str]:
     """Return the keys of a node's property files that apply to the whole cluster."""
-    return shared_keys(_property_files(member), str(member.directory))
+    secret = member.conf / SECRET_FILE
+    default = {"cluster_secret_file": str(secret)} if secret.exists() else {}
+    return default | shared_keys(_property_files(member), str(member.directory))
 
 
 @contextlib.contextmanager

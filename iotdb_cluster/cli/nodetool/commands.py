@@ -31,15 +31,15 @@ _GRACE_CAUSES = {"ttl": "a new or shorter TTL", "clock": "a step of the clock"}
 )
 @click.option("-h", "--host", default="127.0.0.1")
 @click.option("-p", "--port", type=int, default=31999)
-@click.option("-u", "--user", default="root", hidden=True)
-@click.option("-pw", "--password", default="root", hidden=True)
+@click.option("-u", "--user", default="root")
+@click.option("-pw", "--password", envvar="IOTDB_PASSWORD")
 @click.option("--json", "as_json", is_flag=True)
 @tls_options
 @click.pass_context
-def main(context: click.Context, host: str, port: int, user: str, password: str, as_json: bool) -> None:
+def main(context: click.Context, host: str, port: int, user: str, password: str | None, as_json: bool) -> None:
     """Inspect and administer a cluster."""
-    del user, password  # accepted for compatibility; the nodetool port has no login
-    context.obj = NodetoolClient(host, port, selected_tls_context(), as_json=as_json)
+    login = None if password is None else (user, password)
+    context.obj = NodetoolClient(host, port, selected_tls_context(), as_json=as_json, login=login)
     if context.invoked_subcommand is None:
         context.invoke(help_)
 
@@ -52,7 +52,7 @@ def help_(command: str | None = None) -> None:
         click.echo(f"nodetool {command}: {main.commands[command].help}")
         return
     click.echo(f"usage: {own_name('nodetool')} [(-h <host> | --host <host>)] [(-p <port> | --port <port>)] [--json]")
-    click.echo("        [--tls] [--ca <file>] <command> [<args>]\n")
+    click.echo("        [-u <user>] [-pw <password>] [--tls] [--ca <file>] <command> [<args>]\n")
     click.echo("The most commonly used nodetool commands are:")
     for name, subcommand in sorted(main.commands.items()):
         click.echo(f"    {name:<16}{subcommand.help}")

@@ -6,7 +6,7 @@ import asyncio
 import sys
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import msgspec
 
@@ -31,7 +31,7 @@ HELP = """
 
 Remove dead or live nodes from a running cluster, and wait until the removal completes.
 
-  -c CONF_DIR        directory of the property files, whose seed_nodes are contacted first
+  -c CONF_DIR        directory of the property files and the cluster's secret; its seed_nodes are contacted first
   -seed_nodes LIST   nodes to contact instead: host:meta_port:data_port:client_port, separated by commas
   --accept-loss      proceed even if the node has the only replica of some data, which is then lost
   -t SECONDS         how long to wait (default: one day); the removal continues after a timeout"""
@@ -111,9 +111,8 @@ class _ClusterClient:
 
     def __init__(self, world: World, settings: Settings, name: str = "") -> None:
         """Create the client. Without the cluster's `name`, members serve only the requests that are open to anyone."""
-        self._peers = NodePeers(
-            world, PeerIdentity(0, b"", "", name), lambda _: None, CONNECT_TIMEOUT_MS, security_of(settings)
-        )
+        security = replace(security_of(settings), own_user_only=False)  # root may call the nodes of any user
+        self._peers = NodePeers(world, PeerIdentity(0, b"", "", name), lambda _: None, CONNECT_TIMEOUT_MS, security)
         self._addresses = list(settings.seeds)
 
     async def send(self, method: PeerMethod[RequestT, ResponseT], request: RequestT, timeout_ms: float) -> ResponseT:

@@ -68,6 +68,12 @@ class Credentials:
     cluster_secret: bytes = b""
     internal_tls: LoadedTls | None = None
     client_tls: LoadedTls | None = None
+    exposed_files: dict[str, str] = field(default_factory=dict)  # by key: secret files that every user can read
+
+    @property
+    def authenticates_peers(self) -> bool:
+        """Whether a node on another machine can prove that it belongs to the cluster."""
+        return bool(self.cluster_secret) or self.internal_tls is not None
 
     @property
     def configured_tls(self) -> list[LoadedTls]:
@@ -90,6 +96,18 @@ class Credentials:
             descriptions.append(describe_renewal(current, reloaded))
             current.renew(reloaded)
         return descriptions
+
+    def renew_exposed_files(self, new: Credentials) -> None:
+        exposed = dict(new.exposed_files)  # `new` may be this object
+        self.exposed_files.clear()
+        self.exposed_files.update(exposed)
+
+    def permission_warnings(self) -> list[Finding]:
+        """Return a warning for each secret file that every user could read when the configuration was loaded."""
+        return [
+            Finding.problem(f"every user of this machine can read {path}", f"run chmod 600 on it, and reload ({key})")
+            for key, path in self.exposed_files.items()
+        ]
 
     def warnings(self, now_s: float) -> list[Finding]:
         """Return a warning for each certificate that expires soon and each failed renewal."""

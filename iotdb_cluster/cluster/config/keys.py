@@ -197,15 +197,16 @@ _CLUSTER: list[ConfigKey] = [
         "",
         "cluster_secret_file",
         "file",
-        "file with the shared secret that authenticates nodes to each other; the secret must be the same on all nodes",
+        "file with the secret that authenticates nodes to each other, which must be the same on all of them. Default: "
+        "the value of IOTDB_CLUSTER_SECRET, or the file cluster.secret beside this one, which `iotdb secret` creates",
     ),
     _c(
         "internal_security_optional",
         "false",
         "internal_security_optional",
         "bool",
-        "if true, nodes without the secret or TLS are also accepted; use it to enable them node by node in a running "
-        "cluster",
+        "if true, anyone who can reach the internal ports can act as a node, without the secret or TLS; use it to "
+        "enable them node by node in a running cluster",
     ),
     _c(
         "internal_tls_certificate",
@@ -545,7 +546,10 @@ _ENGINE: list[ConfigKey] = [
     _e("float_precision", "2", "float_precision", "count", "decimals returned for FLOAT and DOUBLE series with "
        "encoding RLE or TS_2DIFF"),
     _e("admin_name", "root", "admin_name", "user", "name of the administrator; first start only", common=True),
-    _e("admin_password", "root", "admin_password", "text", "password of the administrator; first start only"),
+    _e("admin_password", "root", "admin_password", "text", "password of the administrator; first start only. The "
+       "default works only from the node's own machine"),
+    _e("admin_password_file", "", "admin_password_file", "file", "file with that password, which IOTDB_ADMIN_PASSWORD "
+       "can also give; first start only"),
     _refused(ENGINE_FILE, "rpc_advanced_compression_enable", "true", "Snappy-compressed frames are not supported"),
     _refused(ENGINE_FILE, "enable_influxdb_rpc_service", "true", "use enable_influx_port for InfluxDB's HTTP API"),
     _refused(ENGINE_FILE, "enable_wal", "false", "acknowledged writes could be lost"),

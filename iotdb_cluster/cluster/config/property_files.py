@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import codecs
-import difflib
 import posixpath
 import re
 from collections.abc import Callable, Mapping
@@ -12,8 +11,10 @@ from dataclasses import dataclass, field, fields
 from typing import Any
 
 from iotdb_cluster.auth import NAME_CHARS_MIN
+from iotdb_cluster.auth.passwords import PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, ConfigKey
 from iotdb_cluster.cluster.config.settings import AUTO_PROCESSES, Settings, parse_seed
+from iotdb_cluster.cluster.config.unknown_keys import describe_unknown_key
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host, parse_host_ports
 from iotdb_cluster.common.limits import MIB, PROCESSES_MAX
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX
@@ -25,6 +26,7 @@ from iotdb_cluster.schema.inference import InferenceRules
 SEGMENT_BYTES_MIN = 16 * MIB  # a segment must hold one Raft Ready, which can have several entries of 4 MiB
 _PATHS = {"log_directory", "system_directory", "data_directories"}
 _FILES = {
+    "admin_password_file",
     "cluster_secret_file",
     *(f"internal_tls_{part}" for part in ("certificate", "key", "ca")),
     *(f"rpc_tls_{part}" for part in ("certificate", "key")),
@@ -196,13 +198,14 @@ def load(files: list[PropertyFile], overrides: Mapping[str, str], home: str) -> 
 
 
 def _add_assignment(reader: _Reader, file: PropertyFile, number: int, name: str, value: str) -> None:
-    """Record one assignment, or a notice if its key is unknown or ignored. Raise for a refused value."""
+    """Record one assignment, or a notice if its key is unknown or ignored. Raise for a refused key or value."""
     location = f"{file.path}:{number}"
     keys = [key for key in KEYS.get(name, []) if key.file == file.name] or KEYS.get(name, [])
     if not keys:
-        similar = difflib.get_close_matches(name, KEYS, 1)
-        hint = f"; did you mean {similar[0]}?" if similar else ""
-        reader.notices.append(f"{location}: unknown key {name}{hint}")
+        message, is_refused = describe_unknown_key(name, value)
+        if is_refused:
+            raise BadConfiguration(f"{location}: {message} (it looks like a security key: correct or remove the line)")
+        reader.notices.append(f"{location}: {message}")
         return
     key = keys[0]
     if key.support == "refused":
@@ -299,6 +302,15 @@ def _parse_user(text: str) -> str:
     if len(text) < NAME_CHARS_MIN or any(letter.isspace() for letter in text):
         raise ValueError(f"expected a name of at least {NAME_CHARS_MIN} characters without spaces")
     return text
+
+
+def parse_password(content: bytes) -> str:
+    """Decode the administrator's first password. The error does not quote it."""
+    with suppress(UnicodeDecodeError):
+        password = content.decode()
+        if PASSWORD_CHARS_MIN <= len(password) <= PASSWORD_CHARS_MAX and password.isprintable():
+            return password
+    raise ValueError(f"expected one line of {PASSWORD_CHARS_MIN} to {PASSWORD_CHARS_MAX} characters in UTF-8")
 
 
 def _parse_label(text: str) -> str:

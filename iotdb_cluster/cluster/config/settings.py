@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from iotdb_cluster.auth.passwords import DEFAULT_PASSWORD
 from iotdb_cluster.cluster.config.credentials import Credentials
 from iotdb_cluster.common import limits
 from iotdb_cluster.common.addresses import parse_host_ports
@@ -156,7 +157,8 @@ class Settings:
     slow_query_threshold_ms: int = 5_000
     audit_log: bool = True
     admin_name: str = "root"
-    admin_password: str = "root"
+    admin_password: str = DEFAULT_PASSWORD
+    admin_password_file: str = ""
 
     @property
     def labels(self) -> Domain:
@@ -219,6 +221,10 @@ class Settings:
             "admin_name": self.admin_name,
             "seed_nodes": sorted(seed.name for seed in self.seeds),
         }
+
+    def password_agreement(self) -> dict[str, Any]:
+        """Return what the seeds also compare until one of them has formed the cluster with its own password."""
+        return {} if self.admin_password == DEFAULT_PASSWORD else {"admin_password": "set"}
 
 
 def seed_ids(seeds: tuple[NodeAddress, ...]) -> dict[str, int]:

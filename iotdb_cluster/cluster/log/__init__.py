@@ -7,7 +7,7 @@ writes the records of one Ready. See docs/design/durable-log.md for the format a
 from __future__ import annotations
 
 from iotdb_cluster.cluster.log.durable_log import DurableLog, LogOptions, submit_and_wait
-from iotdb_cluster.cluster.log.evidence_file import EvidenceFile
+from iotdb_cluster.cluster.log.evidence_file import peers_file
 from iotdb_cluster.cluster.log.identity import (
     Identity,
     MissingDisk,
@@ -36,7 +36,6 @@ __all__ = [
     "CompactRecord",
     "ConfigurationRecord",
     "DurableLog",
-    "EvidenceFile",
     "Identity",
     "InstallRecord",
     "LogOptions",
@@ -51,6 +50,7 @@ __all__ = [
     "lost_files_advice",
     "open_identity",
     "outdated_advice",
+    "peers_file",
     "segment_numbers",
     "set_identifier",
     "submit_and_wait",

@@ -13,6 +13,7 @@ import msgspec
 
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.packing import ChecksumEnvelope
+from iotdb_cluster.common.positions import LogPosition
 from iotdb_cluster.runtime.world import FileSystem, disk_is_full, read_file, replace_file
 
 logger = logging.getLogger(__name__)
@@ -53,3 +54,8 @@ class EvidenceFile(Generic[ContentT]):
         else:
             self._lacks_space = False
         return not self._lacks_space
+
+
+def peers_file(files: FileSystem, system_directory: str) -> EvidenceFile[dict[int, LogPosition]]:
+    """Return the file with the latest position at which a node has seen each peer, by the peer's id."""
+    return EvidenceFile(files, system_directory, "peers", dict[int, LogPosition])

@@ -205,6 +205,8 @@ def _check_seed(settings: Settings, incarnation: int, info: NodeInfo) -> None:
             f"{info.name} runs an older release, which partitions timestamps in {settings.timestamp_precision} "
             "differently: upgrade it before bootstrapping the cluster"
         )
+    if not info.formed:  # any seed may become the first leader, whose password then applies
+        local |= settings.password_agreement()
     mismatches = describe_differences(local, info.agreement)
     if mismatches:
         raise NodeRejected(f"the settings differ from those of {info.name}: {'; '.join(mismatches)}")

@@ -210,6 +210,8 @@ def describe_node(
     agreement = settings.bootstrap_values()
     if bootstrapped:
         agreement["partition_interval"] = state.partition_interval // 1000
+    else:
+        agreement |= settings.password_agreement()
     return NodeInfo(
         name,
         settings.address,

@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec import structs
 
-from iotdb_cluster.cluster.log import DurableLog, EvidenceFile, StartHistory, outdated_advice
+from iotdb_cluster.cluster.log import DurableLog, StartHistory, outdated_advice, peers_file
 from iotdb_cluster.cluster.membership.bootstrap import NodeOutdated
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport import Calls, Deadline, NodePeers, encode_body, messages
@@ -28,7 +28,6 @@ from iotdb_cluster.runtime.world import Pool, World
 logger = logging.getLogger(__name__)
 
 STORE_MS: Final = 1_000  # how often the peers' progress is stored; a new start is stored at once
-_FILE: Final = "peers"
 
 
 FIRST_ROUND_MS: Final = 1_000  # how long the peers that have responded wait for one that may know more
@@ -45,7 +44,7 @@ class Witness:
 
     def __init__(self, world: World, directory: str, calls: Calls) -> None:
         self._workers = world.workers
-        self._file = EvidenceFile(world.files, directory, _FILE, dict[int, LogPosition])
+        self._file = peers_file(world.files, directory)
         self.positions = self._file.read() or {}
         self._stored = dict(self.positions)
         self._has_new_start = asyncio.Event()

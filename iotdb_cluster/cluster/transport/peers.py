@@ -43,7 +43,10 @@ def security_of(settings: Settings) -> PeerSecurity:
     """Return the security options for peer connections. They follow later reloads of the settings."""
     credentials = settings.credentials
     return PeerSecurity(
-        credentials.cluster_secret, lambda: settings.internal_security_optional, credentials.internal_tls
+        credentials.cluster_secret,
+        lambda: settings.internal_security_optional,
+        credentials.internal_tls,
+        own_user_only=not credentials.authenticates_peers,
     )
 
 

@@ -45,6 +45,9 @@ class AuditLog:
         if failures:
             self._log("denied", session.user, session.client, call=method, reason=failures[0].message)
 
+    def log_nodetool_denial(self, user: str, client: str, command: str, reason: str) -> None:
+        self._log("denied", user, client, call=f"nodetool {command}", reason=reason)
+
     async def run_statement(self, session: Session, statement: Statement, work: Awaitable[T]) -> T:
         """Await a statement's execution and log its outcome, unless it inserts rows or creates or alters series."""
         if isinstance(statement, _UNAUDITED_STATEMENTS):

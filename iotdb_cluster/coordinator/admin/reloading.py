@@ -18,6 +18,7 @@ from iotdb_cluster.cluster.config import (
     LoadedSettings,
     Settings,
     honoured_keys,
+    is_loopback,
     value_of,
 )
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -67,10 +68,12 @@ class ConfigReloader:
         settings = self._node.settings
         try:
             loaded = await read_outside(self._node.world.workers, "the configuration directory", self._read)
+            self._check_reaches_members(loaded.settings)
             certificates = settings.credentials.renew_certificates(loaded.settings.credentials)
         except (BadConfiguration, OSError, ValueError) as error:
             logger.warning("the configuration was not loaded: %s", error)
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"The configuration was not loaded: {error}") from None
+        settings.credentials.renew_exposed_files(loaded.settings.credentials)
         for notice in loaded.notices:
             logger.warning(notice)
         changed = self._apply_values(_reloadable_values(loaded.settings) | _renewed_paths(settings, loaded.settings))
@@ -80,6 +83,17 @@ class ConfigReloader:
         summary = "; ".join(parts)
         logger.info("configuration loaded; %s", summary)
         return summary
+
+    def _check_reaches_members(self, new: Settings) -> None:
+        """Raise BadConfiguration if the new settings would cut this node off from the members on other machines."""
+        settings = self._node.settings
+        is_closing = settings.internal_security_optional and not new.internal_security_optional
+        hosts = {member.address.host for member in self._node.meta.state.nodes} - {settings.address.host}
+        if is_closing and not settings.credentials.authenticates_peers and not all(map(is_loopback, hosts)):
+            raise BadConfiguration(
+                "this node runs without a cluster secret or TLS, so it needs internal_security_optional=true to reach "
+                "the other machines: first restart every node with the secret"
+            )
 
     async def _reload_peers(self, own_summary: str, deadline: Deadline) -> str:
         """Make the other nodes reload their files, and return a line per node. This needs no quorum.

@@ -40,7 +40,7 @@ from iotdb_cluster.rpc.peers.messages import (
     read_introduction,
     read_response,
 )
-from iotdb_cluster.rpc.peers.security import NO_SECURITY, PeerSecurity, client_handshake
+from iotdb_cluster.rpc.peers.security import NO_SECURITY, OWN_USER_ONLY, PeerSecurity, client_handshake
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.world import World
 
@@ -351,6 +351,9 @@ class PeerClient:
         try:
             async with asyncio.timeout(PEER_SILENCE_MS_MAX / 1000):
                 await client_handshake(identity, self._security, self._world.random, hello)
+                # Anyone can listen on the port of a node that is down. Its socket has an owner once it is accepted.
+                if not stream.closed and self._security.refuses_user(self._world.network, stream.transport):
+                    raise CallerError(Status.NO_CONNECTION, OWN_USER_ONLY)
                 if check is not None:
                     check.confirm(stream.introduction)
         except BaseException:

@@ -7,6 +7,7 @@ secret sends a plain `hello` and responds to any `hello` with an empty body.
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 import random
 from collections.abc import Awaitable, Callable
@@ -15,27 +16,43 @@ from dataclasses import dataclass
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.peers.messages import PeerIdentity, Proof, hello_message
 from iotdb_cluster.runtime.tls import Tls
+from iotdb_cluster.runtime.world import Network
 
 NONCE_BYTES = 32
 _CALLER, _CALLED = b"caller", b"called"  # neither end's proof can serve as the other's
-SECRET_MISSING = "this cluster has a secret: set cluster_secret_file to a file that contains it, as on its other nodes"
+SECRET_MISSING = (
+    "this cluster has a secret: copy cluster.secret from the configuration directory of a member, or set "
+    "cluster_secret_file to a file that contains it"
+)
+OWN_USER_ONLY = (
+    "this cluster has no secret, so it admits only its own user and root on its own machine: run this as one of them, "
+    "or create a secret with `iotdb secret` and restart the nodes with it; see docs/security.md"
+)
 NO_TLS = (
     "the nodes of this cluster accept only TLS connections: set internal_tls_certificate, internal_tls_key and "
     "internal_tls_ca"
 )
-SECRET_MISMATCH = "the cluster secret does not match: cluster_secret_file must have the same content on all nodes"
+SECRET_MISMATCH = (
+    "the cluster secret does not match: cluster.secret or cluster_secret_file must have the same content on all nodes"
+)
 
 
 @dataclass(frozen=True, slots=True)
 class PeerSecurity:
     """A node's requirements for connections with its peers: the cluster secret, TLS, both or neither.
 
-    While `optional()` is true, peers without them are accepted too, so that they can be enabled node by node.
+    With `own_user_only`, the peer must instead be a process of this machine, run by the same user or by root.
+    While `optional()` is true, any peer is accepted, so that the secret and TLS can be enabled node by node.
     """
 
     secret: bytes = b""
     optional: Callable[[], bool] = lambda: False
     tls: Tls | None = None
+    own_user_only: bool = False
+
+    def refuses_user(self, network: Network, transport: asyncio.BaseTransport) -> bool:
+        """Return whether the other end of a connection must be refused because of its machine or user."""
+        return self.own_user_only and not self.optional() and not network.is_own_user(transport)
 
     def proof(self, role: bytes, identity: PeerIdentity, nonces: bytes) -> bytes:
         return hmac.digest(self.secret, role + nonces + hello_message(identity, 0), "sha256")
@@ -92,5 +109,7 @@ async def client_handshake(
         server_proof = bytes(await hello(Proof(nonce, security.proof(_CALLER, identity, nonces))))
     if not server_nonce or not hmac.compare_digest(server_proof, security.proof(_CALLED, identity, nonces)):
         raise CallerError(
-            Status.NO_CONNECTION, "the peer does not have the cluster secret: set cluster_secret_file on that node too"
+            Status.NO_CONNECTION,
+            "the peer does not have the cluster secret: restart that node with it too, and until then set "
+            "internal_security_optional=true on this one",
         )

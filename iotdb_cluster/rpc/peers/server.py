@@ -27,7 +27,7 @@ from iotdb_cluster.rpc.peers.messages import (
     success_parts,
     welcome_message,
 )
-from iotdb_cluster.rpc.peers.security import NO_SECURITY, NO_TLS, PeerSecurity, SecretChallenge
+from iotdb_cluster.rpc.peers.security import NO_SECURITY, NO_TLS, OWN_USER_ONLY, PeerSecurity, SecretChallenge
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.runtime.world import ListeningServer, World
@@ -114,13 +114,15 @@ class _PeerConnection(FramedConnection):
         self.send(welcome_message(message, b"".join(response), introduction or b""))
 
     def _authenticate(self, identity: PeerIdentity, frame: Buffer, message: MessageHead) -> Sequence[bytes] | None:
-        """Check a `hello` for TLS and the cluster secret, and return the response body if the peer is accepted.
+        """Check a `hello` for TLS, the secret or the user, and return the response body if the peer is accepted.
 
         Returns None after sending a challenge to which the peer must respond first.
         """
         security = self._server.security
         if security.tls is not None and not is_encrypted(self.transport) and not security.optional():
             raise self._log_refusal(CallerError(Status.START_UP_ERROR, NO_TLS))
+        if security.refuses_user(self._server.world.network, self.transport):
+            raise self._log_refusal(CallerError(Status.START_UP_ERROR, OWN_USER_ONLY))
         if not security.secret:
             return ()
         proof = read_proof(frame, message.body)
@@ -140,11 +142,12 @@ class _PeerConnection(FramedConnection):
         return error
 
     def close_if_insecure(self) -> None:
-        """Close the connection if it was accepted without the configured secret or TLS."""
+        """Close the connection if it was accepted only because security was optional."""
         security = self._server.security
         lacks_secret = bool(security.secret) and not self._authenticated
+        lacks_tls = security.tls is not None and not is_encrypted(self.transport)
         if self._identity is not None and (
-            lacks_secret or (security.tls is not None and not is_encrypted(self.transport))
+            lacks_secret or lacks_tls or security.refuses_user(self._server.world.network, self.transport)
         ):
             self.end("the cluster secret and TLS are no longer optional")
 

@@ -19,9 +19,10 @@ public final class Writer {
     });
     String name = arguments[0];
     List<String> addresses = Arrays.asList(arguments).subList(1, arguments.length); // 2.0.7 shuffles it
-    Session tree = new Session.Builder().nodeUrls(addresses).build();
+    String password = System.getenv().getOrDefault("IOTDB_PASSWORD", "root");
+    Session tree = new Session.Builder().nodeUrls(addresses).password(password).build();
     tree.open();
-    ITableSessionPool pool = new TableSessionPoolBuilder().nodeUrls(addresses).build();
+    ITableSessionPool pool = new TableSessionPoolBuilder().nodeUrls(addresses).password(password).build();
     for (Scanner input = new Scanner(System.in); input.hasNextLong(); ) {
       long time = input.nextLong();
       tree.insertRecord("root.net." + name, time, List.of("v"), List.of("1"));
