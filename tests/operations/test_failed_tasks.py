@@ -6,6 +6,7 @@ import types
 from collections import Counter
 from collections.abc import Coroutine, Generator, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -14,10 +15,8 @@ import pytest
 
 import iotdb_cluster
 from iotdb_cluster.backup.jobs import JobRunner
-from iotdb_cluster.cluster.membership import reconcilers
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
-from iotdb_cluster.cluster.slot_moves.moves import SlotMoves
-from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
+from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.operations import failed_tasks
 from iotdb_cluster.runtime.node_tasks import FatalTask, NodeTasks
@@ -43,22 +42,21 @@ OF_REQUESTS = {"writes", "read indexes", "receipts", "release of memory", "disk 
 
 
 class Poison:
-    """Makes each active kind of task raise an exception from one of its next `await`s, a few times on each node."""
+    """Makes each kind of task that may fail alone, or `only` one task, raise from one of its next `await`s."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, only: str = "") -> None:
         self._random = Random(seed)
+        self._only = only
         self.is_active = False
-        self.is_fatal_too = False
-        self.seen: set[str] = set()
         self.raised = Counter[str]()
 
     def _is_due(self, name: str) -> bool:
-        is_spared = name in set(FatalTask) and not self.is_fatal_too
-        return self.is_active and not is_spared and self.raised[name] < 3
+        if self._only:
+            return self.is_active and name == self._only and not self.raised
+        return self.is_active and name not in set(FatalTask) and self.raised[name] < 3
 
     @types.coroutine
     def _drive(self, name: str, work: Coroutine[Any, Any, Any]) -> Generator[Any, Any, Any]:
-        self.seen.add(name)
         steps_left = self._random.randrange(STEPS_MAX)
         advance, value = work.send, None
         while True:
@@ -89,38 +87,28 @@ class Poison:
 
 def plant(poison: Poison, monkeypatch: pytest.MonkeyPatch) -> None:
     """Pass every kind of background work through the poison, below the code that must catch its exceptions."""
-    start, keep_running, run_job = Tasks.start, NodeTasks.keep_running, JobScheduler._run_job
-    due_steps, drive, run_backup_job = reconcilers.Reconcilers._due_steps, SlotMoves._drive, JobRunner._run
+    start, keep_running, run_scheduled = Tasks.start, NodeTasks.keep_running, JobRunner.run_scheduled
+    run_of_job = RecurringJob.run.__get__
 
     def poisoned_start(self: Tasks, work: Any, name: str = "") -> Any:
-        if not isinstance(self, NodeTasks) or work.__name__ in ("_repeat", "poisoned_job") or name in OF_REQUESTS:
+        is_wrapper = work.__qualname__.startswith(("NodeTasks.", "JobScheduler."))  # of work that is poisoned below
+        if is_wrapper or name in OF_REQUESTS or not (name or isinstance(self, NodeTasks)):
             return start(self, work, name)
         name = name or work.__qualname__
         task = start(self, poison.run(name, lambda: work), name)
         task.add_done_callback(lambda _: work.close())
         return task
 
-    async def poisoned_job(self: JobScheduler, job: Any) -> None:
-        await run_job(self, job._replace(run=lambda: poison.run(job.name, job.run)))
+    def poisoned_loop(self: NodeTasks, name: str, run: Any) -> None:
+        keep_running(self, name, partial(poison.run, name, run))
 
-    def poisoned_steps(self: Any) -> Any:
-        return [
-            (key, lambda key=key, step=step: poison.run(reconcilers._task_name(key), step))
-            for key, step in due_steps(self)
-        ]
+    def poisoned_backup_job(self: JobRunner, name: str, work: Any, **arguments: object) -> Any:
+        return run_scheduled(self, name, partial(poison.run, name, work), **arguments)
 
     monkeypatch.setattr(Tasks, "start", poisoned_start)
-    monkeypatch.setattr(
-        NodeTasks, "keep_running", lambda self, name, run: keep_running(self, name, lambda: poison.run(name, run))
-    )
-    monkeypatch.setattr(JobScheduler, "_run_job", poisoned_job)
-    monkeypatch.setattr(reconcilers.Reconcilers, "_due_steps", poisoned_steps)
-    monkeypatch.setattr(SlotMoves, "_drive", lambda *args: poison.run("slot move", drive, *args))
-    monkeypatch.setattr(
-        JobRunner,
-        "_run",
-        lambda self, job, work, earlier: run_backup_job(self, job, lambda _: poison.run(job.name, work, job), earlier),
-    )
+    monkeypatch.setattr(NodeTasks, "keep_running", poisoned_loop)
+    monkeypatch.setattr(RecurringJob, "run", property(lambda job: partial(poison.run, job.name, run_of_job(job))))
+    monkeypatch.setattr(JobRunner, "run_scheduled", poisoned_backup_job)
     monkeypatch.setattr(failed_tasks, "TASKS_SHOWN_MAX", 1_000)
 
 
@@ -200,6 +188,7 @@ def test_every_kind_of_task_fails_alone(seed: int, monkeypatch: pytest.MonkeyPat
             site.simulation.run_until(10_000)
             assert site.written.count() > acknowledged
             doctor(site, "")
+        site.stop = True
         site.settle(4)
         named = named_by_doctor(site)
         site.numbers.remove(4)
@@ -231,11 +220,11 @@ def test_every_kind_of_task_fails_alone(seed: int, monkeypatch: pytest.MonkeyPat
         site.verify()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("task", [FatalTask.CHECKPOINTS, FatalTask.COMPACTION, FatalTask.REPAIRS, FatalTask.POSITIONS])
 def test_a_failure_of_the_nodes_own_storage_stops_it(task: FatalTask, monkeypatch: pytest.MonkeyPatch) -> None:
-    poison = Poison(1)
+    poison = Poison(1, only=task)
     plant(poison, monkeypatch)
-    monkeypatch.setattr(poison, "_is_due", lambda name: poison.is_active and name == task and not poison.raised)
     with Plant(1) as site:
         site.simulation.expected = lambda _, error: "planted" in str(error)
         poison.is_active = True

@@ -179,7 +179,7 @@ class Reconcilers:
             if self._node.tasks.pause_ms(_task_name(key)):
                 self._unfinished.add(key)
                 continue
-            task = asyncio.get_running_loop().create_task(step())
+            task = self._node.tasks.start(_has_work_left(step), _task_name(key))
             self._running[key] = task
             task.add_done_callback(partial(self._on_step_done, key))
 
@@ -213,14 +213,7 @@ class Reconcilers:
         self._unfinished.discard(key)
         if task.cancelled():
             return
-        error = task.exception()
-        if isinstance(error, CallerError):
-            logger.debug("a step will be retried: %s", error)
-            self._unfinished.add(key)
-        elif error is not None:
-            self._node.tasks.record_failure(_task_name(key), error)
-            self._unfinished.add(key)
-        elif task.result():
+        if task.exception() is not None or task.result():
             self._unfinished.add(key)
         if key in self._due_again:
             self._due_again.discard(key)
@@ -335,6 +328,15 @@ class Reconcilers:
             )
             return False
         progress.finished(action)
+        return True
+
+
+async def _has_work_left(step: Callable[[], Coroutine[Any, Any, bool]]) -> bool:
+    """Run a step, and return whether it must run again."""
+    try:
+        return await step()
+    except CallerError as error:
+        logger.debug("a step will be retried: %s", error)
         return True
 
 

@@ -128,7 +128,7 @@ class SlotMoves:
                 self._moves[move_id] = (move, group)
                 now = self._node.world.clock.monotonic_ms()
                 self._progress[move_id] = MoveProgress(move_id, move.source, move.target, len(move.slots), since_ms=now)
-                self._tasks[move_id] = self._running.start(self._drive(move, group))
+                self._tasks[move_id] = self._running.start(self._drive(move, group), _MOVE_TASK)
 
     def _is_current(self, move_id: int, driven: Mapping[int, tuple[Move, RaftGroup]]) -> bool:
         """Return whether a move's task is still running, and belongs to the replica that is open now."""
