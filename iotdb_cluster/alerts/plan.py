@@ -111,7 +111,7 @@ class _Binder:
         if error.message.lower() == unknown_column("silent").message:
             return semantic_error(SILENT_FORM)
         if error.detailed_code == TableStatus.COLUMN_NOT_EXIST and error.message.endswith("does not exist"):
-            advice = f"see DESC {self.source.full_name}, or put a string in single quotes"
+            advice = f"see DESC {self.source.sql_name}, or put a string in single quotes"
             return table_error(TableStatus.COLUMN_NOT_EXIST, f"{error.message}: {advice}")
         if error.code is Status.SQL_PARSE_ERROR:
             error = CallerError(error.code, _up_to_condition_end(error.message), detailed_code=error.detailed_code)

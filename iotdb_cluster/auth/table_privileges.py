@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from iotdb_cluster.auth.grant_sizes import text_bytes
+from iotdb_cluster.common import sql_names
 
 
 class TablePrivilege(StrEnum):
@@ -28,6 +29,11 @@ class ObjectName(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.database or '*'}.{self.table or '*'}"
+
+    @property
+    def sql_name(self) -> str:
+        """The name with the quotes that a statement needs."""
+        return ".".join(sql_names.sql_name(part) if part else "*" for part in self)
 
     def covers(self, other: ObjectName) -> bool:
         return self.database in ("", other.database) and self.table in ("", other.table)

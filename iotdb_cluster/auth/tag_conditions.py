@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple, TypeAlias
 
-from iotdb_cluster.common.postgres.quoting import quote_name, quote_string
+from iotdb_cluster.common.postgres.quoting import quote_string
+from iotdb_cluster.common.sql_names import sql_name
 
 
 class TagTest(NamedTuple):
@@ -27,7 +28,7 @@ class TagTest(NamedTuple):
         return {*self.values, None} if self.has_user else {*self.values}
 
     def __str__(self) -> str:
-        name = self.tag if self.tag.isidentifier() else quote_name(self.tag)
+        name = sql_name(self.tag)
         values = [quote_string(value) for value in self.values] + ["current_user"] * self.has_user
         return f"{name} = {values[0]}" if len(values) == 1 else f"{name} IN ({', '.join(values)})"
 

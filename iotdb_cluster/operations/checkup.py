@@ -20,6 +20,7 @@ from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.findings import PROBLEM_MS, Finding
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
+from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.common.zone_rules import load_all_rules, local_region_name
 from iotdb_cluster.coordinator.corrections.findings import correction_findings
@@ -37,6 +38,7 @@ from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import Glob, split_path
+from iotdb_cluster.sql.names import display_path
 
 CALL_TIMEOUT_MS = 3 * CHECKUP_SYNC_MS_MAX
 MEASUREMENT_MS_MAX = 2 * CHECKUP_SYNC_MS_MAX  # a node whose disk hangs must still send its report
@@ -206,7 +208,7 @@ def _mqtt_findings(node: NodeContext, published: PublishedMessages) -> Iterator[
         else:
             remedy = f"correct the cause, or replace the rule '{rule.name}'; SHOW MQTT REJECTIONS has a sample"
         age_ms = max(now_ms - rejected.last_ms, 0)
-        error = rejected.error if rejected.error.isprintable() else repr(rejected.error)
+        error = printable(rejected.error)
         summary = f"{count_of(rejected.messages, 'MQTT messages')} rejected on the topic {rejected.topic!r}"
         description = f"{summary}; last {age_ms // 60_000} min ago, from {rejected.sender}: {error}"
         yield Finding(age_ms < PROBLEM_MS and not rejected.precedes(rule), description, remedy)
@@ -254,7 +256,7 @@ def _missing_grants(state: MetaState, user: str) -> Iterator[str]:
         if not pattern.endswith(".**"):  # a grant on one series has never allowed creating it
             continue
         if not auth.may_auto_create(user, "CREATE_TIMESERIES", pattern):
-            yield f"WRITE_SCHEMA ON {pattern}"
+            yield f"WRITE_SCHEMA ON {display_path(pattern)}"
         if state.database_of(pattern) is None and not auth.may_auto_create(user, "SET_STORAGE_GROUP", pattern):
             yield "MANAGE_DATABASE ON root.**"
         glob = Glob.parse(pattern)

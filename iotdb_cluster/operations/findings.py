@@ -13,6 +13,7 @@ from iotdb_cluster.common.addresses import parse_host_ports
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import NO_INTACT_COPY, Finding, LocatedFinding
 from iotdb_cluster.common.limits import GIB, MIB
+from iotdb_cluster.common.sql_names import tree_name
 
 CHECKUP_REQUESTS: tuple[nodetool.Request[Any], ...] = (nodetool.RunCheckup(), nodetool.GetGroups())
 OPEN_FILES_RECOMMENDED, OPEN_FILES_MIN = 65_535, 4_096
@@ -196,7 +197,7 @@ def _creation_gap_finding(gap: nodetool.CreationGap) -> Finding:
     )
     if queries:
         description += f", and these continuous queries wait if they need it: {', '.join(queries)}"
-    grants = "; ".join(f"GRANT {grant} TO USER {user}" for grant in gap.missing)
+    grants = "; ".join(f"GRANT {grant} TO USER {tree_name(user)}" for grant in gap.missing)
     return Finding.advice(description, f"create the series in advance, or run: {grants}")
 
 

@@ -9,6 +9,7 @@ from iotdb_cluster.cluster.transport.link_messages import LinkState
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.sql_names import sql_name
+from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.common.wording import count_of, rounded_duration
 from iotdb_cluster.coordinator.links.kept_rows import kept_rows
 from iotdb_cluster.coordinator.links.reports import (
@@ -31,11 +32,6 @@ def _listed(names: Sequence[str]) -> str:
     return ", ".join(names[:TABLES_SHOWN_MAX]) + more
 
 
-def _printable(text: str) -> str:
-    """Escape a text that may come from another cluster, and that a terminal will show."""
-    return text if text.isprintable() else repr(text)
-
-
 def _connection_findings(now_ms: int, report: LinkReport) -> Iterator[Finding]:
     link = report.link
     status = report.status
@@ -46,7 +42,7 @@ def _connection_findings(now_ms: int, report: LinkReport) -> Iterator[Finding]:
         yield Finding.problem(f"{subject} is paused", link.pause)
     elif status.error is not None:
         what = f"{subject} is {rounded_duration(behind_ms)} behind, and cannot send"
-        yield Finding(is_late or status.state is LinkState.FAILING, what, _printable(status.error))
+        yield Finding(is_late or status.state is LinkState.FAILING, what, printable(status.error))
     elif is_late and status.state in (LinkState.CATCHING_UP, LinkState.CONNECTING):
         what = f"{subject} is {rounded_duration(behind_ms)} behind, and is catching up"
         remedy = "link fewer tables, or only aggregates" if link.options.max_rate is None else "raise its max_rate"
@@ -60,7 +56,7 @@ def _table_findings(report: LinkReport) -> Iterator[Finding]:
     name = sql_name(link.name)
     if stopped := [table for table in tables if table.error is not None]:
         what = f"{subject} cannot send {_listed([table.name for table in stopped])}"
-        yield Finding.problem(what, _printable(stopped[0].error or ""))
+        yield Finding.problem(what, printable(stopped[0].error or ""))
     if held := [table.name for table in tables if table.held_rows]:
         what = f"the center of {subject} holds the deletion of {count_of(report.held_rows, 'rows')} of {_listed(held)}"
         decision = "run ALTER SITE with ACCEPT DELETES or REJECT DELETES there"
@@ -87,7 +83,7 @@ def _table_findings(report: LinkReport) -> Iterator[Finding]:
 def _site_findings(now_ms: int, status: SiteStatus) -> Iterator[Finding]:
     subject = f"the site '{status.site.name}'"
     for problem in status.problems:
-        yield problem._replace(what=f"{subject}: {_printable(problem.what)}")
+        yield problem._replace(what=f"{subject}: {printable(problem.what)}")
     if status.state is SiteState.WAITING:
         yield Finding.advice(f"{subject} has never connected", "run CREATE LINK at its edge, or see SHOW LINKS there")
     elif status.state is SiteState.CATCHING_UP:

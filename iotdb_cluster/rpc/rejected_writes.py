@@ -9,6 +9,7 @@ from typing import Literal, NamedTuple, TypeAlias, get_args
 
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.findings import PROBLEM_MS, REPORTED_MS, Finding
+from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import most_severe, outcome_of
@@ -95,7 +96,7 @@ class RejectedWrites:
         """
         for (interface, reason), kind in list(self._dropped.items()):
             if (age_ms := max(self._wall_ms() - kind.last_ms, 0)) < REPORTED_MS:
-                message = kind.message if kind.message.isprintable() else repr(kind.message)
+                message = printable(kind.message)
                 summary = f"{count_of(kind.requests, 'writes')} rejected ({interface}, {reason})"
                 text = f"{summary}; last {age_ms // 60_000} min ago, from {kind.sender}: {message}"
                 is_repeated = self._repeated_ms.get((interface, reason)) == kind.last_ms

@@ -8,6 +8,7 @@ from typing import TypeAlias
 
 import msgspec
 
+from iotdb_cluster.common import sql_names
 from iotdb_cluster.common.cutoffs import Cutoffs, TagPath
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
@@ -262,6 +263,11 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @property
     def full_name(self) -> str:
         return f"{self.database}.{self.name}"
+
+    @property
+    def sql_name(self) -> str:
+        """The full name as a statement needs it."""
+        return sql_names.sql_name(self.database, self.name)
 
     @property
     def storage_path(self) -> str:

@@ -6,7 +6,9 @@ from collections.abc import Iterable
 from urllib.parse import unquote
 
 from iotdb_cluster.common.postgres.quoting import quote_string
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.layout import STORAGE_NODES, field_series
 
@@ -27,13 +29,8 @@ class DisplayNames:
             return "(dropped table)"
         name = ".".join([table.full_name, *(field.name for field in table.fields if nodes[-1] in field_series(field))])
         tags = [
-            f"{tag.name}={quote_string(_printable(unquote(node[1:])))}"
+            f"{sql_name(tag.name)}={quote_string(printable(unquote(node[1:])))}"
             for tag, node in zip(table.tags, nodes[STORAGE_NODES:], strict=False)
             if node.startswith("v")
         ]
         return f"{name} ({', '.join(tags)})" if tags else name
-
-
-def _printable(value: str) -> str:
-    """Escape control characters, because the names appear in terminals and logs."""
-    return value if value.isprintable() else value.encode("unicode_escape").decode()

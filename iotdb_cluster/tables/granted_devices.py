@@ -17,6 +17,9 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import BoolArray
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.postgres.quoting import quote_string
+from iotdb_cluster.common.sql_names import sql_name
+from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Table
@@ -175,10 +178,12 @@ class GrantedDevices:
         tested = {position for alternative in self.alternatives for position, _ in alternative}
         values = {tag.name: example.tag(index).tolist()[0] for index, tag in enumerate(table.tags) if index in tested}
         tags = " AND ".join(
-            f"{name} IS NULL" if value is None else f"{name} = {abbreviate(value.decode(errors='replace'))!r}"
+            f"{sql_name(name)} IS NULL"
+            if value is None
+            else f"{sql_name(name)} = {quote_string(printable(abbreviate(value.decode(errors='replace'))))}"
             for name, value in values.items()
         )
-        text = f"correct its tags, or add privilege INSERT ON {table.full_name} with a WHERE that covers them"
+        text = f"correct its tags, or add privilege INSERT ON {table.sql_name} with a WHERE that covers them"
         kind = OtherDevice if all(map(self.names_other_device, chain([first], outside))) else CallerError
         return kind(Status.NO_PERMISSION, f"{DEVICE_DENIED} with {tags or 'these tags'}; {text}")
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.requests import MatchSets, Steps
-from iotdb_cluster.sql.names import node_named
+from iotdb_cluster.sql.names import display_path, node_named
 from iotdb_cluster.tables.catalog import Category, TableColumn, TreeSource
 from iotdb_cluster.tables.columns import ColumnSpec
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
@@ -108,5 +108,6 @@ def _common_type(field: str, source: str, type_names: set[str]) -> ClientType:
     raise table_error(
         TableStatus.TYPE_MISMATCH,
         f"the series named {source} have the types {' and '.join(sorted(type_names))}, which no single field can hold: "
-        f"declare one field per type, as `name TYPE FIELD FROM {source}`; each reads the other series as null",
+        f"declare one field per type, as `name TYPE FIELD FROM {display_path(source)}`; "
+        "each reads the other series as null",
     )

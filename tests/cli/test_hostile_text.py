@@ -174,3 +174,28 @@ def test_export_keeps_the_mode_of_the_file_that_it_replaces(cluster: Processes, 
     )
     assert NAME in (tmp_path / "out.csv").read_text()
     assert (tmp_path / "out.csv").stat().st_mode & 0o777 == 0o600
+
+
+def test_the_statement_that_doctor_suggests_changes_only_its_user(cluster: Processes) -> None:
+    def advice() -> list[str]:
+        report = json.loads(run_iotdb("doctor", "-p", cluster.member(1).nodetool_port, "--json").stdout)
+        return [finding["do"] for finding in report["findings"] if "create the series" in finding["do"]]
+
+    user = "x`; DROP USER carl --"
+    sql(cluster, "-e", "CREATE USER carl 'carl-1234'; CREATE DATABASE root.hall")
+    sql(cluster, "--tables", "-e", f"CREATE ROLE lines; CREATE USERS {quote_name(user)} WITH ROLE lines")
+    sql(cluster, "-e", "GRANT WRITE_DATA ON root.hall.`a;b'`.** TO ROLE lines")
+    (suggestion,) = advice()
+    sql(cluster, "-e", suggestion.partition("or run: ")[2])
+    assert advice() == []
+    assert "carl" in sql(cluster, "--format", "csv", "-e", "LIST USER").splitlines()
+
+
+def test_the_statements_that_errors_suggest_run(cluster: Processes) -> None:
+    table = quote_name('Select "a"; DROP TABLE t --')
+    sql(cluster, "-d", "d", "-e", f"CREATE TABLE {table} (unit TAG, v DOUBLE)")
+    done = run_iotdb("sql", "-p", cluster.ports[0], "-d", "d", "-e", f"CREATE ALERT a ON {table} WHEN unit = north")
+    suggestion = re.search("see (DESC .*), or put", done.stderr)
+    assert suggestion, done
+    assert "unit,STRING,TAG" in sql(cluster, "-d", "d", "--format", "csv", "-e", suggestion[1])
+    assert sql(cluster, "-d", "d", "--format", "csv", "-e", "SELECT count(*) FROM t").splitlines()[1] == "1"

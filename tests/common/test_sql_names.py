@@ -4,8 +4,11 @@ import pytest
 from hypothesis import given, settings
 from sqlglot import exp
 
+from iotdb_cluster.cli.shell.splitter import split_lines, split_statements
 from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.sql_names import RESERVED_WORDS, sql_name, tree_name
+from iotdb_cluster.common.terminal import printable
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.table_sql.parse.parser import QueryParser, QueryTokenizer
 from iotdb_cluster.tables.parsing.parser import table_parser
 from tests.support.hostile_text import HOSTILE_TEXT, parse_query, parse_table_statement, parse_tree_statement
@@ -36,6 +39,13 @@ def test_a_statement_names_exactly_its_user_in_both_dialects(user: str) -> None:
 @settings(max_examples=200, deadline=None)
 def test_a_string_is_unchanged(text: str) -> None:
     assert parse_table_statement(f"COMMENT ON TABLE d.t IS {quote_string(text)}").change.comment == text
+
+
+@given(HOSTILE_TEXT.map(printable))
+@settings(max_examples=200, deadline=None)
+def test_the_shell_takes_a_pasted_suggestion_for_one_statement(name: str) -> None:
+    for text, tables in ((f"DROP USER {tree_name(name)}", False), (f"DROP TABLE {sql_name(name)}", True)):
+        assert list(split_statements(split_lines(f"{text};"), CURRENT_DIALECT, tables=tables)) == [text]
 
 
 def test_words_that_the_grammar_could_take_for_keywords_are_reserved() -> None:

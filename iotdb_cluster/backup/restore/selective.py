@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from typing import Any, NamedTuple
 
 from msgspec import UNSET, structs
@@ -69,7 +70,7 @@ class RestoreSelection(NamedTuple):
             names += [database.path for database in backup.databases()]
         database, _, table = (self.table or self.database).lower().partition(".")
         if backup.tables.get(database, table) is not None:
-            advice = f"use --database {database} --table {table}"
+            advice = f"use --database {shlex.quote(database)} --table {shlex.quote(table)}"
         shown = ", ".join(names[:NAMES_SHOWN_MAX] + ["..."] * (len(names) > NAMES_SHOWN_MAX)) or "none"
         return _invalid(f"this backup has no {subject} (it has {shown}): {advice}")
 

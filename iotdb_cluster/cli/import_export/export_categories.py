@@ -38,9 +38,9 @@ def result_categories(connection: ServerConnection, statement: str) -> dict[str,
     return {name: category for name, category in categories.items() if category is Category.TAG}
 
 
-def stored_categories(connection: ServerConnection, table: str) -> dict[str, Category]:
-    """Return the categories of a table's columns by name. `table` is quoted as in SQL."""
-    result = connection.execute(f"DESC {table}")
+def stored_categories(connection: ServerConnection, quoted_table: str) -> dict[str, Category]:
+    """Return the categories of a table's columns by name."""
+    result = connection.execute(f"DESC {quoted_table}")
     return {
         name.decode(): Category[category.decode()]
         for page in (result.pages() if isinstance(result, RemoteResultSet) else ())

@@ -21,6 +21,7 @@ from iotdb_cluster.cli.client.connection import (
 )
 from iotdb_cluster.common.columns import Column, TextColumn, decode_blobs
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import outcome_of_code
@@ -154,7 +155,7 @@ def quoted_path(path: str) -> str:
 
 def _quote_nodes(nodes: Sequence[str]) -> list[str]:
     """Put every node but wildcards in backquotes, because plain names can be keywords."""
-    return [node if node.startswith("`") or "*" in node else f"`{node}`" for node in map(display_node, nodes)]
+    return [node if node.startswith("`") or "*" in node else backquoted(node) for node in map(display_node, nodes)]
 
 
 def _probe_types(

@@ -12,6 +12,7 @@ from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.receiver_records import Receiver
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.wording import format_utc
 from iotdb_cluster.coordinator.alerts.channel import AlertChannel, Task
@@ -182,14 +183,15 @@ class MessageJobs:
             name = receiver.name
             if receiver.url is None:
                 what = f"the receiver {name} gets no messages, because it was restored from a backup"
-                yield Finding.advice(
-                    what, f"if this cluster replaces the one that was backed up, run ALTER RECEIVER {name} URL '...'"
-                )
+                change = f"ALTER RECEIVER {sql_name(name)} URL '...'"
+                yield Finding.advice(what, f"if this cluster replaces the one that was backed up, run {change}")
             elif receiver.is_paused:
-                yield Finding.advice(f"the receiver {name} is paused", f"run ALTER RECEIVER {name} RESUME")
+                yield Finding.advice(f"the receiver {name} is paused", f"run ALTER RECEIVER {sql_name(name)} RESUME")
             elif receiver.failing_since_ms:
                 what = f"messages to the receiver {name} have failed since {format_utc(receiver.failing_since_ms)}"
-                yield Finding.problem(f"{what}: {receiver.error}", f"correct that, and run TEST RECEIVER {name}")
+                yield Finding.problem(
+                    f"{what}: {receiver.error}", f"correct that, and run TEST RECEIVER {sql_name(name)}"
+                )
         for alert in state.tables.alerts() if self._node.meta.leads else ():
             names = alert.alert.receivers if alert.alert else ()
             if missing := [name for name in names if state.receivers.get(name) is None]:
@@ -198,5 +200,5 @@ class MessageJobs:
             elif names and alert.alert and alert.alert.is_paused:
                 what = f"the alert {alert.full_name} sends no messages, because it was restored from a backup"
                 yield Finding.advice(
-                    what, f"unless the alert that was backed up is running, run ALTER ALERT {alert.full_name} RESUME"
+                    what, f"unless the alert that was backed up is running, run ALTER ALERT {alert.sql_name} RESUME"
                 )

@@ -10,6 +10,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.receiver_records import Receiver, ReceiverOptions
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.wording import duration_literal, format_utc
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import rows_result
@@ -56,7 +57,7 @@ def _row(receiver: Receiver) -> Row:
 def _describe(call: StatementCall, statement: st.ReceiverStatement) -> AuditDetails:
     if isinstance(statement, st.CreateReceiver | st.SetReceiverUrl):
         verb = "CREATE" if isinstance(statement, st.CreateReceiver) else "ALTER"
-        return AuditDetails(fields={"statement": f"{verb} RECEIVER {statement.name} URL ***"})
+        return AuditDetails(fields={"statement": f"{verb} RECEIVER {sql_name(statement.name)} URL ***"})
     return AuditDetails(fields={"statement": call.text})
 
 

@@ -220,7 +220,7 @@ class AlertStatements:
         (count,) = await count_devices(queries, alert, source, [tests], now)
         if not count:
             raise semantic_error(
-                f"no device has these tags, which are case-sensitive: see SHOW DEVICES FROM {source.full_name}"
+                f"no device has these tags, which are case-sensitive: see SHOW DEVICES FROM {source.sql_name}"
             )
         return count_of(count, "devices")
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.corrections import partial_corrections
@@ -25,7 +26,7 @@ def correction_findings(node: NodeContext) -> Iterator[Finding]:
     corrections = [item for group in groups for item in corrections_of(node.machines[group.id].data)]
     for table, correction in _with_tables(node.meta.state, corrections):
         text = _describe(node.meta.state, table, correction)
-        forget = f"ALTER TABLE {table.full_name} FORGET CORRECTIONS"
+        forget = f"ALTER TABLE {table.sql_name} FORGET CORRECTIONS"
         if correction.is_running:
             yield Finding.advice(
                 f"still changing rows: {text}", "wait for it; if it does not end, this node's log says why"
@@ -56,8 +57,8 @@ def _with_tables(
 
 
 def _describe(state: MetaState, table: Table, correction: PartialCorrection) -> str:
-    text = f"{'DELETE FROM' if correction.source.deletes else 'UPDATE'} {table.full_name} {correction.source.text}"
+    text = f"{'DELETE FROM' if correction.source.deletes else 'UPDATE'} {table.sql_name} {correction.source.text}"
     if correction.remaining_from is None:
         return text
     first = time_text(correction.remaining_from, state.settings["timestamp_precision"])
-    return f"{text}; the rows with {table.time.name} >= {first} remain"
+    return f"{text}; the rows with {sql_name(table.time.name)} >= {first} remain"

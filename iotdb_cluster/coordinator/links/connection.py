@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Pacer
 from iotdb_cluster.common.link_records import Connection, Link
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.coordinator.links.bundles import Bundler
 from iotdb_cluster.coordinator.links.center_clock import CenterClock
 from iotdb_cluster.coordinator.links.progress import LinkProgress
@@ -153,7 +154,7 @@ class CenterConnection:
             response, elapsed_ms = await self._post(messages.encode(hello, messages.VERSION_1), HELLO_TIMEOUT_MS)
             welcome = _expected_response(hello, response, Welcome)
         except TableRefused as refused:
-            reason = f"{refused}. If it is the only one that is running, use ALTER LINK {link.name} RESUME"
+            reason = f"{refused}. If it is the only one that is running, use ALTER LINK {sql_name(link.name)} RESUME"
             await node.meta.propose(commands.RetireIdentity(link.id, link.offered, reason), node.write_deadline())
             raise LinkSuperseded from None
         if welcome.connection.token != link.offered or PER_MS[welcome.precision] < PER_MS[precision]:

@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.transport.link_messages import AWAIT_LINK, AwaitLink,
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.link_addresses import check_address
 from iotdb_cluster.common.link_records import Link, LinkOptions
+from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
 from iotdb_cluster.common.time_units import DAY_MS
@@ -57,15 +58,16 @@ class LinkStatements:
         precision = self._node.settings.timestamp_precision
         if isinstance(statement, st.CreateLink):
             link = statement.link
-            tables = ", ".join(f"{link.database}.{name}" for name in link.selected or ())
-            scope = f"TABLE {tables}" if tables else f"DATABASE {link.database}"
+            tables = ", ".join(sql_name(link.database, name) for name in link.selected or ())
+            scope = f"TABLE {tables}" if tables else f"DATABASE {sql_name(link.database)}"
             options = listings.options_text(link.options, precision)
-            return f"CREATE LINK {link.name} FOR {scope} TO '{link.url}' USER {link.user} PASSWORD *** WITH ({options})"
+            login = f"TO {quote_string(link.url)} USER {sql_name(link.user)} PASSWORD ***"
+            return f"CREATE LINK {sql_name(link.name)} FOR {scope} {login} WITH ({options})"
         if not isinstance(statement, st.AlterLink):
             return call.text
-        clauses = [f"ALTER LINK {statement.name}"]
+        clauses = [f"ALTER LINK {sql_name(statement.name)}"]
         if statement.url is not None:
-            clauses.append(f"TO '{statement.url}'")
+            clauses.append(f"TO {quote_string(statement.url)}")
         if statement.options:
             current = self._node.meta.state.links.get(statement.name)
             changed = st.with_changes(current.options if current else LinkOptions(), statement.options)

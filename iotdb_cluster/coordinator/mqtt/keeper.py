@@ -14,6 +14,7 @@ from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.kept_messages import KeepOutcome, KeptRow, MissingRule, UnstoredMessage, UnstoredValues
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, ENTRY_BYTES_MAX, KIB
 from iotdb_cluster.common.postgres.quoting import quote_string
+from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable, encode_content
@@ -160,7 +161,7 @@ class MessageKeeper:
         )
         findings = []
         for error, messages, topic, topics, user, users in causes[:CAUSES_SHOWN_MAX]:
-            reason = error if error.isprintable() else repr(error)
+            reason = printable(error)
             sources = f"on the topic {_first_of(repr(topic), topics)}, from {_first_of(user, users)}"
             findings.append(
                 Finding.problem(f"{count_of(messages, 'MQTT messages')} waiting {sources}: {reason}", _REMEDY)

@@ -98,7 +98,7 @@ class WriteTarget:
         replaced = set(assigned[: len(conflict.replaced)]).difference(keys)
         if kept := sorted(column.name for column in set(self.columns).difference(keys, assigned)):
             raise semantic_error(
-                f'DO UPDATE must set every inserted column, because all are overwritten: add "{kept[0]}"'
+                f"DO UPDATE must set every inserted column, because all are overwritten: add {quote_name(kept[0])}"
             )
         if cleared := sorted(column.name for column in replaced.difference(self.columns)):
             raise semantic_error(f'DO UPDATE cannot clear "{cleared[0]}", which is not inserted: remove it from SET')

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from datetime import tzinfo
 
@@ -68,7 +69,7 @@ class PostgresWriter:
         except CallerError as error:
             if error.detailed_code != TableStatus.TABLE_NOT_EXIST:
                 raise
-            raise unknown_table(*scope, f"create it with iotdb sql --database {scope.database}") from None
+            raise unknown_table(*scope, f"create it with iotdb sql --database {shlex.quote(scope.database)}") from None
         latest = from_ms(INSERTED_TIME_MS_MAX, settings.precision)
         return WriteTarget(table, name, width, settings, (self._oldest(table), latest))
 

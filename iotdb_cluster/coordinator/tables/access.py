@@ -32,7 +32,7 @@ _ALL_DEVICES_NEEDED = "this concerns all devices, and your grants are limited by
 
 def denial_message(privilege: str, scope: ObjectName) -> str:
     """Return the error message for a missing table privilege."""
-    return f"No permissions for this operation, please add privilege {privilege} ON {scope}"
+    return f"No permissions for this operation, please add privilege {privilege} ON {scope.sql_name}"
 
 
 class TableAccess:
@@ -83,7 +83,7 @@ class TableAccess:
         text = denial_message(privilege, scope)
         if self._tag_grants() and privilege != TablePrivilege.CREATE:
             reason = _NOT_COVERED if by_tag else _ALL_DEVICES_NEEDED
-            text = f"No permissions for this operation ({privilege} ON {scope}): {reason}"
+            text = f"No permissions for this operation ({privilege} ON {scope.sql_name}): {reason}"
         elif by_tag and self._node.meta.state.auth.has_tag_grants:  # a new customer has no grant yet
             text += ", with WHERE unless the user is meant to have all its devices"
         return CallerError(Status.NO_PERMISSION, text)

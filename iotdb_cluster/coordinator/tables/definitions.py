@@ -168,7 +168,8 @@ class DefinitionStatements:
         session = call.session
         deadline = self._node.write_deadline()
         if not may_grant(meta.state, session.user, grant):
-            text = f"No permissions for this operation: you need these privileges ON {grant.scope} WITH GRANT OPTION"
+            scope = grant.scope.sql_name
+            text = f"No permissions for this operation: you need these privileges ON {scope} WITH GRANT OPTION"
             raise CallerError(Status.NO_PERMISSION, text, detailed_code=_NO_PERMISSION_TO_GRANT)
         if grant.condition:
             check_condition(meta.state, grant)

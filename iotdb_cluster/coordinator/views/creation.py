@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.common.cutoffs import shifted_cutoff
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.coordinator.access.grant_warnings import view_warning
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -155,8 +156,8 @@ class RollupStatements:
         warning = (
             "The view has rows in windows for which the new source has none. To keep them, the windows before "
             f"{time_text(before, node.settings.timestamp_precision)} are now frozen, and ignore the source. To "
-            f"recompute those whose source rows are complete, run REFRESH MATERIALIZED VIEW {old.full_name} WHERE "
-            f"{old.time.name} >= START AND {old.time.name} < END."
+            f"recompute those whose source rows are complete, run REFRESH MATERIALIZED VIEW {old.sql_name} WHERE "
+            f"{sql_name(old.time.name)} >= START AND {sql_name(old.time.name)} < END."
         )
         if end >= current:
             warning += " The current window cannot be frozen, and loses the rows that the source lacks."
@@ -181,7 +182,7 @@ class RollupStatements:
         return (
             f"The view leaves out the windows before {time_text(cutoff, self._node.settings.timestamp_precision)}, "
             "because an earlier TTL has erased source rows there. If they are back, run "
-            f"REFRESH MATERIALIZED VIEW {view.full_name} WHERE {view.time.name} >= START."
+            f"REFRESH MATERIALIZED VIEW {view.sql_name} WHERE {sql_name(view.time.name)} >= START."
         )
 
     def _check_replacement(self, old: Table, rollup: Rollup) -> None:

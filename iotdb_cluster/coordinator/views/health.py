@@ -10,6 +10,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import PER_MS, from_ms
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_ranges import Intervals, intersect, unite
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
 from iotdb_cluster.tables.catalog import Table
@@ -91,7 +92,7 @@ def _stalled_windows(node: NodeContext, view: Table) -> Intervals:
 def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -> Defect | None:
     """Return the more severe defect of a view, if it has any."""
     precision = node.settings.timestamp_precision
-    recompute = f"REFRESH MATERIALIZED VIEW {view.full_name} WHERE {view.time.name} >= START"
+    recompute = f"REFRESH MATERIALIZED VIEW {view.sql_name} WHERE {sql_name(view.time.name)} >= START"
     if is_stuck(node, view, windows):
         cutoff = time_text(frozen_before(node, view), precision)
         return Defect(
@@ -107,7 +108,7 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
     return Defect(
         INCOMPLETE,
         f"it lacks changes in the frozen windows from {ranges_text(gaps, precision)}: {advice}, "
-        f"or run ALTER MATERIALIZED VIEW {view.full_name} ACCEPT GAPS",
+        f"or run ALTER MATERIALIZED VIEW {view.sql_name} ACCEPT GAPS",
     )
 
 
@@ -118,7 +119,7 @@ def _stalled_defect(node: NodeContext, view: Table, recompute: str) -> Defect | 
         INCOMPLETE,
         f"rows in the windows from {ranges_text(stalled, node.settings.timestamp_precision)} ignore changes, because "
         f"a counter's previous reading is gone: insert that reading again and run {recompute}; or select a single "
-        f"window to compute it without that step; or run ALTER MATERIALIZED VIEW {view.full_name} ACCEPT GAPS",
+        f"window to compute it without that step; or run ALTER MATERIALIZED VIEW {view.sql_name} ACCEPT GAPS",
     )
 
 
@@ -137,6 +138,6 @@ def _suspect_defect(node: NodeContext, view: Table, recompute: str) -> Defect | 
         INCOMPLETE,
         "release 0.6.0 may have stored wrong values in its frozen windows from "
         f"{ranges_text(suspect, node.settings.timestamp_precision)}: restore the source's rows and run {recompute}, "
-        f"or check the values and run ALTER MATERIALIZED VIEW {view.full_name} ACCEPT GAPS",
+        f"or check the values and run ALTER MATERIALIZED VIEW {view.sql_name} ACCEPT GAPS",
         is_suspect=True,
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
@@ -77,7 +78,8 @@ def _command(tokens: TokenStream) -> SessionCommand:
 def refusal_of(verb: str, database: str = "DATABASE") -> PostgresError:
     """Return the error for a statement that only a table session can execute, with the command to use."""
     statement = _TABLE_STATEMENTS.get(verb, f"{verb} ...")
-    advice = f'run iotdb sql --database {database} -e "{statement}"' if statement else "it is never needed here"
+    command = f'iotdb sql --database {shlex.quote(database)} -e "{statement}"'
+    advice = f"run {command}" if statement else "it is never needed here"
     return PostgresError(SqlState.READ_ONLY, f"cannot execute {verb}: the PostgreSQL port only inserts rows; {advice}")
 
 

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from sqlglot import exp
 
 from iotdb_cluster.common.postgres.queries import PostgresSession
+from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.hold.predicates import PredicateLog
 from iotdb_cluster.table_sql.bind.warnings.notes import WarningNotes
@@ -211,7 +212,8 @@ class ColumnScope:
             return match
         name = ".".join((*qualifier, node.name))
         if qualifier and name.lower() in self._by_name:
-            raise unknown_column(shorten(name), f'put a name with a dot in double quotes, as in "{shorten(name)}"')
+            advice = f"put a name with a dot in double quotes, as in {quote_name(shorten(name))}"
+            raise unknown_column(shorten(name), advice)
         may_be_string = node.this.quoted and not qualifier and node.arg_key != "this"
         advice = "put a string in single quotes" if may_be_string and isinstance(node.parent, exp.Predicate) else ""
         raise unknown_column(shorten(name), advice)

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from sqlglot import exp
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.zone_rules import rules_digest
 from iotdb_cluster.sql.times import ParseContext
@@ -83,7 +84,7 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
     if hold is not None:
         windows = [(select, hold.window) for select in workspace.grouped_selects]
     if len(windows) != 1:
-        time = scan.table.time.name
+        time = sql_name(scan.table.time.name)
         raise semantic_error(
             f"a materialized view must GROUP BY exactly one time window, such as date_bin(1h, {time}) or "
             f"date_trunc('day', {time}, 'Europe/Berlin'). Name it by its position, as in GROUP BY 1: "

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from iotdb_cluster.common.postgres.quoting import quote_name
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.table_sql.execute.options import TableQueryOptions
 from iotdb_cluster.table_sql.parse.literals import with_folded_names
@@ -31,7 +32,10 @@ def check_quoted_names(query: str, times: ParseContext, lookup: Callable[[str | 
         if each.spelling and is_stored_apart(each) and quote_name(each.spelling) in query
     }
     if spelled and _reads(written) != _reads(translate(options.workspace(options.dialect.split(folded)), lookup)):
-        choices = (f"{name} or {spelling.lower()} for {quote_name(spelling)}" for spelling, name in spelled.items())
+        choices = (
+            f"{sql_name(name)} or {sql_name(spelling.lower())} for {quote_name(spelling)}"
+            for spelling, name in spelled.items()
+        )
         raise semantic_error(f"the query of a view needs the stored names: write {', and '.join(choices)}", "42702")
 
 

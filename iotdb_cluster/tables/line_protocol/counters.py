@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import PROBLEM_MS, REPORTED_MS, Finding
+from iotdb_cluster.common.terminal import printable
 from iotdb_cluster.dialects.write_outcomes import exceeds_limit
 from iotdb_cluster.tables.errors import FineTimestamp, TableStatus, TimeCollision
 
@@ -74,8 +75,7 @@ class LineCounters:
         if not count:
             return
         self.counts[reason] += count
-        example = example[:EXAMPLE_CHARS_MAX]
-        example = example if example.isprintable() else repr(example)
+        example = printable(example[:EXAMPLE_CHARS_MAX])
         self._latest[reason] = now_ms, example
         if reason not in ADJUSTMENTS and now_ms - self._logged_ms.get(reason, -LOG_INTERVAL_MS) >= LOG_INTERVAL_MS:
             self._logged_ms[reason] = now_ms

@@ -140,7 +140,7 @@ def test_unix_times_that_spell_dates_stay_unix_times(load):
 
 def test_a_packed_date_under_an_unknown_name_is_not_ignored(load):
     content = table(["980611,101558", "980611,101559"], "d,time")
-    assert "--time 'd,time'" in refusal(load, content)
+    assert "--time d,time" in refusal(load, content)
     assert times_of(load(content, time=("d", "time")))[0] == utc("1998-06-11T10:15:58")
 
 
@@ -226,7 +226,7 @@ def test_a_unit_that_may_be_a_hemisphere_gets_a_warning_with_options_that_work(l
     (warning,) = load(content).warnings
     confirmed = load(content, types={"x": ClientType.DOUBLE})
     assert (confirmed.values, confirmed.warnings) == ({"root.f.x": [70.6693]}, [])
-    (name,) = re.findall(r"--rename 'x=(\w+)'", warning)
+    (name,) = re.findall(r"--rename x=(\w+)", warning)
     assert load(content, rename={"x": name}).values == {f"root.f.{name}": [-70.6693]}
 
 

@@ -287,7 +287,7 @@ def test_overwrite_error_names_the_lines_and_suggests_a_tag(db: ImportDatabase) 
     assert db.select("time, v") == [(T0, 1.5), (T0 + 1, 2.5)]
     message = db.load_table(write_lines("g.csv", "time,line,v", f"{T0},a,1.5", f"{T0},b,2.5"), code=1)
     assert "g.csv, lines 2 and 3," in message
-    assert "use --tag 'line'" in message
+    assert "use --tag line" in message
 
 
 def test_measurement_column_option_pivots_rows_into_columns(db: ImportDatabase) -> None:

@@ -245,6 +245,6 @@ def test_dotted_codes_are_text(load: Load) -> None:
 def test_advice_names_a_column_of_dotted_codes(load: Load, steps: int) -> None:
     rows = ([1_700_000_000 + n, code, f"{n}.{len(code)}"] for n in range(steps) for code in ("1.1", "1.10"))
     text = table(["time", "pos", "kw"], *rows)
-    with pytest.raises(DataFileError, match="pos distinguishes the rows: use --device-column 'pos'"):
+    with pytest.raises(DataFileError, match="pos distinguishes the rows: use --device-column pos"):
         load(text)
     assert len(load(text, device_columns=("pos",)).points) == 2

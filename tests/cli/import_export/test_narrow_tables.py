@@ -20,7 +20,7 @@ def test_narrow_import_takes_device_and_measurement_from_columns(load: Load) -> 
     assert load(ROOMS.replace("room", "device")).values == BY_ROOM
     assert load(ROOMS.replace("room", "sensor_id")).values == BY_ROOM
     assert load(ROOMS.replace("quantity", "was"), device_columns=("room",), measurement_column="was").values == BY_ROOM
-    with pytest.raises(DataFileError, match="--device-column 'room'"):
+    with pytest.raises(DataFileError, match="--device-column room"):
         load(ROOMS)
 
 
@@ -53,7 +53,7 @@ def test_historian_export_imports_value_and_quality_per_tag(load: Load) -> None:
 
 @pytest.mark.parametrize(
     ("header", "advice"),
-    [("time,was,value", "--measurement-column 'was'"), ("time,sensor,temp", "--device-column 'sensor'")],
+    [("time,was,value", "--measurement-column was"), ("time,sensor,temp", "--device-column sensor")],
 )
 def test_tag_column_that_changes_late_in_file_requires_an_option(
     load: Load, monkeypatch: pytest.MonkeyPatch, header: str, advice: str

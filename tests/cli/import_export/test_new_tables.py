@@ -108,7 +108,7 @@ def test_tags_are_detected(db: ImportDatabase, header: str, first: str, second: 
 
 def test_import_asks_about_a_column_that_may_identify_devices(db: ImportDatabase) -> None:
     file = write_lines("f.csv", "time,ID,v", *(f"{T0 + row},{row % 2},{row}" for row in range(6)))
-    assert "use --tag 'ID' to keep them apart, or --wide" in db.load_table(file, code=1)
+    assert "use --tag ID to keep them apart, or --wide" in db.load_table(file, code=1)
     assert not db.exists()
     db.load_table(file, "--wide")
     db.load_table(write_lines("g.csv", "time,ID,plant_id,v", f"{T0 + 9},1,41,1"))
@@ -151,7 +151,7 @@ def test_numbers_stay_numbers_beside_a_switch(db: ImportDatabase) -> None:
 def test_advice_names_the_column_that_resolves_most_conflicts(db: ImportDatabase) -> None:
     rows = [f"{T0 + time},{ship},{(time + ship) % 2},{ship}.{time}" for time in range(20) for ship in range(9)]
     file = write_lines("f.csv", "time,ship,gear,knots", *rows, f"{T0},0,1,0.5")
-    assert "ship distinguishes most of the rows: first use --tag 'ship';" in db.load_table(file, code=1)
+    assert "ship distinguishes most of the rows: first use --tag ship;" in db.load_table(file, code=1)
 
 
 def test_whole_numbers_get_a_type_that_later_files_can_write(db: ImportDatabase) -> None:

@@ -70,7 +70,7 @@ def test_a_second_device_is_refused(target: Target, name: str, first: str, secon
 
 def test_the_advice_keeps_both_devices(target: Target) -> None:
     files = [readings(f"{n}.csv", "MPRN,kwh", lambda step, n=n: f"1000000000{n},{step}.{n}") for n in (1, 2)]
-    assert " 'MPRN' if that column names the device" in target.load(*files, code=1)
+    assert " MPRN if that column names the device" in target.load(*files, code=1)
     for file in files:
         target.load(file, "--tag", "MPRN")
     assert {0.1, 0.2, 5.1, 5.2} <= {cell for row in target.rows() for cell in row}
@@ -149,4 +149,4 @@ def test_files_of_the_same_name_do_not_replace_each_other(db: ImportDatabase) ->
         Path(folder).mkdir()
         readings(f"{folder}/{db.name}.csv", "k,kwh", lambda step, folder=folder: f"{folder},{step}.5")
     db.run("a")
-    assert "use --device-column 'k', or another --device" in db.run("b", code=1).output
+    assert "use --device-column k, or another --device" in db.run("b", code=1).output

@@ -21,15 +21,15 @@ BERLIN = {"zone": ZoneInfo("Europe/Berlin"), "zone_given": True}
 @pytest.mark.parametrize(
     ("content", "cause"),
     [
-        ("date,period,kwh\n2024-03-14,1,1.5\n2024-03-14,2,2.5\n", "use --device-column 'period', or"),
-        (f"owner,site,time,flow\ncity,north,{T},1.5\ncity,east,{T},2.5\n", "use --device-column 'site', or"),
+        ("date,period,kwh\n2024-03-14,1,1.5\n2024-03-14,2,2.5\n", "use --device-column period, or"),
+        (f"owner,site,time,flow\ncity,north,{T},1.5\ncity,east,{T},2.5\n", "use --device-column site, or"),
         (
             f"time,hall,line,t\n{T},a,x,1.5\n{T},a,y,2.5\n{T},b,x,3.5\n{T},b,y,4.5\n",
-            "use --device-column 'hall' --device-column 'line', or",
+            "use --device-column hall --device-column line, or",
         ),
         (
             f"time,device,phase,amps\n{T},m,L1,1.5\n{T},m,L2,2.5\n",
-            "use --device-column 'device' --device-column 'phase', or",
+            "use --device-column device --device-column phase, or",
         ),
         ("time,amps\n2024-03-14T10:00:00.0001Z,1.5\n2024-03-14T10:00:00.0002Z,2.5\n", "finer timestamp_precision"),
         ("ts,amps\n1710410400000100,1.5\n1710410400000200,2.5\n", "finer timestamp_precision"),

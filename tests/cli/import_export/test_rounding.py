@@ -43,7 +43,7 @@ def test_import_requires_explicit_type_for_number_that_would_be_rounded(
     load: Load, write: Callable[..., str], name: str, first: str, second: str
 ) -> None:
     content = write(name, first, second)
-    with pytest.raises(DataFileError, match=f"{first} would be rounded .* --type '{name}=TEXT'"):
+    with pytest.raises(DataFileError, match=f"{first} would be rounded .* --type {name}=TEXT"):
         load(content)
     assert load(content, types={name: ClientType.TEXT}).values == {f"root.f.{name}": [first, second]}
 
@@ -78,7 +78,7 @@ def test_rounding_check_covers_all_values_of_a_series_across_files(load: Load) -
 def test_import_rejects_rounding_into_existing_float_series(tmp_path: Path) -> None:
     (tmp_path / "f.csv").write_text(table("n", ODD, "2"))
     plans = [plan_file(source, Options()) for source in expand_sources([str(tmp_path / "f.csv")], None)]
-    with pytest.raises(DataFileError, match=r"in a new series .* --type 'n=FLOAT' to round it"):
+    with pytest.raises(DataFileError, match=r"in a new series .* --type n=FLOAT to round it"):
         check_rounding(plans, lambda _: {"n": ("n", ClientType.FLOAT)})
 
 

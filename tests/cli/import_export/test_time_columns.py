@@ -50,7 +50,7 @@ def test_import_drops_column_only_if_redundant_in_every_row(load: Load, monkeypa
 
 
 def test_ambiguous_time_column_requires_time_option(load: Load) -> None:
-    with pytest.raises(DataFileError, match="--time 'time' or --time 'calibrated'"):
+    with pytest.raises(DataFileError, match="--time time or --time calibrated"):
         load("time,calibrated,a\n1,2024-01-01 10:00,1\n2,2024-01-01 10:00,2\n")
 
 

@@ -160,6 +160,7 @@ def test_passwords_reach_neither_the_url_nor_the_history(page: Any) -> None:
         "CREATE USER reader1 'secret-1843'",
         "ALTER /* */ USER reader1 SET -- new\n PASSWORD 'secret-1844'",
         "CREAT USER reader2 'secret-1845'",
+        "ALTER USR reader1 SET PASWORD 'secret-1847'",
         "SHOW VERSION -- CREATE USER reader3 'secret-1846'",
     ):
         field.fill(text)
@@ -227,7 +228,7 @@ def test_console_renders_stored_html_as_text(page: Any) -> None:
     log_in(page, "<i>ann</i>", "secret12")
     assert page.locator(".who").inner_text() == "<i>ann</i>"
     page.goto(f"{page.url.partition('#')[0]}#cluster")
-    page.get_by_text("GRANT MAINTAIN ON root.** TO USER <i>ann</i>").wait_for()
+    page.get_by_text("GRANT MAINTAIN ON root.** TO USER `<i>ann</i>`").wait_for()
     assert page.locator("img:not([src='icon.svg']), i:not(.key-line i)").count() == 0
     page.get_by_role("button", name="Log out").click()
     log_in(page, "root", "root")  # the tab is shared, and only root may list queries

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator
 
 from iotdb_cluster.cli.import_export.files.column_roles import column_reference, resolve_column
 from iotdb_cluster.cli.import_export.files.headers import parse_header
+from iotdb_cluster.cli.import_export.files.options import assignment
 from iotdb_cluster.cli.import_export.files.plan import ImportPlan
 from iotdb_cluster.cli.import_export.files.planned_input import NewColumn
 from iotdb_cluster.tables.catalog import Category
@@ -15,7 +16,7 @@ NAME_TAG_REMEDY = "omit the --file-tag or --sheet-tag {}, or give it another nam
 
 
 def exclusion_remedy(column: str) -> str:
-    return f"exclude it with --rename {shlex.quote(f'{column}=')}"
+    return f"exclude it with --rename {assignment(column, '')}"
 
 
 def added_columns(plan: ImportPlan, existing: Collection[str]) -> Iterator[NewColumn]:
@@ -39,7 +40,13 @@ def _remedy(plan: ImportPlan, index: int) -> str:
     names, options = plan.layout.names, plan.time_reader.options
     plain = parse_header(names[index]).text
     is_usable = plain.isidentifier() and resolve_column(plain, names, "--rename") == index
-    roles = [f"--tag {text}" for text in options.device_columns if resolve_column(text, names, "--tag") == index]
-    roles += [f"--rename {old}={new}" for old, new in options.rename.items() if resolve_column(old, names, "") == index]
+    roles = [
+        f"--tag {shlex.quote(text)}" for text in options.device_columns if resolve_column(text, names, "--tag") == index
+    ]
+    roles += [
+        f"--rename {assignment(old, new)}"
+        for old, new in options.rename.items()
+        if resolve_column(old, names, "") == index
+    ]
     remedy = exclusion_remedy(plain if is_usable else column_reference(plan.layout, index))
     return f"{remedy} instead of {' and '.join(roles)}" if roles else remedy

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 
@@ -55,7 +56,7 @@ class FormatChoices:
         """Yield the doubts about these columns of numbers, or "". Those in `typed` are named by --type."""
         for index in indexes:
             if (separator := self._separator(self._survey.columns[index])).is_open:
-                chosen, other = (f"--decimal '{mark}'" for mark in separator.remaining)
+                chosen, other = (f"--decimal {shlex.quote(mark)}" for mark in separator.remaining)
                 yield f"{self._ambiguity(index)}, and is read as with {chosen}; if that is wrong, use {other}"
             if index in self._compass:
                 yield suffix_warning(self._compass[index], self._suffixes[index], has_type=index in typed)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections import Counter
 from collections.abc import Sequence
 from enum import IntEnum
@@ -90,7 +91,7 @@ def column_reference(layout: FileLayout, index: int) -> str:
 
 def time_option(layout: FileLayout, indexes: Sequence[int]) -> str:
     """Return the option that makes these columns the time."""
-    return f"--time '{','.join(column_reference(layout, index) for index in indexes)}'"
+    return f"--time {shlex.quote(','.join(column_reference(layout, index) for index in indexes))}"
 
 
 def classify_columns(layout: FileLayout) -> list[CellShape]:

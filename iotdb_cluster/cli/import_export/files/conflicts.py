@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from itertools import combinations
 from typing import Any
@@ -40,7 +41,7 @@ def explain_conflict(conflict: ValueConflict, count: int, options: Options) -> s
     else:
         cause = "use --file-tag NAME to keep the files apart"
         if header := first.input.label_of(first, conflict.first.target):
-            cause = f"{cause}, use {options.tag_option} '{header}' if that column names the device"
+            cause = f"{cause}, use {options.tag_option} {shlex.quote(header)} if that column names the device"
         if options.database is None:
             cause += ", import them with different values of --device"
     remedy = first.input.time_problem(first) or second.input.time_problem(second)
@@ -69,7 +70,7 @@ def explain_changed_label(plan: ImportPlan, changed: ChangedLabel) -> str:
 def _tag_options(plan: ImportPlan, headers: Sequence[str]) -> str:
     """Return the options that keep the present tags and add these columns."""
     names = [*(plan.layout.names[index] for index in plan.tags.devices), *headers]
-    return " ".join(f"{plan.time_reader.options.tag_option} '{name}'" for name in names)
+    return " ".join(f"{plan.time_reader.options.tag_option} {shlex.quote(name)}" for name in names)
 
 
 def _read_cell(location: ValueLocation) -> InputCell:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, tzinfo
@@ -115,3 +116,8 @@ class Options:
 
 
 TIME_FORMATS = ("s", "ms", "us", "ns", "excel", *DateOrder)
+
+
+def assignment(column: object, value: str) -> str:
+    """Return the argument `COLUMN=VALUE` of --type or --rename as one word for a shell."""
+    return shlex.quote(f"{column}={value}")

@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeAlias
 
 from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTable, ProgressCallback
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
-from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.cli.import_export.files.options import DataFileError, assignment
 from iotdb_cluster.cli.import_export.files.parsed_parts import ParsedParts
 from iotdb_cluster.cli.import_export.files.paths import exact_node, is_series_path, tag_nodes, try_parse_path
 from iotdb_cluster.cli.import_export.files.repeated_hour import RepeatedHourPositions
@@ -235,8 +235,8 @@ def check_rounding(plans: Sequence[ImportPlan], series_lookup: SeriesLookup) -> 
                     )
                 raise DataFileError(
                     f"{plan.source.title}, column {column}: {summary.rounded[index]} would be rounded in the "
-                    f"{data_type.name} {noun} {path}: use --type '{column}=TEXT' to keep all digits{elsewhere}, "
-                    f"or --type '{column}={data_type.name}' to round it"
+                    f"{data_type.name} {noun} {path}: use --type {assignment(column, 'TEXT')} to keep all "
+                    f"digits{elsewhere}, or --type {assignment(column, data_type.name)} to round it"
                 )
 
 
@@ -255,8 +255,8 @@ def check_units(plans: Sequence[ImportPlan], series_lookup: SeriesLookup) -> Non
                 raise DataFileError(
                     f"{plan.display_name(destination)} would mix {other} from {title} with {unit} from "
                     f"{plan.source.title}: import the files separately with --rename, or use "
-                    f"--type '{target.header or target.column_index + 1}=TEXT' to keep the units in a new series or "
-                    "column"
+                    f"--type {assignment(target.header or target.column_index + 1, 'TEXT')} to keep the units in a "
+                    "new series or column"
                 )
 
 

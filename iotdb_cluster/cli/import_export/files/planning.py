@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -27,7 +28,7 @@ from iotdb_cluster.cli.import_export.files.inputs import stem_of
 from iotdb_cluster.cli.import_export.files.intervals import with_interval_starts
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
-from iotdb_cluster.cli.import_export.files.options import DataFileError, DateOrder, NoRecords, Options
+from iotdb_cluster.cli.import_export.files.options import DataFileError, DateOrder, NoRecords, Options, assignment
 from iotdb_cluster.cli.import_export.files.parsed_parts import ParsedParts, PartFile
 from iotdb_cluster.cli.import_export.files.paths import (
     exact_node,
@@ -424,9 +425,9 @@ class _Planner:
         column_index, (first, second) = min(survey.varying.items())
         name, option = self.layout.names[column_index], self.suspects[column_index]
         devices = [] if option == "--measurement-column" else [self.layout.names[index] for index in self.tags.devices]
-        advice = " ".join(f"{option} '{column}'" for column in [*devices, name])
+        advice = " ".join(f"{option} {shlex.quote(column)}" for column in [*devices, name])
         if self.columns is not None:
-            others = " ".join(f"--tag '{column}'" for column in devices) or "--wide"
+            others = " ".join(f"--tag {shlex.quote(column)}" for column in devices) or "--wide"
             return (
                 f"column {name} may identify devices, such as '{first}' and '{second}': use {advice} to keep "
                 f"them apart, or {others} to store {name} as a field"
@@ -551,7 +552,8 @@ def _stray_words_error(column: str, where: str, count: int, cells: int, words: S
     examples = [f"'{word}'" for word in words[:3]]
     return DataFileError(
         f"column {column}{where}: {count} of {cells} values are not numbers ({', '.join(examples)}): "
-        f"use --null {examples[0]} to treat them as empty, or --type '{column}=TEXT' to store all as strings"
+        f"use --null {shlex.quote(words[0])} to treat them as empty, "
+        f"or --type {assignment(column, 'TEXT')} to store all as strings"
     )
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shlex
 from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import groupby, pairwise
@@ -19,7 +18,7 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
 from iotdb_cluster.cli.import_export.files.decisions import decide
 from iotdb_cluster.cli.import_export.files.headers import is_time_of_day_header, mentions_time, suggests_time
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
-from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options, assignment
 
 _ADVISED_SIGNALS_MAX = 4
 _TIME_WORDS = frozenset({"time", "timestamp", "date", "datetime", "ts", "at", "zeit", "datum"})
@@ -131,7 +130,7 @@ def signal_advice(layout: FileLayout, signals: Sequence[Signal], row_time: Seque
         for index in signal.values:
             if layout.names[index] in layout.names[:index]:  # it would replace the values of an earlier signal
                 renamed[index] = f"{layout.names[index]}_{number}"
-        arguments = (shlex.quote(f"{column_reference(layout, index)}={name}") for index, name in renamed.items())
+        arguments = (assignment(column_reference(layout, index), name) for index, name in renamed.items())
         commands.append(" --rename ".join([time_option(layout, signal.time), *arguments]))
     rest = "; and so on" if len(signals) > len(commands) else ""
     return f"import the file once for each, with {'; then with '.join(commands)}{rest}"

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.cli.import_export.files.decisions import Basis, Decision, decide
 from iotdb_cluster.cli.import_export.files.evidence import CompassEvidence
-from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.cli.import_export.files.options import DataFileError, assignment
 
 
 class Suffix(Enum):
@@ -160,7 +160,8 @@ def suffix_warning(column: CompassColumn, decision: Decision[Suffix], *, has_typ
     header = column.header
     if decision.reading is Suffix.HEMISPHERE:
         reading = f"column {header}: {example} is read as a negative {column.axis.name}"
-        advice = f"if that is wrong, use --rename '{header}=power' for watts, or --type '{header}=TEXT'"
+        as_power, as_text = assignment(header, "power"), assignment(header, "TEXT")
+        advice = f"if that is wrong, use --rename {as_power} for watts, or --type {as_text}"
         if Basis.VALUES in decision.overruled:
             return f"{reading}, although not all values are degrees up to {column.axis.degrees_max}; {advice}"
         return f"{reading}; {advice}" if decision.is_guess else ""
@@ -169,8 +170,9 @@ def suffix_warning(column: CompassColumn, decision: Decision[Suffix], *, has_typ
     if has_type or not is_doubtful:
         return ""
     return (
-        f"column {header}: {example} is read as a positive number with a unit; use --type '{header}=DOUBLE' to "
-        f"confirm that, or --rename '{header}={column.axis.name}' if it is a negative coordinate"
+        f"column {header}: {example} is read as a positive number with a unit; "
+        f"use --type {assignment(header, 'DOUBLE')} to confirm that, "
+        f"or --rename {assignment(header, column.axis.name)} if it is a negative coordinate"
     )
 
 
@@ -183,6 +185,7 @@ def check_unit(unit: str, header: str, cells: Sequence[str]) -> None:
     is_east_or_west = may_be_longitude and unit.lstrip("°º") == "O"  # Ost, but also oeste and ouest
     if is_east_or_west or _OTHER_SIGN.fullmatch(unit):
         raise DataFileError(
-            f"column {header}: the {unit} of {cells[0] if cells else 'its numbers'} may be a sign: use --type "
-            f"'{header}=TEXT' to keep it, or --type '{header}=DOUBLE' to store the numbers without it"
+            f"column {header}: the {unit} of {cells[0] if cells else 'its numbers'} may be a sign: "
+            f"use --type {assignment(header, 'TEXT')} to keep it, "
+            f"or --type {assignment(header, 'DOUBLE')} to store the numbers without it"
         )

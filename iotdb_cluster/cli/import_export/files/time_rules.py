@@ -17,6 +17,7 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
     is_export_header,
     is_packed_clock,
     sample_cells,
+    time_option,
 )
 from iotdb_cluster.cli.import_export.files.date_orders import OrderChoice, choose_order
 from iotdb_cluster.cli.import_export.files.day_hours import HOUR_CELL
@@ -188,7 +189,7 @@ def _check_no_other_date(layout: FileLayout, time: TimeColumns, options: Options
         advice = f"--time-format {options.precision} if the numbers count from 1970"
         is_clock = index not in time.indexes and is_packed_clock(layout, time.indexes[0])
         if is_clock and len(cells[0]) >= 6 and len(set(cells)) < len(cells) and packed_form(cells, has_clock=False):
-            advice = f"--time '{name},{time.names[0]}' if it is, or {advice}"
+            advice = f"{time_option(layout, [index, time.indexes[0]])} if it is, or {advice}"
         elif allows_packed_dates(name) and len(cells[0]) >= 5:
             advice += ", or rewrite the dates in a form such as 2024-06-30"
         else:

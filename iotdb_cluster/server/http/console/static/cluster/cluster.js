@@ -4,6 +4,7 @@ import { empty, fill, make, makeSvg } from "../dom.js";
 import { age, bytes, formatTime, short, span } from "../formats.js";
 import { keepCurrent } from "../freshness.js";
 import { DENIED, NodeUnreachable, RequestError, call, user } from "../server.js";
+import { accountName } from "../schema/tables.js";
 import { listRollups, showRejected, showRollups, showStorage } from "./data.js";
 import { showMoves } from "./moves.js";
 import { showGroups, showNodes } from "./nodes.js";
@@ -213,7 +214,7 @@ export function showCluster(view) {
 
   function showDenied() {
     leave();
-    const grant = `GRANT MAINTAIN ON root.** TO USER ${user()}`;
+    const grant = `GRANT MAINTAIN ON root.** TO USER ${accountName(user())}`;
     for (const part of [...Object.values(parts), details]) part.hidden = part !== parts.verdict;
     fill(
       parts.verdict,

@@ -3,11 +3,12 @@
 import { linkTo } from "../address.js";
 import { button, empty, make } from "../dom.js";
 import { lastNode, parentPath } from "../schema/paths.js";
-import { listTables } from "../schema/tables.js";
+import { listTables, shellWord } from "../schema/tables.js";
 import { nodeUrl, records, user } from "../server.js";
 
 const SUGGESTIONS_MAX = 6; // of each model
 const SAMPLED_SERIES = 200;
+const FIRST_LINE = "boilers,unit=b1 temperature=71.5";
 const FIRST_INSERT = "INSERT INTO root.factory.boiler1(time, temperature, running) VALUES (now(), 71.5, true)";
 
 /** Returns patterns that select a measurement on all devices of a level, for the first series of the tree. */
@@ -45,7 +46,7 @@ const firstSteps = () =>
   empty(
     "No data yet",
     make("p", {}, "Line protocol creates a table:"),
-    make("pre", {}, `curl -u ${user()} '${nodeUrl("write?db=factory")}' -d 'boilers,unit=b1 temperature=71.5'`),
+    make("pre", {}, `curl -u ${shellWord(user())} '${nodeUrl("write?db=factory")}' -d '${FIRST_LINE}'`),
     make("p", {}, "An insert into the tree creates its series:"),
     make("pre", {}, FIRST_INSERT),
     make("a", { href: linkTo("query", { sql: FIRST_INSERT }), class: "button main" }, "Open it in Query"),

@@ -5,7 +5,7 @@ import { showCard } from "../cluster/data.js";
 import { button, fill, make, note } from "../dom.js";
 import { age, countOf, number } from "../formats.js";
 import { keepAdminViewCurrent } from "../freshness.js";
-import { SYSTEM_DATABASE, quoteName } from "../schema/tables.js";
+import { SYSTEM_DATABASE, quoteName, quoteString } from "../schema/tables.js";
 import { executeUpdate, perMs, records, toMs } from "../server.js";
 import { ruleForm } from "./rule_form.js";
 import { closestRule, completed, draftOf, suggestRule } from "./suggestions.js";
@@ -55,7 +55,7 @@ export function showMqtt(view) {
 
   /** Runs REPLAY or DISCARD for the waiting messages of a topic filter, and reports its counts. */
   async function resolve(verb, topic) {
-    const sql = `${verb} MQTT MESSAGES TOPIC '${topic.replaceAll("'", "''")}'`;
+    const sql = `${verb} MQTT MESSAGES TOPIC ${quoteString(topic)}`;
     try {
       const [counts] = await records(sql, 1, undefined, SYSTEM_DATABASE);
       const parts = Object.entries(counts).map(([name, count]) => `${number(count)} ${name.replace("_", " ")}`);

@@ -1,7 +1,8 @@
-// Each user's statement history in this browser. Statements that contain a password are not stored.
+// Each user's statement history in this browser. Statements that may contain a password are not stored.
 
 import { user } from "../server.js";
 import { timeZone } from "../zone.js";
+import { effectOf } from "./effects.js";
 import { hasPassword } from "./statements.js";
 
 const HISTORY_MAX = 100;
@@ -10,6 +11,15 @@ const key = () => `iotdb.history.${user()}`;
 /** Returns the stored statements as { sql, database, zone }, newest first. Those of earlier releases have less. */
 export const loadHistory = () =>
   JSON.parse(localStorage.getItem(key()) ?? "[]").map((entry) => (typeof entry === "string" ? { sql: entry } : entry));
+
+/** Returns whether a statement is evidently about data. Any other may be one with a password, but mistyped. */
+export const isAboutData = (statement) => ["read", "session", "bounded", "unbounded"].includes(effectOf(statement));
+
+/** Returns whether statements can be written to the URL, which the browser's own history keeps. */
+export function canBeShared(statements) {
+  const succeeded = new Set(loadHistory().map(({ sql }) => sql));
+  return statements.every((statement) => isAboutData(statement) || succeeded.has(statement.sql));
+}
 
 export function addToHistory({ sql, database }) {
   if (hasPassword(sql)) return;

@@ -15,7 +15,7 @@ import { Editor } from "./editor.js";
 import { effectOf } from "./effects.js";
 import { examplesOf, latestRows } from "./examples.js";
 import { clearOutcomes, executeStatement, outcomeList } from "./execution.js";
-import { addToHistory, clearHistory, loadHistory } from "./history.js";
+import { addToHistory, canBeShared, clearHistory, isAboutData, loadHistory } from "./history.js";
 import { allStatements, selectedStatements, statementAtCaret } from "./scope.js";
 import { databaseAfter, hasPassword, locateError } from "./statements.js";
 import { sqlName, vocabularyOf } from "./vocabulary.js";
@@ -170,7 +170,8 @@ export function showQuery(view, params, updateUrl) {
   }
 
   function saveState() {
-    const shared = !hasPassword(editor.text) && { sql: editor.text };
+    const isSafe = !hasPassword(editor.text) && canBeShared(allStatements(editor.text, database));
+    const shared = isSafe && { sql: editor.text };
     updateUrl(new URLSearchParams({ ...shared, ...(database && { database }) }), false);
   }
 
@@ -245,8 +246,9 @@ export function showQuery(view, params, updateUrl) {
       let result;
       for (; index < statements.length; index++) {
         const statement = statements[index];
-        addToHistory(statement);
+        if (isAboutData(statement)) addToHistory(statement);
         const response = await executeStatement(statement, limit, running.signal);
+        if (!isAboutData(statement)) addToHistory(statement);
         response.warnings.forEach(showWarning);
         result = response.result;
         if (effectOf(statement) !== "read") [hasChanges, database] = [true, databaseAfter(statement)];

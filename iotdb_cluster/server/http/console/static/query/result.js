@@ -6,6 +6,7 @@ import { csv, fileName, save } from "../save.js";
 import { perMs } from "../server.js";
 import { isChartable, showChart } from "./result_chart.js";
 import { canScatter, showScatter } from "./result_scatter.js";
+import { shellWord } from "../schema/tables.js";
 
 export const [FIRST_ROWS, MORE_ROWS] = [1_000, 20_000];
 const ROWS_PER_STEP = 200; // rows that are added at a time
@@ -103,7 +104,7 @@ export async function showResult(parent, result, { took, again, database, catalo
       "more rows are available: ",
       again && button(`show ${number(MORE_ROWS)}`, () => again(MORE_ROWS), { class: "link" }),
       again ? "or export all with " : "export all with ",
-      make("code", {}, `iotdb export ${database ? `--database ${database}` : "--dialect current"}`),
+      make("code", {}, `iotdb export ${database ? `--database ${shellWord(database)}` : "--dialect current"}`),
     );
   const wide =
     columns.length > COLUMNS_MAX &&

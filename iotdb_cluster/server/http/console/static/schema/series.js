@@ -5,6 +5,7 @@ import { futureStart } from "../present.js";
 import { perMs, records, rows, scalar, toMs, toTimestamp } from "../server.js";
 import { listing } from "./listing.js";
 import { belowRoot } from "./paths.js";
+import { quoteString } from "./tables.js";
 
 function unitOf(row) {
   for (const text of [row.Tags, row.Attributes]) {
@@ -21,8 +22,7 @@ function unitOf(row) {
 
 /** Returns the listing of the series that match a pattern, as { path, type, unit }. */
 export function listSeries(pattern, { containing, signal } = {}) {
-  const escaped = containing?.replaceAll("\\", "\\\\").replaceAll("'", "\\'");
-  const series = `TIMESERIES ${pattern}${escaped ? ` WHERE TIMESERIES CONTAINS '${escaped}'` : ""}`;
+  const series = `TIMESERIES ${pattern}${containing ? ` WHERE TIMESERIES CONTAINS ${quoteString(containing)}` : ""}`;
   const fetchSeries = async (limit, offset) =>
     (await records(`SHOW ${series} LIMIT ${limit} OFFSET ${offset}`, limit, signal)).map((row) => ({
       path: row.Timeseries,

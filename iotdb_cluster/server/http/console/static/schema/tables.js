@@ -12,6 +12,12 @@ const CATALOG_ROWS_MAX = 20_000;
 export const quoteName = (name) => `"${name.replaceAll('"', '""')}"`;
 export const quoteString = (text) => `'${text.replaceAll("'", "''")}'`;
 
+/** Writes the name of a user or role for both dialects, with backquotes only if it needs them. */
+export const accountName = (name) => (/^[A-Za-z_]\w*$/.test(name) ? name : `\`${name.replaceAll("`", "``")}\``);
+
+/** Writes one word of a shell command, as Python's `shlex.quote` does. */
+export const shellWord = (text) => (/^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", `'"'"'`)}'`);
+
 /** Returns the condition that a column has one of the values, which may include null. */
 export function hasAnyOf(column, values) {
   const strings = values.filter((value) => value !== null).map(quoteString);
