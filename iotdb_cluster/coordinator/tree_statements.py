@@ -235,6 +235,9 @@ class TreeStatements:
         if isinstance(statement, st.AlterUser):
             await self._audit.run_statement(session, statement, self._accounts.alter_user(session, statement, deadline))
             return await revoke_links_after_reset(self._node, session, [statement.user])
+        if isinstance(statement, st.ChangePrivileges | st.RevokeRoleFromUser):
+            change = self._accounts.change_grants(session.user, statement, deadline)
+            return await self._audit.run_statement(session, statement, change)
         if isinstance(statement, st.SetTtl | st.UnsetTtl):
             return await self._audit.run_statement(session, statement, self._change_ttl(session, statement))
         if isinstance(statement, st.CreateSeries):

@@ -28,15 +28,18 @@ def saved_account(state: UndoableState, name: str, is_role: bool) -> DroppedAcco
     return DroppedAccount(name, False, saved, {}, view_ids, query_ids, "" if site is None else site.name)
 
 
-def with_dropped_members(state: UndoableState, role: DroppedAccount) -> DroppedAccount:
-    """Take a role from the dropped users too, so that they cannot return with a later role of its name."""
+def with_dropped_members(state: UndoableState, role: DroppedAccount, *, prefers_live: bool) -> DroppedAccount:
+    """Take a role from the dropped users too, so that they cannot return with a later role of its name.
+
+    Only one user of each name can get the role back. Before level 12, that was not always the one who still exists.
+    """
     members = dict(role.members)
     for record, user, auth in _dropped_users(state):
         if role.name in auth.roles_of(user.name):
             members[user.name] = account_of(auth, user.name) or ""
             auth.set_roles(user.name, set(auth.roles_of(user.name)) - {role.name})
             _save(state, record, user, auth)
-    return structs.replace(role, members=members)
+    return structs.replace(role, members=members | role.members if prefers_live else members)
 
 
 def follow_renamed_tags(state: UndoableState, earlier_tables: Sequence[Table]) -> None:

@@ -105,7 +105,9 @@ def _drop_account(
     account = undo_accounts.saved_account(state, name, isinstance(drop, commands.DropRole))
     account = undo_grants.with_ended_grants(state, account, GrantChange(state, drop))
     dispatch(index, drop)
-    return undo_accounts.with_dropped_members(state, account) if account.is_role else account
+    if not account.is_role:
+        return account
+    return undo_accounts.with_dropped_members(state, account, prefers_live=state.features.grantors)
 
 
 def _drop_databases(

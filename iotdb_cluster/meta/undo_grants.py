@@ -5,7 +5,7 @@ A grant between two dropped accounts waits in the undo record of one of them, so
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec import structs
 
@@ -54,10 +54,9 @@ def with_ended_grants(state: UndoableState, account: DroppedAccount, change: Gra
         for passed, heir, earlier_option in (*map(Handover, auth.grantors.held_by(holder)), *change.handovers)
     ]
     if account.is_role:  # `forget_role` removes these from the other records
-        others = [
-            other for _, other in state.undo.with_subject(DroppedAccount) if (other.is_role, other.name) != holder
-        ]
-        ended += [item for other in others for item in other.grants if item.holder == holder]
+        for record, other in state.undo.with_subject(DroppedAccount):
+            if (other.is_role, other.name) != holder:
+                ended += [structs.replace(item, ended_by=record.id) for item in other.grants if item.holder == holder]
     notifications = tuple(
         EndedNotification(alert.database, alert.id, alert.rollup.revision, receiver)
         for alert, receiver in change.notifications
@@ -100,56 +99,68 @@ def follow_renamed_tags(state: UndoableState, earlier_tables: Sequence[Table]) -
 
 def revive_grants(state: UndoableState, account: DroppedAccount) -> str:
     """Restore the passed-on grants of an account that is back. Return a sentence about those that lack support."""
-    auth = state.auth
-    table_ids = tag_grants.known_table_ids(state.tables) if account.grants else set()
-    present, lost = [], []
-    for item in account.grants:
-        item = _changed(item, lambda grants: grants.with_only_tables(table_ids))
-        if (absent := _absent_user(auth, item)) is None:
-            present.append(item)
-        else:
-            _wait_for(state, *absent, item)
-            if item.heir is None and item.holder == (account.is_role, account.name):
-                lost.append(_passed(item))
-
+    auth, holder = state.auth, (account.is_role, account.name)
+    present, absent = _divide_by_presence(state, account)
     draft = GrantDraft(auth, state.tables)
-    for passed in auth.grantors.held_by((account.is_role, account.name)):
+    for passed in auth.grantors.held_by(holder):
         draft.remove(passed)
-    returning = [_passed(item) for item in present if item.heir is None]
-    unsupported = draft.unsupported(returning)
+    returning = {_passed(item): item for item in present if item.heir is None}
+    unsupported = draft.unsupported(list(returning))
     refused = {dependent.passed: dependent.supported for dependent in unsupported}
     for passed in returning:
         for part in refused.get(passed, [passed.grant]):
             draft.add(passed._replace(grant=part))
     draft.commit()
-    _hand_back(state, [item for item in present if item.heir is not None])
+    kept = [item for item in present if item.heir is not None]
+    is_handed_back = _hand_back(state, kept)
 
-    lost += [passed._replace(grant=part) for passed, _, part in unsupported]
-    listed = listing([grant_text(*passed[:3]) for passed in lost[:LISTED_MAX]], len(lost))
-    return (
-        listed and f"These grants are not back, because their grantor is dropped or lacks the grant option: {listed}."
-    )
+    # What the account had received from a dropped user may be the support of the grants that it had passed on.
+    not_received = [(item, record) for item, record in absent if item.heir is None and item.holder == holder]
+    left = [structs.replace(returning[passed], grant=dump_grant(part)) for passed, _, part in unsupported]
+    if (awaited := next((record for _, record in not_received if record), None)) is not None:
+        absent += [(item, awaited) for item in (left if is_handed_back else left + kept)]
+    for record, waiting in state.undo.with_subject(DroppedAccount):
+        if added := [item for item, record_id in absent if record_id == record.id]:
+            state.undo.change(record, subject=structs.replace(waiting, grants=(*waiting.grants, *added)))
 
-
-def _absent_user(auth: AuthState, item: EndedGrant) -> tuple[str, str] | None:
-    """Return the name and the account id of the grantor or the holder, if that account no longer exists."""
-    users = [(item.grantor, item.grantor_account)] + [(item.holder[1], item.holder_account)] * (not item.holder[0])
-    return next(((name, identity) for name, identity in users if account_of(auth, name) != identity), None)
-
-
-def _wait_for(state: UndoableState, user: str, identity: str, item: EndedGrant) -> None:
-    for record, account in state.undo.with_subject(DroppedAccount):
-        if (account.is_role, account.name) == (False, user) and account_of(
-            AuthState.load(account.saved), user
-        ) == identity:
-            state.undo.change(record, subject=structs.replace(account, grants=(*account.grants, item)))
+    lost = [*(item for item, _ in not_received), *left]
+    listed = listing([grant_text(*_passed(item)[:3]) for item in lost[:LISTED_MAX]], len(lost))
+    return listed and f"These grants are not back, because their grantor is dropped or lacks the option: {listed}."
 
 
-def _hand_back(state: UndoableState, kept: Iterable[EndedGrant]) -> None:
+def _divide_by_presence(
+    state: UndoableState, account: DroppedAccount
+) -> tuple[list[EndedGrant], list[tuple[EndedGrant, int]]]:
+    """Return the grants that can return now, and the others with the id of the record that they wait for, or 0."""
+    if not account.grants:
+        return [], []
+    table_ids = tag_grants.known_table_ids(state.tables)
+    records = {
+        (other.name, account_of(AuthState.load(other.saved), other.name)): record.id
+        for record, other in state.undo.with_subject(DroppedAccount)
+        if not other.is_role
+    }
+    present, absent = [], []
+    for saved in account.grants:
+        item = structs.replace(_changed(saved, lambda grants: grants.with_only_tables(table_ids)), ended_by=0)
+        users = [(item.grantor, item.grantor_account)]
+        users += [] if item.holder[0] else [(item.holder[1], item.holder_account)]
+        missing = [(name, identity) for name, identity in users if account_of(state.auth, name) != identity]
+        cause = state.undo.by_id(saved.ended_by)
+        if saved.ended_by and (cause is None or isinstance(cause.subject, DroppedAccount)):
+            absent.append((item, saved.ended_by))
+        elif missing:
+            absent.append((item, records.get(missing[0], 0)))
+        else:
+            present.append(item)
+    return present, absent
+
+
+def _hand_back(state: UndoableState, kept: Sequence[EndedGrant]) -> bool:
     """Return the grants that KEEP GRANTS has handed over to their grantors, if all of them can support that."""
     draft = GrantDraft(state.auth, state.tables)
     grantors: set[str] = set()
-    for item in reversed(list(kept)):
+    for item in reversed(kept):
         passed = _passed(item)
         sources = dict(draft.sources(passed.holder, passed.grant))
         if item.heir is None or (option := sources.pop(item.heir, None)) is None:  # it has been revoked since
@@ -159,8 +170,10 @@ def _hand_back(state: UndoableState, kept: Iterable[EndedGrant]) -> None:
         draft.put(passed.holder, passed.grant, sources)
         draft.add(passed._replace(option=option and passed.option))
         grantors.update(draft.grantors_among(passed.holder), [item.grantor])
-    if not draft.dependents(grantors, ALL_PRIVILEGES):
-        draft.commit()
+    if draft.dependents(grantors, ALL_PRIVILEGES):
+        return False
+    draft.commit()
+    return True
 
 
 def revive_receivers(state: UndoableState, account: DroppedAccount) -> None:

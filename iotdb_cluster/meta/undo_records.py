@@ -71,7 +71,8 @@ class DroppedDatabases(_Subject, frozen=True, tag="databases"):
 class EndedGrant(msgspec.Struct, frozen=True, array_like=True):
     """A passed-on grant that an undo can restore, with the account ids of its users. Since level 12.
 
-    `grant` is the result of `dump_grant`. The last two fields are those of `Handover`.
+    `grant` is the result of `dump_grant`. `heir` and `earlier_option` are those of `Handover`. A grant that was
+    moved to the record of its holder also needs the undo of the record `ended_by`.
     """
 
     holder: Grantee
@@ -82,6 +83,7 @@ class EndedGrant(msgspec.Struct, frozen=True, array_like=True):
     option: bool
     heir: str | None
     earlier_option: bool | None
+    ended_by: int = 0
 
 
 class EndedNotification(msgspec.Struct, frozen=True, array_like=True):

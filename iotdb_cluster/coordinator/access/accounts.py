@@ -6,7 +6,6 @@ A change is acknowledged once all reachable nodes have applied it, so that none 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection
-from functools import partial
 from typing import Any
 
 from iotdb_cluster.auth import SALT_BYTES, hash_password
@@ -63,8 +62,6 @@ class AccountStatements:
             st.CreateRole: self._create_role,
             st.PrivilegeChange: self._change_privileges,
             st.GrantRoleToUser: self._grant_role,
-            st.ChangePrivileges: partial(self.change_grants, NO_GRANTOR),
-            st.RevokeRoleFromUser: partial(self.change_grants, NO_GRANTOR),
             st.GrantWatermark: self._watermark,
             st.RevokeWatermark: self._watermark,
         }
