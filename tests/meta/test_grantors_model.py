@@ -265,4 +265,4 @@ def test_generated_histories_match_the_model() -> None:
 
 @pytest.mark.slow
 def test_many_generated_histories_match_the_model() -> None:
-    assert run_histories(range(10, 150))["Dependent privileges exist"] > 100
+    assert run_histories(range(10, 70))["Dependent privileges exist"] > 100

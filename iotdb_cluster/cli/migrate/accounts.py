@@ -50,7 +50,7 @@ def _list_grants(server: MigrationSession, kind: str, name: str, tables: bool = 
         queries = [f"LIST PRIVILEGES OF {kind} {quote_name(name)}"]
     grants = set()
     for row in server.fetch_all(*queries):
-        if kind == USER and row.get("role"):
+        if (kind == USER and row.get("role")) or row.get("privileges") == "NOTIFY":  # receivers are not migrated
             continue
         if "grantoption" in row:
             scope = row.get("path") or row.get("scope") or "root.**"
