@@ -21,6 +21,8 @@ class Screen(msgspec.Struct, frozen=True):
 
     `user` and `account` are the name and the identity of its owner. Both are empty for the administrator, whose name
     depends on the cluster. `token_hash` is empty unless the screen is shared, which it has been since `shared_ms`.
+    A restored link `is_paused`, because it may have been revoked after the backup. Otherwise, and before level 12, that
+    field is unset.
     """
 
     user: str
@@ -29,6 +31,7 @@ class Screen(msgspec.Struct, frozen=True):
     charts: tuple[str, ...]
     token_hash: str = ""
     shared_ms: int = 0
+    is_paused: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class SharedScreen(NamedTuple):

@@ -470,6 +470,12 @@ class SetScreenToken(_OnScreen, tag="set_screen_token"):
     shared_ms: int
 
 
+class ResumeScreens(_Command, tag="resume_screens"):
+    """Resume those links with these tokens that have not been revoked meanwhile. Since level 12."""
+
+    token_hashes: Sequence[str]
+
+
 # --- links and sites, since level 8 -----------------------------------------------------------------------------------
 
 
@@ -1110,7 +1116,7 @@ ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand
 BackupCommand: TypeAlias = BeginSnapshot | RecordBackup | SetBackupSchedule | EndBackupSchedule | RecordScheduledRun
 FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
 PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
-ScreenCommand: TypeAlias = CreateScreen | DropScreen | SetScreenToken
+ScreenCommand: TypeAlias = CreateScreen | DropScreen | SetScreenToken | ResumeScreens
 CredentialCommand: TypeAlias = AlterPassword | CreateSecrets | DropSecrets | DropPasswords
 UserCommand: TypeAlias = CreateUser | CreateUsers | DropUser | GrantUserPrivileges | RevokeUserPrivileges
 RoleCommand: TypeAlias = (

@@ -53,6 +53,7 @@ class Features(NamedTuple):
     link_site_tags: bool  # a link records the column in which its center stores the site's name
     backup_histories: bool  # a cluster records each snapshot in advance, and so recognizes those of its copies
     grantors: bool  # passed-on grants have a grantor, and receivers are granted
+    paused_screens: bool  # a restore pauses the links of screens
 
 
 FEATURE_LEVELS: Final = {
@@ -74,6 +75,7 @@ FEATURE_LEVELS: Final = {
     "link_site_tags": 11,
     "backup_histories": 12,
     "grantors": 12,
+    "paused_screens": 12,
 }
 
 

@@ -77,6 +77,7 @@ CLUSTER_SPECIFIC = {
     "Link.id": "a position in this cluster's log",
     "TableCopy.revivals": "a restored link compares all rows anyway",
     "Link.password": "a restored copy of a cluster must not start sending",
+    "Screen.is_paused": "a restored link of a screen is paused",
     "Link.pause": "a restored link is paused",
     **dict.fromkeys(
         ("Link.identity", "Link.accepted", "Link.offered", "Link.last_older_table"),
@@ -122,7 +123,7 @@ def export(parts: PortableMetadata) -> dict[str, dict[str, Any]]:
         "TTL rule": dict(parts.ttl_rules),
         "continuous query": {query.name: _export_query(query, administrator) for query in parts.continuous.all()},
         "MQTT rule": {rule["name"]: rule for rule in parts.mqtt_rules.dump()},
-        "screen": {f"{item['name']!r} of {item['user']!r}": item for item in parts.screens.dump()},
+        "screen": _by_screen(parts.screens.for_backup()),
         "site": {site["name"]: site for site in parts.sites.for_backup().dump()},
         "link": {link["name"]: link | {"id": 0} for link in parts.links.for_backup().dump()},
         "receiver": {receiver["name"]: receiver for receiver in parts.receivers.for_backup().dump()},
@@ -160,6 +161,10 @@ def _export_accounts(auth: AuthState) -> dict[str, dict[str, Any]]:
     }
 
 
+def _by_screen(screens: Iterable[dict[str, Any]]) -> dict[str, Any]:
+    return {f"{item['name']!r} of {item['user']!r}": item for item in screens}
+
+
 def _by_holder(grants: Iterable[Any]) -> dict[str, Any]:
     return {f"{'role' if holder[0] else 'user'} {holder[1]}": holder for holder in grants}
 
@@ -182,6 +187,7 @@ def install(parts: PortableMetadata, items: Items, index: int) -> PortableMetada
         replaced = [(kind == "role", name) for kind in ("user", "role") for name in items.get(kind, ())]
         for key in _by_holder(replaced):
             merged["grantors"].pop(key, None)
+        merged["screen"] = _by_screen(parts.screens.dump())  # the cluster's own links are not paused
         for section, named in items.items():
             merged[section].update(named)
         if unknown := merged["database"].keys() - parts.database_ttls.keys():

@@ -45,12 +45,19 @@ class Screens:
         """Return the screens as JSON values, ordered by owner and name."""
         return list(msgspec.json.decode(msgspec.json.encode(self.all())))
 
+    def for_backup(self) -> list[dict[str, Any]]:
+        """Return `dump` as a restore installs it: with every link paused."""
+        return [item | {"is_paused": True} if item["token_hash"] else item for item in self.dump()]
+
     def forget_ended_accounts(self, auth: AuthState) -> None:
         """Remove the screens whose owner was dropped, or replaced by another account of the same name."""
         self._by_name = {key: screen for key, screen in self._by_name.items() if _has_owner(screen, auth)}
 
     def apply(self, command: commands.ScreenCommand, auth: AuthState) -> None:
         """Apply a command. Raises CallerError without changing anything."""
+        if isinstance(command, commands.ResumeScreens):
+            self._resume(set(command.token_hashes))
+            return
         if command.user and account_of(auth, command.user) != command.account:
             raise semantic_error(f"user {command.user} was dropped during this statement")
         key = command.user, command.name
@@ -63,7 +70,14 @@ class Screens:
         elif isinstance(command, commands.DropScreen):
             del self._by_name[key]
         else:
-            self._by_name[key] = structs.replace(existing, token_hash=command.token_hash, shared_ms=command.shared_ms)
+            self._by_name[key] = structs.replace(
+                existing, token_hash=command.token_hash, shared_ms=command.shared_ms, is_paused=msgspec.UNSET
+            )
+
+    def _resume(self, token_hashes: set[str]) -> None:
+        for key, screen in self._by_name.items():
+            if screen.token_hash in token_hashes:
+                self._by_name[key] = structs.replace(screen, is_paused=msgspec.UNSET)
 
     def _create(self, command: commands.CreateScreen, existing: Screen | None) -> None:
         user, name, charts = command.user, command.name, tuple(command.charts)

@@ -43,6 +43,17 @@ class UnshareScreen(ScreenChange, frozen=True):
     allowed: ClassVar = Allowed.ALWAYS
 
 
+class ResumeScreen(ScreenChange, frozen=True):
+    """ALTER SCREEN ... RESUME, for a link that a restore has paused."""
+
+
+class ResumeScreens(TableStatement, frozen=True):
+    """ALTER SCREENS RESUME, which resumes the links of all screens that SHOW SCREENS lists."""
+
+    def authorize(self, caller: Caller) -> None:
+        """Permit every user: it affects only the screens that the user may change."""
+
+
 class ShowScreens(ReadOnlyStatement, frozen=True):
     def authorize(self, caller: Caller) -> None:
         """Permit every user: the listing has only the screens that the user may change."""

@@ -70,16 +70,19 @@ async def _connect(login: Login) -> AsyncIterator[tuple[asyncio.StreamReader, Ca
             transport.close()
 
 
-async def post(login: Login, path: str, body: bytes, content_type: str = "application/json") -> tuple[int, bytes]:
+async def post(
+    login: Login, path: str, body: bytes, content_type: str = "application/json", *, screen_token: str = ""
+) -> tuple[int, bytes]:
     """Send an HTTP request, and return the status and the body of its response."""
-    token = base64.b64encode(f"{login.user}:{login.password}".encode()).decode()
-    headers = f"Authorization: Basic {token}\r\nContent-Type: {content_type}\r\nContent-Length: {len(body)}"
+    basic = base64.b64encode(f"{login.user}:{login.password}".encode()).decode()
+    authorization = f"Bearer {screen_token}" if screen_token else f"Basic {basic}"
+    headers = f"Authorization: {authorization}\r\nContent-Type: {content_type}\r\nContent-Length: {len(body)}"
     async with _connect(login) as (reader, write):
         write(f"POST {path} HTTP/1.1\r\nHost: {login.address[0]}\r\n{headers}\r\n\r\n".encode() + body)
         head = await reader.readuntil(b"\r\n\r\n")
         length = re.search(rb"(?i)content-length: (\d+)", head)
         response = await reader.readexactly(int(length[1]) if length else 0)
-    if (status := int(head.split()[1])) == 401:
+    if (status := int(head.split()[1])) == 401 and not screen_token:
         raise _wrong_login(response.decode())
     return status, response
 

@@ -32,6 +32,10 @@ INCOMPLETE = Finding.problem(
     "expired points are not deleted and continuous queries are paused",
     "to resume it, run the restore again; to abandon it, drop all databases",
 )
+_PAUSED_SCREENS = (
+    "the links of screens are paused, because some may have been revoked since the backup: "
+    "check SHOW SCREENS, and run ALTER SCREENS RESUME"
+)
 _SILENT_RECEIVERS = "alerts send nothing until their receivers have URLs again: run ALTER RECEIVER ... URL '...'"
 
 
@@ -84,6 +88,9 @@ class MetadataRestore:
         elif existing is None or existing.path != path or existing.dropping:
             await self._meta.propose(commands.CreateDatabase(path=path, hashed_path=hashed_path), self._deadline())
 
+    def _has_screen_links(self) -> bool:
+        return any(screen.token_hash for screen in self._backup.screens.all())
+
     def _check_conflicts(self, target: MetaState) -> None:
         administrator = target.auth.administrator
         owners = {query["user"] for query in self._items["continuous query"].values()}
@@ -96,6 +103,9 @@ class MetadataRestore:
         has_receiver_grants = any(receiver.users or receiver.roles for receiver in self._backup.receivers.all())
         if (self._items["grantors"] or has_receiver_grants) and not target.features.grantors:
             text = "the previous release cannot restore grantors or grants of receivers: upgrade all nodes first"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+        if self._has_screen_links() and not target.features.paused_screens:
+            text = "the previous release cannot pause the restored links of screens: upgrade all nodes first"
             raise CallerError(Status.QUERY_PROCESS_ERROR, text)
         if (target.links or target.sites) and not target.restoring:
             text = "this cluster has links or sites, which would act on incomplete data: drop them first"
@@ -119,6 +129,8 @@ class MetadataRestore:
         await self._install_backup_schedule()
         if self._items["receiver"]:
             self._warnings.append(_SILENT_RECEIVERS)
+        if self._has_screen_links():
+            self._warnings.append(_PAUSED_SCREENS)
 
     async def _install_backup_schedule(self) -> None:
         if (schedule := self._backup.backup_schedule) is None:

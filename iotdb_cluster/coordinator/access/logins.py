@@ -53,6 +53,10 @@ BEGUN_PER_TURN = 32  # logins of one interface; a barrier can release thousands 
 
 WRONG_PASSWORDS_KEPT = 4  # per user and address
 _UserAndHost: TypeAlias = tuple[str, str]  # user and address
+_PAUSED_SCREEN = (
+    "the link of this screen is paused, because the cluster was restored from a backup: "
+    "ask its owner to resume it under Screens, or with ALTER SCREEN"
+)
 
 
 class LoginQueue:
@@ -230,6 +234,8 @@ class Logins:
             if screen is None:
                 meta.state.check_admits_writers()  # a restore may yet add the screen
                 await self._refuse_token(token, address)
+            if screen.is_paused:
+                raise CallerError(Status.NO_PERMISSION, _PAUSED_SCREEN)
         except CallerError as error:
             self.refused += 1
             self._audit.log_login("", address, error)

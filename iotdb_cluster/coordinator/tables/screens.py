@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.screens import Screen, generate_token
 from iotdb_cluster.common.secrets import hash_secret
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.screen_links import revoke_link
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -28,6 +29,12 @@ from iotdb_cluster.tables.errors import semantic_error
 LINK_PREFIX = "/console/#screen?token="  # follows the address of any node's web port
 
 
+def _link_state(screen: Screen) -> str:
+    if not screen.token_hash:
+        return "NOT SHARED"
+    return "PAUSED" if screen.is_paused else "SHARED"
+
+
 @dataclass(eq=False, repr=False)
 class ScreenStatements:
     """Executes the statements about screens."""
@@ -36,6 +43,7 @@ class ScreenStatements:
 
     def add_handlers(self, handlers: StatementHandlers) -> None:
         handlers.add(st.ScreenChange, self._change)
+        handlers.add(st.ResumeScreens, self._resume_all)
         handlers.add(st.ShowScreens, self._show)
 
     async def _change(self, call: StatementCall, statement: st.ScreenChange) -> ResultSet | Completion | None:
@@ -51,6 +59,8 @@ class ScreenStatements:
                 await self._propose(commands.SetScreenToken(*screen, "", 0))
             case st.ShareScreen():
                 return await self._share(call.session, Screen(*screen, ()))
+            case st.ResumeScreen():
+                return await self._resume(call.session, [await self._shared_screen(screen[0], statement.name)])
             case _:
                 raise UnhandledStatement(type(statement).__name__)
         return None
@@ -69,6 +79,31 @@ class ScreenStatements:
             await revoke_link(self._node, screen)
             raise
         return rows_result("Link", [(LINK_PREFIX + token,)])
+
+    async def _shared_screen(self, user: str, name: str) -> Screen:
+        await self._node.meta.barrier(self._node.write_deadline())
+        for screen in self._node.meta.state.screens.all():
+            if (screen.user, screen.name) == (user, name):
+                if not screen.token_hash:
+                    raise semantic_error(f"the screen '{name}' has no link: SHARE SCREEN returns a new one")
+                return screen
+        raise semantic_error(f"the screen '{name}' does not exist: see SHOW SCREENS")
+
+    async def _resume_all(self, call: StatementCall, _: st.ResumeScreens) -> Completion:
+        await self._node.meta.barrier(self._node.write_deadline())
+        return await self._resume(call.session, self._screens_of(call.session))
+
+    async def _resume(self, session: Session, screens: Sequence[Screen]) -> Completion:
+        # Only a cluster with the feature `paused_screens` has paused links.
+        if token_hashes := [screen.token_hash for screen in screens if screen.is_paused]:
+            self._require_password(session)
+            await self._propose(commands.ResumeScreens(token_hashes))
+        return Completion(f"Resumed {count_of(len(token_hashes), 'links')}.")
+
+    def _screens_of(self, session: Session) -> list[Screen]:
+        """Return the screens that a session may list and change."""
+        state = self._node.meta.state
+        return [screen for screen in state.screens.all() if session.user in (state.auth.administrator, screen.user)]
 
     def _owner(self, user: str) -> tuple[str, str]:
         """Return the `user` and `account` of a user's screens."""
@@ -91,7 +126,7 @@ class ScreenStatements:
         auth = self._node.meta.state.auth
         knows_password = session.credential.knows_password(auth.password_of(session.user) or "")
         if not knows_password and session.user != auth.administrator:
-            text = "Only a session that has logged in with the current password can share a screen"
+            text = "Only a session that has logged in with the current password can share or resume a screen"
             raise CallerError(Status.NO_PERMISSION, f"{text}: log in with it, or ask the administrator")
 
     async def _propose(self, command: commands.ScreenCommand) -> None:
@@ -100,16 +135,16 @@ class ScreenStatements:
         await self._node.meta.settle(deadline)
 
     async def _show(self, call: StatementCall, _: st.ShowScreens) -> ResultSet:
-        state, user = self._node.meta.state, call.session.user
-        administrator, precision = state.auth.administrator, self._node.settings.timestamp_precision
+        administrator = self._node.meta.state.auth.administrator
+        precision = self._node.settings.timestamp_precision
         rows = [
             (
                 screen.name,
                 screen.user or administrator,
                 json.dumps(screen.charts),
                 from_ms(screen.shared_ms, precision) if screen.token_hash else None,
+                _link_state(screen),
             )
-            for screen in state.screens.all()
-            if user in (administrator, screen.user)
+            for screen in self._screens_of(call.session)
         ]
-        return rows_result("Screen Owner Charts Shared:TIMESTAMP", rows)
+        return rows_result("Screen Owner Charts Shared:TIMESTAMP State", rows)

@@ -16,6 +16,7 @@ from iotdb_cluster.server.http.rest.calls import CallService, RestCall
 from iotdb_cluster.server.http.rest.queries import QueryCall
 
 SCREEN_ROUTES = f"{CONSOLE}screen/"
+_HTTP_STATUSES = {Status.WRONG_LOGIN_PASSWORD: 401, Status.NO_PERMISSION: 403}  # for a revoked and a paused link
 
 
 async def open_screen(
@@ -29,9 +30,9 @@ async def open_screen(
         user, credential, screen = await clients.handler.open_screen(token, address, is_repeated=is_repeated)
     except CallerError as error:
         clients.client_records.add_refusal("HTTP", address, "other", error.message)
-        if error.code is not Status.WRONG_LOGIN_PASSWORD:
+        if error.code not in _HTTP_STATUSES:
             raise
-        raise HttpError(401, error.code, error.message) from None
+        raise HttpError(_HTTP_STATUSES[error.code], error.code, error.message) from None
     session_id = clients.next_id("session")
     return Session(session_id, user, zone, address, CURRENT_DIALECT, credential=credential, screen=screen)
 

@@ -91,6 +91,10 @@ _FORMS = {
         "Write CREATE SCREEN name [FOR USER name] CHARTS ('database=plant&table=meters&field=power&last=1d'); "
         "see docs/screens.md"
     ),
+    r"alter\s+screens?": (
+        "Write ALTER SCREEN name [FOR USER name] RESUME, or ALTER SCREENS RESUME. "
+        "To change the charts, run CREATE OR REPLACE SCREEN"
+    ),
 }
 _INSERT = re.compile(rf"{SPACE}insert\b", re.IGNORECASE)
 _LONG_RUNNING = re.compile(rf"{SPACE}(?:verify|replay|discard|preview\s+alert)\b", re.IGNORECASE)

@@ -55,5 +55,11 @@ class ScreenRules:
     def unshare_screen(self, screen: _NameAndUser) -> st.UnshareScreen:
         return st.UnshareScreen(*screen)
 
+    def resume_screen(self, screen: _NameAndUser) -> st.ResumeScreen:
+        return st.ResumeScreen(*screen)
+
+    def resume_screens(self) -> st.ResumeScreens:
+        return st.ResumeScreens()
+
     def show_screens(self) -> st.ShowScreens:
         return st.ShowScreens()

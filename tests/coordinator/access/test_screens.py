@@ -6,6 +6,7 @@ import asyncio
 import json
 import logging
 from collections.abc import Iterator
+from contextlib import AbstractContextManager
 from dataclasses import replace
 from itertools import product
 from pathlib import Path
@@ -20,6 +21,7 @@ from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.common.screens import CHARTS_PER_SCREEN_MAX, TOKEN_PREFIX
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.meta import MetaState, commands, screens
+from iotdb_cluster.meta.levels import FEATURE_LEVELS
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.server.http.chart_routes import CHART_CALLS
 from iotdb_cluster.server.http.rest.queries import QueryCall, run_query
@@ -98,7 +100,7 @@ def test_users_have_screens_of_their_own_and_the_administrator_manages_all(trial
     root, anna = SqlSession(trial), SqlSession(trial, user="anna")
 
     def listed(sql: SqlSession) -> list[tuple[str, list[str]]]:
-        return [(owner, json.loads(charts)) for name, owner, charts, _ in sql("SHOW SCREENS") if name == "Cold Rooms"]
+        return [(owner, json.loads(charts)) for name, owner, charts, *_ in sql("SHOW SCREENS") if name == "Cold Rooms"]
 
     root('CREATE SCREEN "Cold Rooms"')
     anna(f"CREATE SCREEN \"Cold Rooms\" CHARTS ('{ROOMS}')")
@@ -142,6 +144,8 @@ def test_a_chart_of_a_missing_table_gets_a_warning_that_reveals_no_names(trial: 
         (f"CREATE SCREEN {'s' * 65}", "up to 64"),
         ("CREATE SCREEN s FOR USER nobody", "does not exist"),
         ("SHARE SCREEN missing", "see SHOW SCREENS"),
+        ("ALTER SCREEN missing RESUME", "see SHOW SCREENS"),
+        ("ALTER SCREEN s PAUSE", "ALTER SCREENS RESUME"),
         (f"UNSHARE SCREEN {TOKEN_PREFIX}abc", "must not contain"),
     ],
     ids=lambda text: text[:40],
@@ -213,6 +217,16 @@ def test_a_token_has_the_current_grants_of_its_owner_and_ends_with_the_account()
         with pytest.raises(CallerError, match="was dropped"):
             screens.Screens().apply(late, trial.state().auth)
         assert root("SHOW SCREENS") == []
+
+
+def test_undoing_the_drop_of_a_user_revives_no_link() -> None:
+    with Trial(9, nodes=1, replication=1) as trial:
+        root = fill(trial)
+        token = share(root, "wall FOR USER anna", ROOMS)
+        root("DROP USER anna")
+        root(f"UNDO {root('SHOW UNDO')[0][0]}")
+        log_in(trial, "anna", "secret-1843")
+        assert_revoked(trial, token)
 
 
 def test_a_login_with_a_secret_cannot_share_a_screen(trial: Trial) -> None:
@@ -323,19 +337,83 @@ def test_a_link_works_on_every_node_until_it_is_revoked() -> None:
         assert_revoked(trial, second, 3)
 
 
-def test_a_restore_brings_back_screens_and_their_links() -> None:
-    with Trial(4, nodes=1, **SETTINGS) as source:
+def before_paused_screens() -> AbstractContextManager[object]:
+    return patch("iotdb_cluster.cluster.membership.registration.LEVEL", FEATURE_LEVELS["paused_screens"] - 1)
+
+
+@pytest.fixture(scope="module")
+def backup() -> tuple[dict[str, bytes], dict[str, str]]:
+    """The files of a backup that a cluster has made at the level of 0.9.0, and the tokens of its screens."""
+    with before_paused_screens(), Trial(4, nodes=1, **SETTINGS) as source:
         root = fill(source)
-        tokens = [share(root, screen, ROOMS) for screen in ("wall", "wall FOR USER anna")]
+        names = "hall", "leaked", "lobby", "own FOR USER anna", "second FOR USER anna"
+        tokens = {screen.split()[0]: share(root, screen, ROOMS) for screen in names}
+        root("CREATE SCREEN private")
         assert "result" in run_job(source, "backup")
-        backup = dict(files_below(source.disk(1), "/backup"))
-    with target_with(backup) as target:
+        assert not source.state().features.paused_screens
+        return dict(files_below(source.disk(1), "/backup")), tokens
+
+
+def working(trial: Trial, tokens: dict[str, str]) -> set[str]:
+    """Return the names of the screens whose link works, which must be those that are listed as shared."""
+    names = set()
+    for name, *_, state in SqlSession(trial)("SHOW SCREENS"):
+        if state == "PAUSED":
+            with pytest.raises(CallerError, match="paused, because the cluster was restored"):
+                display(trial, tokens[name])
+        elif state == "SHARED":
+            assert "north" in sites(trial, tokens[name])
+            names.add(name)
+        elif name in tokens:
+            assert_revoked(trial, tokens[name])
+    return names
+
+
+def test_a_restore_pauses_links_until_they_are_resumed(backup: tuple[dict[str, bytes], dict[str, str]]) -> None:
+    files, tokens = backup
+    with target_with(files) as target:
         root = SqlSession(target)
         root("CREATE USER anna 'another-person'")
         replaced = share(root, "other FOR USER anna", ROOMS)
-        assert "result" in run_job(target, "restore")
-        assert [sites(target, token) for token in tokens] == [["north", "south"], ["north"]]
+        tokens = tokens | {"local": share(root, "local", ROOMS)}
+        assert "ALTER SCREENS RESUME" in str(run_job(target, "restore")["result"])
         assert_revoked(target, replaced)
+        target.restart_all()
+        target.until_serving()
+        assert MetaState.load(target.state().dump()).screens.all() == target.state().screens.all()
+        root(f"CREATE OR REPLACE SCREEN hall CHARTS ('{WAGES}', '{ROOMS}')")
+        assert working(target, tokens) == {"local"}
+
+        ((_, secret),) = root("CREATE SECRET device FOR USER anna")
+        with pytest.raises(CallerError, match="current password"):
+            log_in(target, "anna", secret)("ALTER SCREENS RESUME")
+        anna = log_in(target, "anna", "secret-1843")
+        assert anna.code("ALTER SCREEN hall FOR USER root RESUME") == 803
+        anna("ALTER SCREEN own RESUME")
+        assert working(target, tokens) == {"local", "own"}
+        assert anna.message("ALTER SCREENS RESUME") == "Resumed 1 link."
+        tokens["lobby"] = share(root, "lobby", ROOMS)
+        assert working(target, tokens) == {"local", "own", "second", "lobby"}
+
+        root("UNSHARE SCREEN leaked")
+        with pytest.raises(CallerError, match="has no link"):
+            root("ALTER SCREEN leaked RESUME")
+        root("ALTER SCREENS RESUME")
+        assert working(target, tokens) == tokens.keys() - {"leaked"}
+
+
+def test_a_selective_restore_brings_no_link(backup: tuple[dict[str, bytes], dict[str, str]]) -> None:
+    files, tokens = backup
+    with target_with(files) as target:
+        assert "result" in run_job(target, "restore", directory="/backup", database="plant")
+        assert SqlSession(target)("SELECT count(*) FROM rooms") == [(2,)]
+        assert_revoked(target, tokens["hall"])
+
+
+def test_a_restore_of_links_waits_for_the_upgrade(backup: tuple[dict[str, bytes], dict[str, str]]) -> None:
+    with before_paused_screens(), target_with(backup[0]) as target:
+        assert "cannot pause the restored links" in str(run_job(target, "restore"))
+        assert not target.state().restoring
 
 
 def test_the_example_of_the_manual_returns_a_link() -> None:

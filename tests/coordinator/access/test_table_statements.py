@@ -132,6 +132,8 @@ EXPECTED = [
     Expected("DROP SCREEN missing FOR USER root", ADMINISTRATOR, WRITABLE, "DropScreen"),
     Expected("SHARE SCREEN missing FOR USER root", ADMINISTRATOR, WRITABLE, "ShareScreen"),
     Expected("UNSHARE SCREEN missing FOR USER root", ADMINISTRATOR, ALWAYS, "UnshareScreen"),
+    Expected("ALTER SCREEN missing FOR USER root RESUME", ADMINISTRATOR, WRITABLE, "ResumeScreen"),
+    Expected("ALTER SCREENS RESUME", EVERYONE, WRITABLE, "ResumeScreens"),
     Expected("SHOW SCREENS", EVERYONE),
     # --- secrets
     Expected("CREATE USERS gw1 WITH ROLE missing", "MANAGE_USER MANAGE_ROLE", RESTORE, "CreateUsers", AUDIT_LAST),

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 from threading import Thread
 from typing import Any
 from urllib.parse import urlencode
@@ -16,6 +17,7 @@ from urllib.request import urlopen
 import pytest
 
 from tests.support.browser import MARKUP, NEEDS_CHROMIUM, chromium, expect_texts, log_in, new_page
+from tests.support.commands import run_nodetool
 from tests.support.http_calls import HttpCaller
 from tests.support.processes import Processes
 
@@ -229,6 +231,28 @@ def test_a_display_says_that_it_is_out_of_date_and_recovers_after_a_restart(plan
     poll_until(page, page.locator("body:not(.stale) .plot"))
     page.reload()
     expect_texts(page.locator(".count b"), ["3 of 3"])
+
+
+def test_a_restored_screen_says_that_it_is_paused_until_it_is_resumed(plant: Plant, page: Any, tmp_path: Path) -> None:
+    fragment = plant.share("restored", ROOMS).removeprefix(plant.origin)
+    assert run_nodetool(plant.cluster, "backup", tmp_path / "backup").returncode == 0
+    with Processes(tmp_path / "copy", nodes=1) as copy:
+        restore = run_nodetool(copy, "restore", tmp_path / "backup")
+        assert "ALTER SCREENS RESUME" in " ".join((restore.stdout + restore.stderr).split())
+        origin = f"http://127.0.0.1:{copy.member(1).web_port}"
+        page.goto(origin + fragment)
+        page.get_by_text("This screen is paused").wait_for()
+        assert "restored from a backup" in page.inner_text("body")
+
+        with closing(new_page(page.context.browser)) as owner:
+            owner.goto(f"{origin}/console/#screens?name=restored")
+            log_in(owner, "root", "root")
+            owner.get_by_text("paused by a restore").wait_for()
+            click(owner, "Resume link")
+            owner.get_by_role("dialog").get_by_role("button", name="Resume link").click()
+            owner.get_by_text("shared since").wait_for()
+        poll_until(page, page.locator(".plot"))
+        assert "paused" not in page.locator(".absence").inner_text()
 
 
 def test_a_chart_becomes_a_shared_screen(plant: Plant, page: Any) -> None:

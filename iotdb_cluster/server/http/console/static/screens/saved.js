@@ -1,4 +1,5 @@
-// Reads and changes the saved screens. A screen is { name, owner, charts, sharedAt }, and a chart its URL parameters.
+// Reads and changes the saved screens. A screen is { name, owner, charts, sharedAt, isPaused }, and a chart its
+// URL parameters.
 
 import { SYSTEM_DATABASE, quoteName, quoteString } from "../schema/tables.js";
 import { executeUpdate, perMs, records, scalar, toMs } from "../server.js";
@@ -22,6 +23,7 @@ export async function listScreens(signal) {
     owner: row.Owner,
     charts: JSON.parse(row.Charts),
     sharedAt: row.Shared === null ? null : toMs(row.Shared, unitsPerMs),
+    isPaused: row.State === "PAUSED",
   }));
 }
 
@@ -41,6 +43,8 @@ export async function changeCharts(screen, change) {
 export const dropScreen = (screen) => execute(`DROP SCREEN ${sqlName(screen)}`);
 
 export const revokeLink = (screen) => execute(`UNSHARE SCREEN ${sqlName(screen)}`);
+
+export const resumeLink = (screen) => execute(`ALTER SCREEN ${sqlName(screen)} RESUME`);
 
 /** Returns a new link to a screen, in this tab's time zone. The previous link stops working. */
 export async function createLink(screen) {

@@ -9,7 +9,7 @@ import { keepCurrent } from "../freshness.js";
 import { user } from "../server.js";
 import { Board, POLL_MS } from "./board.js";
 import { changeCharts, dropScreen, findScreen, listScreens } from "./saved.js";
-import { openRevoking, openSharing } from "./sharing.js";
+import { openResuming, openRevoking, openSharing } from "./sharing.js";
 
 const advice = () =>
   make("p", {}, "Open a chart in ", make("a", { href: "#explore" }, "Explore"), ", and choose Add to screen.");
@@ -48,13 +48,17 @@ function controlsOf(screen, changed) {
   return make(
     "span",
     { class: "actions" },
+    screen.isPaused && button("Resume link", () => openResuming(screen, changed)),
     isShared && button("Revoke link", () => openRevoking(screen, changed)),
     button(isShared ? "New link" : "Share", () => openSharing(screen, changed), { symbol: "link" }),
     button(`Drop ${screen.name}`, drop, { symbol: "close", bare: true, class: "quiet" }),
   );
 }
 
-const linkText = ({ sharedAt }) => (sharedAt === null ? "not shared" : `shared since ${formatSecond(sharedAt)}`);
+function linkText({ sharedAt, isPaused }) {
+  if (isPaused) return "paused by a restore";
+  return sharedAt === null ? "not shared" : `shared since ${formatSecond(sharedAt)}`;
+}
 
 function showList(view) {
   const card = make("section", { class: "card", hidden: true });

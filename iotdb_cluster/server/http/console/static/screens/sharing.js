@@ -1,8 +1,8 @@
-// The dialogs that create and revoke the link of a screen.
+// The dialogs that create, resume and revoke the link of a screen.
 
 import { openDialog, openForm, textInput } from "../dialog.js";
 import { button, make, note } from "../dom.js";
-import { createLink, revokeLink } from "./saved.js";
+import { createLink, resumeLink, revokeLink } from "./saved.js";
 
 const LOCAL_HOST = /^(?:127\.|localhost$|\[::1\]$)/;
 
@@ -40,6 +40,16 @@ export function openSharing(screen, done) {
   ];
   openForm(`Share ${screen.name}`, "Create link", content, async () => {
     showLink(screen, await createLink(screen));
+    done();
+  });
+}
+
+/** Asks whether to resume a link that a restore has paused. Calls `done()` once it works again. */
+export function openResuming(screen, done) {
+  const text = "The link of the backup works again. If it was revoked after the backup, make a new link instead.";
+  openForm(`Resume the link of ${screen.name}?`, "Resume link", make("p", {}, text), async () => {
+    await resumeLink(screen);
+    note("The link was resumed.");
     done();
   });
 }

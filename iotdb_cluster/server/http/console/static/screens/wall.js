@@ -3,12 +3,27 @@
 import { button, empty, fill, make } from "../dom.js";
 import { formatSecond } from "../formats.js";
 import { keepCurrent } from "../freshness.js";
-import { screenDefinition, useToken } from "../server.js";
+import { DENIED, screenDefinition, useToken } from "../server.js";
 import { timeZone } from "../zone.js";
 import { Board, POLL_MS } from "./board.js";
 
 const UNAUTHORIZED = 401;
-const REVOKED_POLL_MS = 60_000; // a restore can bring a link back
+const FORBIDDEN = 403;
+const REFUSED_POLL_MS = 60_000; // a paused link can be resumed, and a restore can bring one back
+const REVOKED = [
+  "This link no longer opens a screen",
+  "It was revoked or replaced, or is incomplete. Ask the screen's owner for a new link.",
+];
+const PAUSED = [
+  "This screen is paused",
+  "The cluster was restored from a backup. The screen returns within a minute once its owner resumes the link.",
+];
+
+/** Returns REVOKED or PAUSED for an error that refuses the token, and otherwise null. */
+function refusalOf({ status, code }) {
+  if (status === UNAUTHORIZED) return REVOKED;
+  return status === FORBIDDEN && code === DENIED ? PAUSED : null;
+}
 
 export function showWall(view, token) {
   useToken(token);
@@ -19,35 +34,32 @@ export function showWall(view, token) {
   const absence = make("div", { class: "absence", role: "alert" });
   view.className = "board wall";
   fill(view, heading, absence, board.elements);
-  let isRevoked = false;
+  let refusal = null;
 
-  function showRevoked() {
+  function showRefusal(reason) {
     board.close();
     heading.hidden = true;
     document.title = "No screen · IoTDB";
-    const advice = make(
-      "p",
-      {},
-      "It was revoked or replaced, or is incomplete. Ask the screen's owner for a new link.",
-    );
-    if (!isRevoked) fill(absence, empty("This link no longer opens a screen", advice));
-    isRevoked = true;
+    const [title, advice] = reason;
+    if (reason !== refusal) fill(absence, empty(title, make("p", {}, advice)));
+    refusal = reason;
   }
 
   async function refresh(signal) {
     try {
       const { name, charts } = await screenDefinition(signal);
-      isRevoked = heading.hidden = false;
+      refusal = null;
+      heading.hidden = false;
       title.textContent = name;
       document.title = `${name} · IoTDB`;
       fill(absence, !charts.length && empty("This screen has no charts"));
       await board.refresh(charts, signal);
       fill(updated, make("span", { class: "live" }, "live"), `${formatSecond(Date.now())}, ${timeZone()}`);
     } catch (error) {
-      if (error.status !== UNAUTHORIZED) throw error;
-      showRevoked();
+      if (!refusalOf(error)) throw error;
+      showRefusal(refusalOf(error));
     }
   }
 
-  keepCurrent(refresh, () => (isRevoked ? REVOKED_POLL_MS : POLL_MS));
+  keepCurrent(refresh, () => (refusal ? REFUSED_POLL_MS : POLL_MS));
 }
