@@ -6,6 +6,7 @@ import json
 import tarfile
 from contextlib import closing
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -70,19 +71,26 @@ def rows_of(cluster: Processes, statements: str, user: str = "root", database: s
     return cells(run.stdout)[1:]
 
 
-def check_alerts_and_screens(cluster: Processes) -> None:
+def check_alerts_and_screens(cluster: Processes, *, is_restored: bool) -> None:
     (alert,) = rows_of(cluster, "SELECT table_name, condition, receivers, owner FROM information_schema.alerts")
     assert alert == ["warm", "temp > 4 FOR 1h UNTIL temp < 0", "shift", "root"]
     assert [row[0] for row in rows_of(cluster, "SHOW RECEIVERS")] == ["shift"]
     assert [row[:2] for row in rows_of(cluster, "SHOW SCREENS")] == [["wall", "root"], ["north", "carl"]]
 
     ((link,),) = rows_of(cluster, "SELECT link FROM vault")
-    query = json.dumps({"sql": "SELECT DISTINCT tank FROM tanks ORDER BY 1", "database": "dairy"})
     with closing(HttpCaller(cluster.loopback.current_members[-1].web_port)) as caller:
-        bearer = f"Bearer {link.partition('token=')[2]}"
-        status, body = caller.call("POST", "/console/screen/table-query", query, "", Authorization=bearer)
-    assert status == 200, body
-    assert body["values"] == [["t1", "t2"]]  # those of its owner's site
+
+        def ask(route: str, **body: object) -> tuple[int, Any]:
+            bearer = f"Bearer {link.partition('token=')[2]}"
+            return caller.call("POST", f"/console/screen/{route}", json.dumps(body), "", Authorization=bearer)
+
+        if is_restored:
+            status, refusal = ask("definition")
+            assert (status, "is paused" in refusal["message"]) == (403, True)
+            rows_of(cluster, "ALTER SCREENS RESUME")
+        chart, request = ask("definition")[1]["charts"][0], {"kind": "Groups", "by": "tank", "limit": 9, "offset": 0}
+        assert ask("chart-summary", charts=[chart], request=request)[1] == [["t1"], ["t2"]]  # of its owner's site
+        assert ask("chart-summary", charts=[f"{chart}&field=fat"], request=request)[1]["code"] == 803
 
 
 def check_passed_on_grants(cluster: Processes) -> None:
@@ -93,7 +101,7 @@ def check_passed_on_grants(cluster: Processes) -> None:
     assert rows_of(cluster, count, "bert", None) == rows_of(cluster, count, "root", None) != []
 
 
-def check_content(release: Path, queries: Path, cluster: Processes) -> None:
+def check_content(release: Path, queries: Path, cluster: Processes, *, is_restored: bool = False) -> None:
     """Compare the cluster's results with those that the release gave."""
     port = cluster.loopback.current_members[-1].client_port
 
@@ -142,7 +150,7 @@ def check_content(release: Path, queries: Path, cluster: Processes) -> None:
         for listing, names in ("SHOW SITES", ["west"]), ("SHOW LINKS", ["up", "up"]):  # a row for each table
             assert [row[0] for row in cells(current_dialect("--database", "mill", "-e", listing))[1:]] == names
     if (release / "alerts.sql").exists():
-        check_alerts_and_screens(cluster)
+        check_alerts_and_screens(cluster, is_restored=is_restored)
         check_passed_on_grants(cluster)
         assert "a backup every 15m to /tmp/iotdb-sample-790dd7ff/repository" in cluster.nodetool("schedule").stdout
     assert not cluster.complaints()
@@ -191,7 +199,7 @@ def test_a_backup_of_a_release_restores_in_full(archive: Path, tmp_path: Path) -
         run = cluster.nodetool("restore", f"--repository={repository}" if repository.exists() else f"{tmp_path}/backup")
         assert run.returncode == 0, run.stderr
         assert "content matches the backup: yes" in run.stdout
-        check_content(archive.parent, tmp_path / "questions.sql", cluster)
+        check_content(archive.parent, tmp_path / "questions.sql", cluster, is_restored=True)
 
 
 @pytest.mark.slow
