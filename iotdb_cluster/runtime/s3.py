@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import http.client
 import logging
 import random
 import threading
@@ -22,7 +23,7 @@ from botocore.parsers import ResponseParserError
 
 from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.limits import KIB, MIB
-from iotdb_cluster.runtime.cancellation import interruption_point
+from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point
 
 logger = logging.getLogger(__name__)
 
@@ -35,15 +36,23 @@ LARGE_UPLOAD_BYTES_MIN = 32 * KIB
 FAST_BYTES_MIN = 8 * MIB  # a connection is no longer slow if it sends this much per CONNECT_TIMEOUT_S
 _BACKOFF = Backoff(first_ms=100, longest_ms=4_000)
 CANCEL_POLL_S = 0.1
+UNKNOWN_ATTEMPTS_MAX = 3  # of a request whose error is not known to be either transient or permanent
 ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")  # their objects must be retrieved before they can be read
 
 _AWS_DOMAINS = (".amazonaws.com", ".amazonaws.com.cn")
-_ERRORS = (exceptions.BotoCoreError, exceptions.ClientError, ResponseParserError, ValueError)
-_NETWORK_ERRORS = (exceptions.ConnectionError, exceptions.HTTPClientError, exceptions.IncompleteReadError)
+_NETWORK_ERRORS = (
+    exceptions.ConnectionError,
+    exceptions.HTTPClientError,
+    exceptions.IncompleteReadError,
+    http.client.HTTPException,
+    ConnectionError,
+    TimeoutError,
+)
 _TLS_MISCONFIGURATIONS = ("CERTIFICATE_VERIFY_FAILED", "WRONG_VERSION_NUMBER")
 _THROTTLING_CODES = ("SlowDown", "Throttling", "ThrottlingException", "TooManyRequests", "RequestLimitExceeded", "429")
 _TRANSIENT_CODES = (*_THROTTLING_CODES, "InternalError", "RequestTimeout", "OperationAborted", "IncompleteBody")
 _CHECK_KEYS = "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment of every node"
+_RENEW = "renew the temporary credentials of the nodes"
 _CHECK_ENDPOINT = "check AWS_ENDPOINT_URL and AWS_DEFAULT_REGION in the environment of every node"
 _OMIT_CHECKSUMS = (
     "if the server rejects checksum headers, set AWS_REQUEST_CHECKSUM_CALCULATION=when_required on every node"
@@ -52,8 +61,9 @@ _ADVICE = {
     code: advice
     for codes, advice in (
         (("NoSuchBucket",), "create the bucket first"),
+        (("404",), f"a proxy may have lost its S3 server; otherwise {_CHECK_ENDPOINT}"),
         (("InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "401"), _CHECK_KEYS),
-        (("ExpiredToken", "TokenRefreshRequired"), "renew the temporary credentials of the nodes"),
+        (("ExpiredToken", "TokenRefreshRequired"), _RENEW),
         (("AccessDenied", "AllAccessDisabled", "403"), f"check the bucket's permissions, and {_CHECK_KEYS}"),
         (("RequestTimeTooSkewed",), "correct the clock of this node, or of the server"),
         (
@@ -70,6 +80,10 @@ _ADVICE = {
     )
     for code in codes
 }
+
+
+class _BrokenResponse(Exception):
+    """A response began, but could not be read to its end."""
 
 
 class _Turns:
@@ -101,6 +115,8 @@ class _Turns:
 class S3Store:
     """The objects below a prefix of a bucket, by folder and name. All methods block, and raise OSError.
 
+    Only the code NoSuchKey means that an object is missing: a proxy also responds with 404 while its server is down.
+
     A request that fails for a transient reason is repeated for `retry_s`, or as often as AWS_MAX_ATTEMPTS allows.
     `on_outage` receives the reason for each wait, and "" when such a request ends. It is called on any thread.
 
@@ -121,7 +137,7 @@ class S3Store:
             self._attempts_max = int(session.get_config_variable("max_attempts") or 0)
             self._session = boto3.Session(botocore_session=session)
             self._client = self._new_client(1)
-        except _ERRORS as error:
+        except Exception as error:
             raise _as_os_error(error, f"s3://{bucket}/{prefix}") from None
         is_aws = (urlsplit(self._client.meta.endpoint_url).hostname or "").endswith(_AWS_DOMAINS)
         sends_checksums = session.get_config_variable("request_checksum_calculation") != "when_required"
@@ -145,22 +161,26 @@ class S3Store:
         return "/".join(filter(None, (self._prefix, folder, name)))
 
     def _request(self, key: str, send: Callable[[], T]) -> T:
-        """Send a request until it succeeds or fails for good."""
+        """Send a request until it succeeds or fails for good. The library's exceptions are of no fixed classes."""
         url = f"s3://{self._bucket}/{key}"
         until_s = time.monotonic() + self._retry_s
-        failures = 0
+        failures = unknown_failures = 0
         reason = ""
         try:
             while True:
                 began_s = time.monotonic()
                 try:
                     return send()
-                except _ERRORS as error:
+                except Abandoned:
+                    raise
+                except Exception as error:
                     failures += 1
+                    unknown_failures += _is_unknown(error)
                     # An attempt that outlasted every timeout was making progress, so that time is no outage.
                     until_s += max(0.0, time.monotonic() - began_s - READ_TIMEOUT_S * SLOW_TIMEOUT_FACTOR)
                     is_last = failures == self._attempts_max or time.monotonic() >= until_s
-                    if is_last or not _is_transient(error):
+                    may_pass = unknown_failures < UNKNOWN_ATTEMPTS_MAX if _is_unknown(error) else _is_transient(error)
+                    if is_last or not may_pass:
                         raise _as_os_error(error, url, may_reject_checksums=self._may_reject_checksums) from None
                     if not reason:
                         logger.warning("%s: %s; retrying for up to %d s", url, _describe(error), self._retry_s)
@@ -176,7 +196,12 @@ class S3Store:
 
         def download() -> bytes:
             with closing(self._client.get_object(Bucket=self._bucket, Key=key)["Body"]) as body:
-                return bytes(body.read())
+                try:
+                    return bytes(body.read())
+                except (exceptions.FlexibleChecksumError, *_NETWORK_ERRORS):
+                    raise
+                except Exception as error:  # the library passes on those of TLS and of its HTTP client
+                    raise _BrokenResponse from error
 
         return self._request(key, download)
 
@@ -199,7 +224,7 @@ class S3Store:
             began_s = time.monotonic()
             try:
                 client.put_object(Bucket=self._bucket, Key=key, Body=data)
-            except _ERRORS:
+            except Exception:
                 # Timeouts are reported in many ways, also by servers and proxies, so the duration decides.
                 if time.monotonic() - began_s >= CONNECT_TIMEOUT_S and not self._is_slow:
                     logger.warning("uploads to s3://%s time out, so they now run one at a time", self._bucket)
@@ -213,9 +238,19 @@ class S3Store:
 
     def durable_size(self, folder: str, name: str) -> int | None:
         key = self._key(folder, name)
-        with suppress(FileNotFoundError):
-            response = self._request(key, partial(self._client.head_object, Bucket=self._bucket, Key=key))
+
+        def read_size() -> int:
+            try:
+                response = self._client.head_object(Bucket=self._bucket, Key=key)
+            except exceptions.ClientError as error:
+                if _code_and_status(error)[1] != 404:
+                    raise
+                response = self._client.get_object(Bucket=self._bucket, Key=key)  # only its errors have a code
+                response["Body"].close()
             return int(response["ContentLength"])
+
+        with suppress(FileNotFoundError):
+            return self._request(key, read_size)
         return None
 
     def names(self, folder: str) -> Iterator[str]:
@@ -223,14 +258,21 @@ class S3Store:
 
     def listing(self, folder: str) -> Iterator[tuple[str, int, bool]]:
         prefix = f"{self._key(folder, '')}/"
-        arguments: dict[str, Any] = {"Bucket": self._bucket, "Prefix": prefix}
+
+        def read_page(position: dict[str, str]) -> tuple[list[tuple[str, int, bool]], dict[str, str]]:
+            page = self._client.list_objects_v2(Bucket=self._bucket, Prefix=prefix, **position)
+            items = [
+                (item["Key"][len(prefix) :], item["Size"], item.get("StorageClass") in ARCHIVE_CLASSES)
+                for item in page.get("Contents", ())
+            ]
+            return items, {"ContinuationToken": page["NextContinuationToken"]} if page.get("IsTruncated") else {}
+
+        position: dict[str, str] = {}
         while True:
-            page = self._request(prefix, partial(self._client.list_objects_v2, **arguments))
-            for item in page.get("Contents", ()):
-                yield item["Key"][len(prefix) :], item["Size"], item.get("StorageClass") in ARCHIVE_CLASSES
-            if not page.get("IsTruncated"):
+            items, position = self._request(prefix, partial(read_page, position))
+            yield from items
+            if not position:
                 return
-            arguments["ContinuationToken"] = page["NextContinuationToken"]
 
     def delete(self, folder: str, name: str) -> None:
         key = self._key(folder, name)
@@ -260,23 +302,41 @@ def _is_transient(error: Exception) -> bool:
     code, status = _code_and_status(error)
     is_server_fault = status >= 500 and status not in (501, 507)  # not implemented, and full
     is_retry_requested = status in (408, 429) or code in _TRANSIENT_CODES
-    return is_server_fault or is_retry_requested or isinstance(error, (*_NETWORK_ERRORS, ResponseParserError))
+    is_misrouted = status == 404 and code not in ("NoSuchKey", "NoSuchBucket")
+    is_broken = isinstance(error, (*_NETWORK_ERRORS, ResponseParserError, _BrokenResponse))
+    return is_server_fault or is_retry_requested or is_misrouted or is_broken
+
+
+def _concerns_credentials(error: Exception) -> bool:
+    """Return whether credentials have expired or cannot be fetched. For the former, the library has no class."""
+    if isinstance(error, RuntimeError):
+        return "credentials" in str(error).lower()
+    kinds = exceptions.CredentialRetrievalError, exceptions.TokenRetrievalError, exceptions.SSOError
+    return isinstance(error, kinds)
+
+
+def _is_unknown(error: Exception) -> bool:
+    is_of_library = isinstance(error, exceptions.BotoCoreError | exceptions.ClientError)
+    return not (is_of_library or _is_transient(error) or _concerns_credentials(error))
 
 
 def _describe(error: Exception) -> str:
     """Name an error without its text, which may quote credentials."""
     code, _ = _code_and_status(error)
-    return f"the server responded with {code}" if code else f"the request failed with {type(error).__name__}"
+    cause = error.__cause__ if isinstance(error, _BrokenResponse) else error
+    return f"the server responded with {code}" if code else f"the request failed with {type(cause).__name__}"
 
 
 def _as_os_error(error: Exception, url: str, *, may_reject_checksums: bool = False) -> OSError:
     code, status = _code_and_status(error)
-    if code in ("NoSuchKey", "404"):
+    if code == "NoSuchKey":
         return FileNotFoundError(errno.ENOENT, "No such object", url)
     if isinstance(error, exceptions.FlexibleChecksumError):
         return OSError(errno.EIO, "The content does not match the server's checksum", url)
     if isinstance(error, exceptions.NoCredentialsError | exceptions.PartialCredentialsError):
         return OSError(f"{url}: the node has no S3 credentials: {_CHECK_KEYS}")
+    if _concerns_credentials(error):
+        return OSError(f"{url}: the node's S3 credentials have expired, or cannot be fetched: {_RENEW}")
     if code in _ADVICE:
         advice = _ADVICE[code]
     elif isinstance(error, exceptions.SSLError):
@@ -285,6 +345,8 @@ def _as_os_error(error: Exception, url: str, *, may_reject_checksums: bool = Fal
         advice = f"check that the server is running and reachable, and {_CHECK_ENDPOINT}"
         if isinstance(error, exceptions.ConnectionClosedError | exceptions.ReadTimeoutError):
             advice = f"the connection may be too slow or unstable; otherwise {advice}"
+    elif isinstance(error, _BrokenResponse):
+        advice = "the connection is unstable: check the network, and any proxy"
     elif _is_transient(error):
         advice = "the server is failing: try again when it has recovered"
     else:
