@@ -41,9 +41,8 @@ def started(directory: Path, checkout: Path | None) -> Iterator[Server]:
 def copied(directory: Path, scratch: Path) -> Iterator[Path]:
     """Yield a temporary copy of a stopped cluster below `scratch`, for a part that changes the data."""
     _require_stopped(directory)
-    with tempfile.TemporaryDirectory(prefix="copy-", dir=scratch) as copy:
-        shutil.copytree(directory, copy, dirs_exist_ok=True)
-        yield Path(copy)
+    with tempfile.TemporaryDirectory(prefix="copy-", dir=scratch) as parent:  # which also has room for backups
+        yield shutil.copytree(directory, Path(parent, "cluster"))
 
 
 def nodetool(cluster: Processes, *arguments: str) -> str:

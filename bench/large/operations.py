@@ -49,7 +49,7 @@ class Operations:
     def __init__(self, run: Run, cluster: Processes) -> None:
         self._options = run.options
         self._cluster = cluster
-        self._repository = cluster.directory.resolve() / "repository"
+        self._repository = cluster.directory.resolve().parent / "repository"
         self._table_bytes = sum(chunk_sizes(self._server()).values())
         self._expected = ExpectedContents(run.table)
         self.costs: dict[str, dict[str, float]] = {}

@@ -128,8 +128,8 @@ class Installation:
         return response
 
     def back_up(self, repository: str = "backups") -> int:
-        """Add a snapshot to a repository in the installation's directory, and return the bytes that it added."""
-        job = self.nodetool(nodetool.Backup(repository=str(self.processes.directory / repository)))
+        """Add a snapshot to a repository beside the installation's directory, and return the bytes that it added."""
+        job = self.nodetool(nodetool.Backup(repository=str(self.processes.directory.parent / repository)))
         while not job.ended:
             time.sleep(min(max(JOB_POLL_S, job.seconds / 50), JOB_POLL_S_MAX))  # a poll costs CPU time too
             job = self.nodetool(nodetool.GetJob(job.job))

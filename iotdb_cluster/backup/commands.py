@@ -14,6 +14,7 @@ from msgspec import UNSET, Struct, structs, to_builtins
 from iotdb_cluster.backup.archive import Archive
 from iotdb_cluster.backup.capture import BARRIER_MS, Capturer
 from iotdb_cluster.backup.creation import BackupCreation
+from iotdb_cluster.backup.destinations import check_destination
 from iotdb_cluster.backup.full_copy import FullCopy
 from iotdb_cluster.backup.job_steps import (
     BRIEF_RETRIES,
@@ -23,6 +24,7 @@ from iotdb_cluster.backup.job_steps import (
     snapshots_in_use,
 )
 from iotdb_cluster.backup.jobs import Job, JobRunner
+from iotdb_cluster.backup.repository.history import cluster_id_of, foreign_snapshots, serve_inodes
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.locks import locked
 from iotdb_cluster.backup.repository.pruning import Pruning
@@ -30,7 +32,6 @@ from iotdb_cluster.backup.repository.reader import SnapshotArchive, choose_snaps
 from iotdb_cluster.backup.repository.stores import RetryPolicy, parse_location, redact_location
 from iotdb_cluster.backup.repository.uploads import Uploader
 from iotdb_cluster.backup.repository.verification import RepositoryVerification
-from iotdb_cluster.backup.repository.writer import cluster_id_of
 from iotdb_cluster.backup.restore.checksums import StoredChecksums
 from iotdb_cluster.backup.restore.data import DataRestore, RestoreOptions
 from iotdb_cluster.backup.restore.delivery import ShardDelivery
@@ -89,6 +90,7 @@ class BackupCommands:
             slot_moves.fetcher,
         )
         self._uploader = Uploader(node)
+        serve_inodes(node)
         delivery = ShardDelivery(node, slot_moves.copies, slot_moves.fetcher, maintenance.health)
         self._restore_services = RestoreServices(StoredChecksums(node), delivery)
         self._contents = ContentDigests(node)
@@ -162,7 +164,9 @@ class BackupCommands:
             return await creation.write_full_copy(request.directory, local_replicas=request.local_replicas)
         if request.local_replicas:  # a snapshot would reuse another replica's shards, which have the same log positions
             raise CallerError(Status.ILLEGAL_PARAMETER, "--local-replicas needs a DIRECTORY, not --repository")
-        return await creation.add_snapshot(await self._open(request, job, create=True), lock_holder(self._node))
+        await check_destination(self._node, request.repository)
+        repository = await self._open(request, job, create=True)
+        return await creation.add_snapshot(repository, lock_holder(self._node), allows_new_history=request.new_history)
 
     async def _restore(self, request: nodetool.Restore, job: Job) -> nodetool.RestoreResult:
         node, world, selection = self._node, self._world, _selection(request)
@@ -202,8 +206,9 @@ class BackupCommands:
         if state.restore_attempt is not None:
             incomplete.append(state.restore_attempt.backup)
         cluster_id = cluster_id_of(state) if selection.database else ""
+        choose = partial(choose_snapshot, find_foreign=partial(foreign_snapshots, state))
         snapshot, warnings = await blocking(
-            self._world, choose_snapshot, repository, request.snapshot, incomplete, cluster_id, request.before_ms
+            self._world, choose, repository, request.snapshot, incomplete, cluster_id, request.before_ms
         )
         archive = await blocking(self._world, SnapshotArchive, repository, snapshot)
         if selection.database and not selection.is_in(archive.meta):
@@ -246,6 +251,8 @@ class BackupCommands:
     async def _list(self, request: nodetool.ListBackups) -> nodetool.RepositoryListing:
         repository = await open_repository(self._node, request.repository, BRIEF_RETRIES)
         snapshots, corrupt = await reporting_faults(blocking(self._world, repository.snapshots))
+        if corrupt:  # this takes no lock, so a prune may just have removed them
+            snapshots, corrupt = await reporting_faults(blocking(self._world, repository.snapshots))
         listed = [
             nodetool.ListedSnapshot(item.id, item.taken_ms, item.cluster_id, item.bytes, item.added_bytes)
             for item in snapshots

@@ -7,12 +7,14 @@ import logging
 from msgspec import UNSET
 
 from iotdb_cluster.backup.capture import BARRIER_MS, Capturer, CorruptPinnedFile
+from iotdb_cluster.backup.destinations import check_destination
 from iotdb_cluster.backup.full_copy import FullCopyWriter
 from iotdb_cluster.backup.jobs import Job
+from iotdb_cluster.backup.repository.history import cluster_id_of
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.locks import locked
 from iotdb_cluster.backup.repository.stores import is_shared
-from iotdb_cluster.backup.repository.writer import SnapshotWriter, cluster_id_of
+from iotdb_cluster.backup.repository.writer import SnapshotWriter
 from iotdb_cluster.backup.retries import retry_copy
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -43,6 +45,7 @@ class BackupCreation:
 
     async def write_full_copy(self, directory: str, *, local_replicas: bool) -> BackupResult:
         """Back up to a new directory, and return the job's result."""
+        await check_destination(self._node, directory)
         writer = FullCopyWriter(self._node, directory, self._job)
         await blocking(self._node.world, writer.prepare)
         backup, groups = await self._write_capture(writer, local_replicas=local_replicas)
@@ -55,7 +58,9 @@ class BackupCreation:
             warnings=self._capture_warnings or UNSET,
         )
 
-    async def add_snapshot(self, repository: Repository, holder: int) -> BackupResult:
+    async def add_snapshot(
+        self, repository: Repository, holder: int, *, allows_new_history: bool = False
+    ) -> BackupResult:
         """Back up to a repository, and return the job's result. `holder` identifies this node in its lock."""
         # If a volume is not mounted, the backup succeeds in a new repository on the wrong disk.
         warnings = []
@@ -70,12 +75,19 @@ class BackupCreation:
         # The lock keeps a prune from deleting objects that the snapshot will refer to. The snapshot is recorded only
         # once it is complete, because later backups trust a recorded one and reuse its shards.
         async with locked(repository, holder, self._job) as lock:
-            writer = await SnapshotWriter.prepare(self._node, repository, lock, self._job)
+            writer = await SnapshotWriter.prepare(
+                self._node, repository, lock, self._job, allows_new_history=allows_new_history
+            )
             if self._job.is_scheduled:  # each replica has other files, so a new source means a copy of changed shards
                 self._preferred_sources = dict(writer.earlier_sources)
             backup, groups = await self._write_capture(writer)
         await self._record(backup)
 
+        if writer.claim.is_new_history:
+            warnings.append(
+                f"this cluster's snapshots now have the label {writer.claim.cluster_id}: the schedule does not prune "
+                "the earlier ones, and restoring a lost cluster needs --snapshot until you remove them"
+            )
         if writer.archived_count:
             warnings.append(
                 f"{writer.archived_count} objects of the repository are in an archive storage class, so `restore` and "

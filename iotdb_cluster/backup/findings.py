@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from iotdb_cluster.backup.repository.history import OTHER_HISTORY
 from iotdb_cluster.backup.schedule import timing
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.time_units import DAY_MS
@@ -42,6 +43,8 @@ def backup_findings(state: MetaState, now_ms: int) -> Iterator[Finding]:
 def _schedule_findings(state: MetaState, schedule: BackupSchedule, now_ms: int) -> Iterator[Finding]:
     if schedule.is_paused:
         yield PAUSED_SCHEDULE
+    elif OTHER_HISTORY in schedule.error:
+        yield Finding.problem(f"the backup schedule takes no snapshots: its repository {OTHER_HISTORY}", _SEE_REASON)
     elif timing.overdue_ms(schedule, now_ms):
         age = rounded_duration(timing.age_ms(schedule.succeeded_ms or schedule.since_ms, now_ms))
         latest = f"its last snapshot is {age} old" if schedule.snapshot else f"it has taken no snapshot in {age}"

@@ -887,10 +887,14 @@ class JobRequest(Request[JobProgress], omit_defaults=True):
 
 
 class Backup(JobRequest, tag="backup"):
-    """A request to back up to a repository, or else to a new directory."""
+    """A request to back up to a repository, or else to a new directory.
+
+    With `new_history`, the cluster takes a new label if the repository has the history of another copy of it.
+    """
 
     directory: str = ""
     local_replicas: bool = False
+    new_history: bool = False
 
 
 class Restore(JobRequest, tag="restore"):
@@ -931,7 +935,10 @@ class Prune(JobRequest, tag="prune"):
 
 
 class SetSchedule(Request[ScheduleReport], tag="set-schedule", omit_defaults=True):
-    """A request to back up to a repository at an interval, and to prune it. It replaces any earlier schedule."""
+    """A request to back up to a repository at an interval, and to prune it. Omitted options keep their values.
+
+    `dropped_rules` names the `keep_*` fields to set to 0. A shorter retention must be `confirmed`.
+    """
 
     repository: str | UnsetType = UNSET
     interval_ms: _Count = 0
@@ -941,6 +948,8 @@ class SetSchedule(Request[ScheduleReport], tag="set-schedule", omit_defaults=Tru
     keep_monthly: _Count = 0
     keep_yearly: _Count = 0
     keep_within_ms: _Duration | UnsetType = UNSET
+    dropped_rules: Sequence[str] = ()
+    confirmed: bool = False
 
 
 def requested_retention(request: Prune | SetSchedule) -> Retention:

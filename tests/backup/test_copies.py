@@ -144,7 +144,7 @@ def test_the_newest_snapshot_of_two_merged_copies_is_the_one_taken_last(site: Si
 def test_a_prune_of_an_incomplete_copy_advises_copying_again_and_deletes_nothing(site: Site, bucket: MemoryS3) -> None:
     site.at(REPOSITORY, "backup")
     files = site.content(REPOSITORY)
-    for lacking in (path for path in files if not path.startswith("spares/")):
+    for lacking in (path for path in files if not path.startswith(("spares/", "contents"))):
         bucket.objects.clear()
         partial = {path: data for path, data in files.items() if path != lacking}
         site.add_files(OFFSITE, partial)

@@ -98,7 +98,7 @@ def test_a_copy_of_a_cluster_shares_no_shard_that_only_has_the_same_log_position
         twin.write([0])
         twin.put_files(files)
         twin.simulation.run_until(1_000)
-        twin.job("backup")
+        twin.job("backup", new_history=True)
         assert twin.restored_rows() == twin.model != original.model
 
 

@@ -44,6 +44,7 @@ class RepositoryHistory:
         self.shard = random_shard(self.rng, database_id, 0)
         self.snapshots: dict[str, Snapshot] = {}
         self.pending: dict[str, Snapshot] = {}  # only those that are young enough to protect their objects
+        self.verified: dict[str, str] = {}  # by cluster, the snapshot whose new objects a prune has read last
         self.count = 0
         self.victim = ""
         self.has_wrong_size = self.has_lost_spare = False
@@ -142,12 +143,18 @@ class RepositoryHistory:
                 assert len(archive.damage.indexes) == (index == unreadable)
                 assert len(archive.damage.files) == (self.victim in parts and (is_salvage or self.has_wrong_size))
 
-    def would_lose_data(self, kept: list[str], expired: list[str]) -> bool:
-        """Return whether a prune must notice that the snapshots that it keeps are damaged."""
+    def would_lose_data(self, kept: list[str], compared: list[str]) -> bool:
+        """Return whether a prune must notice that the snapshots that it keeps are damaged.
+
+        It reads what the newest adds to the verified one of those `compared`, or else to the oldest.
+        """
+        if any(self.victim == objects[1] for _, objects in self.pending.values()):
+            return True
         if any(self.victim in (name, self.snapshots[name].objects[1]) for name in kept):
             return True
         for cluster, objects in dict(map(self.snapshots.get, kept)).items():  # the newest of each
-            oldest = dict(map(self.snapshots.get, reversed(expired))).get(cluster, objects)
+            preferred = sorted(compared, key=lambda name: name not in self.verified.values())
+            oldest = dict(map(self.snapshots.get, reversed(preferred))).get(cluster, objects)
             is_noticed = self.victim in objects and (self.has_wrong_size or self.victim not in oldest)
             if is_noticed or self.sizes("corrupt").keys() & objects:
                 return True
@@ -158,12 +165,10 @@ class RepositoryHistory:
         ranks = {name: list(clusters.values())[n:].count(clusters[name]) for n, name in enumerate(clusters)}
         expired = [name for name, rank in ranks.items() if 0 < keep_last < rank and name not in in_use]
         kept = {name: old for name, old in self.snapshots.items() if name not in expired + named}
-        needed = {
-            name for _, objects in (kept | self.pending).values() if objects[1] != self.victim for name in objects
-        }
+        needed = {name for _, objects in (kept | self.pending).values() for name in objects}
         sizes, marked = self.sizes("objects"), self.sizes("corrupt").keys()
         unused = [size for name, size in sizes.items() if name not in needed]
-        is_refused = self.would_lose_data(list(kept), expired)
+        is_refused = self.would_lose_data(list(kept), list(clusters) if keep_last else [])
         is_dry_run = self.rng.random() < 0.25
         files = dict(self.disk.files("/r"))
         generation = self.repository.generation()
@@ -178,6 +183,7 @@ class RepositoryHistory:
             assert self.sizes("objects") == sizes
         else:
             self.snapshots = kept
+            self.verified |= {cluster: name for name, cluster in clusters.items() if keep_last}
             roots = {name for old in (kept | self.pending).values() for name in old.objects[:2]} & needed
             expected = {"objects": needed, "spares": roots | set(kept), "corrupt": marked & needed, "locks": set()}
             expected |= {"pending": set(self.pending), "generations": {str(generation + 1)}}
@@ -195,7 +201,7 @@ def meta() -> tuple[bytes, int]:
         return plant.state().dump(for_backup=True), plant.state().databases(hidden=True)[0].id
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(3))
 def test_verifications_and_prunes_agree_with_the_model(seed: int, meta: tuple[bytes, int]) -> None:
     async def main() -> None:
         history = RepositoryHistory(seed, *meta)

@@ -30,7 +30,7 @@ from tests.support.simulated_backups import files_below, run_job, target_with, w
 from tests.support.simulated_sessions import SqlSession
 
 S3 = "s3://bucket/prefix"
-OFTEN = {"interval_ms": 2_000, "keep_last": 100}
+OFTEN = {"interval_ms": 2_000, "keep_last": 100, "keep_within_ms": 0}
 
 
 class Site(Fleet):
@@ -114,6 +114,7 @@ def test_a_bad_schedule_is_refused_and_changes_nothing() -> None:
         defaults = {"keep_daily": 7, "keep_weekly": 4, "keep_monthly": 12, "keep_within_ms": 48 * HOUR_MS}
         assert site.set_schedule()["schedule"]["retention"] == {"keep_last": 0, "keep_yearly": 0, **defaults}
         for options, hours in (({"keep_yearly": 1}, 48), ({"keep_last": 3}, 0), ({"keep_within_ms": 0}, 0)):
+            site.send_command(1, "end-schedule")
             assert site.set_schedule(**options)["schedule"]["retention"]["keep_within_ms"] == hours * HOUR_MS
 
 
@@ -242,7 +243,7 @@ def test_ending_the_schedule_stops_its_run_before_the_prune() -> None:
     with Site() as site:
         site.write([0])
         earlier = [site.job("backup")["snapshot"] for _ in range(2)]
-        with site.stalled_run((SnapshotWriter, "write"), keep_last=1):
+        with site.stalled_run((SnapshotWriter, "write"), keep_last=1, confirmed=True):
             site.send_command(1, "end-schedule")
             site.simulation.run_until(2_000)
         site.simulation.run_until(2_000)

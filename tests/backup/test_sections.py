@@ -192,7 +192,7 @@ def test_an_unchanged_section_gives_up_a_stored_file_that_another_has_left() -> 
     async def back_up(repository: Repository, shards: list[ArchivedShard]) -> list[str]:
         """Add a snapshot of shards in different sections, and return how it got each."""
         ancestors = [snapshot.id for snapshot in repository.snapshots()[0]]
-        base = BaseSnapshot(repository, "a", ancestors, 0)
+        base = BaseSnapshot(repository, repository.snapshots()[0], "a", ancestors, 0)
         group = AsyncMock()
         group.sections = {n: ListedSection(*section_of(shard.id), shard.manifest) for n, shard in enumerate(shards)}
         group.packed_shards.side_effect = lambda index: pack([shards[index]])

@@ -87,6 +87,7 @@ OTHER_LAYER = {
     "server.mqtt.listener": "server",
     "runtime.offload": WORLD,
     "runtime.job_activity": WORLD,
+    "runtime.local_paths": WORLD,
     "runtime.maintenance": WORLD,
     "runtime.node_tasks": WORLD,
     "runtime.time_share": WORLD,

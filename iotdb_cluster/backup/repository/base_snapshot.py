@@ -39,8 +39,14 @@ class BaseSnapshot:
     other data. Without that guarantee, only objects with the same SHA-256 are shared.
     """
 
-    def __init__(self, repository: Repository, cluster_id: str, ancestors: Collection[str], last_loss: int) -> None:
-        snapshots, _ = repository.snapshots()
+    def __init__(
+        self,
+        repository: Repository,
+        snapshots: Sequence[BackupSnapshot],
+        cluster_id: str,
+        ancestors: Collection[str],
+        last_loss: int,
+    ) -> None:
         self.next_sequence = snapshots[-1].sequence + 1 if snapshots else 1
         self.last_loss = last_loss
         self.is_same_history = False

@@ -11,6 +11,7 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
+from typing import NamedTuple
 
 import msgspec
 import numpy as np
@@ -22,21 +23,24 @@ from iotdb_cluster.backup.capture import PIECE_BYTES
 from iotdb_cluster.backup.full_copy import BACKUP_FILE
 from iotdb_cluster.backup.repository.index import IndexObject, Inventory, object_key
 from iotdb_cluster.backup.repository.objects import ObjectFolder
-from iotdb_cluster.backup.repository.stores import OBJECT_NAME, RetryPolicy, is_shared, open_store
+from iotdb_cluster.backup.repository.stores import FORMAT_FILE, OBJECT_NAME, RetryPolicy, is_shared, open_store
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.layout")
 
-FORMAT_FILE, FORMAT = "format", b"iotdb backup repository 1\n"
+FORMAT = b"iotdb backup repository 1\n"
 DIVIDED_FORMAT = b"iotdb backup repository 2\n"  # may have indexes with catalogs; releases before 0.9.0 refuse it
 IDENTITY_FILE = "identity"  # a random number, by which a schedule recognizes its repository
+CONTENTS_FILE = "contents"
 SNAPSHOTS = "snapshots"
 PENDING = "pending"  # snapshots that are being committed; they only protect their objects
 GENERATIONS = "generations"  # the highest name is the current generation, which every prune advances
 CORRUPT = "corrupt"  # the names of objects that failed a verification, and that backups must write again
 SPARES = "spares"  # second copies of snapshots and of the objects of their metadata, under the same names
 INCOMPLETE_COPY = "If this repository is a copy, it may be incomplete: copy it again first"
+CACHE_ENTRY_BYTES = 400  # of memory, besides the content
 _SNAPSHOT_ID = re.compile(r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]{8}")
 
 
@@ -48,7 +52,8 @@ class BackupSnapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     which log positions can repeat.
 
     The snapshot has no change that was made after `pinned_ms`. `sources` has the node whose files were copied, by
-    group. Releases before 0.9.0 record neither.
+    group. Releases before 0.9.0 record neither. From cluster level 12, `inodes` identifies the data directories of each
+    node, by its incarnation.
     """
 
     id: str
@@ -62,10 +67,39 @@ class BackupSnapshot(msgspec.Struct, frozen=True, omit_defaults=True):
     indexes: list[ArchivedFile]
     pinned_ms: int = 0
     sources: dict[int, int] = {}
+    inodes: dict[int, list[int]] = {}
 
     @property
     def root_objects(self) -> list[str]:
         return [name for file in (self.meta, *self.indexes) for name in file.parts]
+
+
+class RepositoryContents(msgspec.Struct, frozen=True):
+    """The snapshots that a repository had in a generation. It is read by name, so it reveals what a listing omits.
+
+    `verified` has, by cluster, the last snapshot whose new objects a prune has read. Releases before 0.10.0 do not
+    maintain this file, but their prunes advance the generation.
+    """
+
+    generation: int
+    snapshots: list[str]
+    verified: dict[str, str] = {}
+
+
+class SnapshotNames(NamedTuple):
+    """The ids of a repository's snapshots, by where they were found.
+
+    Those of the contents are `recorded`, or else `outdated` if an earlier release may have pruned them since.
+    """
+
+    listed: set[str]
+    spares: set[str]
+    recorded: set[str]
+    outdated: set[str]
+
+    @property
+    def all(self) -> set[str]:
+        return self.listed | self.spares | self.recorded | self.outdated
 
 
 class ObjectSet:
@@ -175,7 +209,23 @@ class Repository:
         """Return the repository's identity, after giving it one if necessary."""
         if not self.identity():
             self.store.put("", IDENTITY_FILE, b"%032x\n" % self.world.random.getrandbits(128))
-        return self.identity()
+        if not (identity := self.identity()):
+            raise OSError(f"{self.location} does not return a file that was just written: try again")
+        return identity
+
+    def contents(self) -> RepositoryContents | None:
+        """Return the record of the snapshots, or None if it is missing or corrupt. The next backup writes it again."""
+        body = checked_body(self._get_record("", CONTENTS_FILE) or b"")
+        return None if body is None else msgspec.json.decode(body, type=RepositoryContents)
+
+    def put_contents(self, contents: RepositoryContents) -> None:
+        self.store.put("", CONTENTS_FILE, with_checksum(msgspec.json.encode(contents)))
+
+    def record_snapshots(self, snapshot_ids: Iterable[str], generation: int) -> None:
+        """Add snapshots to the contents. If two backups do so at once, the next one adds what is lost."""
+        earlier = self.contents() or RepositoryContents(generation, [])
+        recorded = earlier.snapshots if earlier.generation == generation else ()
+        self.put_contents(RepositoryContents(generation, sorted({*recorded, *snapshot_ids}), earlier.verified))
 
     def for_salvage(self) -> Repository:
         salvage = copy.copy(self)
@@ -196,6 +246,10 @@ class Repository:
     # --- objects ------------------------------------------------------------------------------------------------------
 
     def generation(self) -> int:
+        contents = self.contents()
+        return max(self._listed_generation(), contents.generation if contents else 0)
+
+    def _listed_generation(self) -> int:
         return max(map(int, filter(str.isdecimal, self.store.names(GENERATIONS))), default=0)
 
     def advance_generation(self) -> int:
@@ -256,56 +310,89 @@ class Repository:
     def get_compressed(self, file: ArchivedFile) -> bytes:
         return zstandard.decompress(b"".join(map(self.get_object, file.parts)))
 
-    def index_object(self, file: ArchivedFile) -> IndexObject:
-        return msgspec.msgpack.decode(self.get_compressed(file), type=IndexObject)
+    def index_object(self, file: ArchivedFile, cache: Cache[ArchivedFile, bytes] | None = None) -> IndexObject:
+        """Read a part of an index. `cache` has those that were read before, compressed."""
+        if (data := None if cache is None else cache.get(file)) is None:
+            data = b"".join(map(self.get_object, file.parts))
+            if cache is not None:
+                cache.put(file, data, len(data) + CACHE_ENTRY_BYTES)
+        return msgspec.msgpack.decode(zstandard.decompress(data), type=IndexObject)
 
     def walk_index(
         self,
         files: Iterable[ArchivedFile],
         on_corrupt: Callable[[ArchivedFile, CorruptData], None] | None = None,
         skipped: Container[ArchivedFile] = (),
+        read: Callable[[ArchivedFile], IndexObject] | None = None,
     ) -> Iterator[tuple[ArchivedFile, IndexObject]]:
         """Yield these parts of indexes with their content, each followed by those below it, unless it is `skipped`.
 
         An unreadable part is passed to `on_corrupt`. Without that function, it raises CorruptData.
+        `read` replaces `index_object`.
         """
         for file in files:
             if file in skipped:
                 continue
             try:
-                content = self.index_object(file)
+                content = (read or self.index_object)(file)
             except CorruptData as error:
                 if on_corrupt is None:
                     raise
                 on_corrupt(file, error)
             else:
                 yield file, content
-                yield from self.walk_index(content.children, on_corrupt, skipped)
+                yield from self.walk_index(content.children, on_corrupt, skipped, read)
 
     # --- snapshots ----------------------------------------------------------------------------------------------------
 
     def put_snapshot(self, folder: str, snapshot: BackupSnapshot) -> None:
         self.store.put(folder, snapshot.id, with_checksum(msgspec.json.encode(snapshot)))
 
-    def snapshots(self, folder: str = SNAPSHOTS) -> tuple[list[BackupSnapshot], list[str]]:
-        """Return the readable snapshots, oldest first, and the ids of the corrupt or lost ones."""
-        # A spare is written after its snapshot and deleted before it, so it must be listed first and read last.
-        spares = set(self.store.names(SPARES) if folder == SNAPSHOTS else ())
+    def get_snapshot(self, folder: str, name: str) -> BackupSnapshot | None:
+        """Return a snapshot, or None if it is missing or corrupt."""
+        return _parse_snapshot(name, self._get_record(folder, name))
+
+    def listed_ids(self, folder: str) -> set[str]:
+        return set(filter(_SNAPSHOT_ID.fullmatch, self.store.names(folder)))
+
+    def snapshot_names(self) -> SnapshotNames:
+        # The contents and a spare are written after their snapshot and lose it first, so they must be read first.
+        contents = self.contents() or RepositoryContents(0, [])
+        spares = self.listed_ids(SPARES)
+        listed = self.listed_ids(SNAPSHOTS)
+        recorded = set(filter(_SNAPSHOT_ID.fullmatch, contents.snapshots))
+        if recorded - listed and contents.generation < self._listed_generation():
+            return SnapshotNames(listed, spares, set(), recorded)
+        return SnapshotNames(listed, spares, recorded, set())
+
+    def snapshots(self, names: SnapshotNames | None = None) -> tuple[list[BackupSnapshot], list[str]]:
+        """Return the readable snapshots, oldest first, and the ids of the corrupt or lost ones.
+
+        Without a lock, one that a prune removes meanwhile counts as lost.
+        """
+        names = names or self.snapshot_names()
         snapshots, corrupt = [], []
-        for name in sorted(filter(_SNAPSHOT_ID.fullmatch, spares.union(self.store.names(folder)))):
-            data = self._get_record(folder, name)
+        for name in sorted(names.all):
+            data = self._get_record(SNAPSHOTS, name)
             if snapshot := _parse_snapshot(name, data):
                 snapshots.append(snapshot)
                 continue
-            spare = _parse_snapshot(name, self._get_record(SPARES, name)) if name in spares else None
-            # Release 0.4.0 prunes a snapshot and its objects, but leaves the spares.
-            if data is None and (spare is None or not self.objects.sizes(spare.meta.parts[0])):
+            spare = self.get_snapshot(SPARES, name)
+            if data is None and self._was_pruned(name, names, spare):
                 continue
             if spare and self.is_salvage:
                 snapshots.append(spare)
             else:
                 corrupt.append(name)
         return sorted(snapshots, key=lambda snapshot: (snapshot.sequence, snapshot.taken_ms, snapshot.id)), corrupt
+
+    def _was_pruned(self, name: str, names: SnapshotNames, spare: BackupSnapshot | None) -> bool:
+        """Return whether a snapshot without a file is one of which a prune by an earlier release has left a trace."""
+        if name in names.listed or name in names.recorded:
+            return False
+        if spare is None:
+            return name not in names.spares
+        return not self.objects.sizes(spare.meta.parts[0])  # release 0.4.0 deletes the objects, but not the spares
 
     def renew_spare(self, name: str) -> None:
         """Replace the spare of an intact object, if it is missing or corrupt."""
@@ -318,7 +405,7 @@ class Repository:
         """Replace the missing and corrupt spares of a snapshot and its root objects, which must be intact."""
         for name in snapshot.root_objects:
             self.renew_spare(name)
-        if _parse_snapshot(snapshot.id, self._get_record(SPARES, snapshot.id)) != snapshot:
+        if self.get_snapshot(SPARES, snapshot.id) != snapshot:
             self.put_snapshot(SPARES, snapshot)
 
     def unknown_snapshot(self, snapshot_id: str) -> CallerError:

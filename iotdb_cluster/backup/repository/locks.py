@@ -3,6 +3,8 @@
 A job writes its lock once and then lists the others, so at least one of two conflicting jobs sees the other. A lock
 whose heartbeat stops is deleted by the job that waits for it. Safety does not depend on that timeout or on clocks: a
 holder checks that its lock still exists before its result takes effect.
+
+A listing without the job's own lock proves nothing, so the job waits until it has one that is recent enough.
 """
 
 from __future__ import annotations
@@ -79,8 +81,14 @@ async def _send_heartbeats(repository: Repository, lock: str) -> None:
 async def _wait_for_conflicts(repository: Repository, lock: str, job: Job) -> None:
     observed: dict[str, tuple[bytes, int]] = {}  # each lock's heartbeat, and the second at which it was first seen
     for second in range(WAIT_S_MAX):
-        if not (conflicts := await blocking(repository.world, _conflicts, repository, lock)):
+        conflicts, is_listed = await blocking(repository.world, _conflicts, repository, lock)
+        if not conflicts and is_listed:
             return
+        if not conflicts and second >= STALE_S:
+            if job.name != "prune":  # it destroys nothing, and no prune runs on such a store
+                return
+            text = f"nothing was pruned, because {repository.location} has not listed a new file within {STALE_S} s"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, f"{text}: check its server, and any proxy or cache")
         # This waits while the store refuses writes. That time must not count, because no heartbeat can get through.
         await blocking(repository.world, repository.store.put, HEARTBEATS, lock, b"waiting %d" % second)
         for other, heartbeat in conflicts.items():
@@ -102,10 +110,14 @@ def _busy(repository: Repository, job_name: str) -> CallerError:
     return CallerError(Status.QUERY_PROCESS_ERROR, f"a {job_name} is using {repository.location}: try again later")
 
 
-def _conflicts(repository: Repository, lock: str) -> dict[str, bytes]:
-    """Return the heartbeat of each conflicting lock. Those that this node has left behind are removed at once."""
+def _conflicts(repository: Repository, lock: str) -> tuple[dict[str, bytes], bool]:
+    """Return the heartbeat of each conflicting lock, and whether `lock` itself is listed.
+
+    Those that this node has left behind are removed at once.
+    """
+    listed = list(filter(_LOCK_NAME.fullmatch, repository.store.names(LOCKS)))
     (job_name, holder, _), heartbeats = lock.split("-"), {}
-    for other in filter(_LOCK_NAME.fullmatch, repository.store.names(LOCKS)):
+    for other in listed:
         other_job_name, other_holder, _ = other.split("-")
         if other == lock or "prune" not in (job_name, other_job_name):
             continue
@@ -116,7 +128,7 @@ def _conflicts(repository: Repository, lock: str) -> dict[str, bytes]:
             heartbeats[other] = repository.store.get(HEARTBEATS, other)
         except FileNotFoundError:
             heartbeats[other] = b""
-    return heartbeats
+    return heartbeats, lock in listed
 
 
 def _remove(repository: Repository, lock: str) -> None:

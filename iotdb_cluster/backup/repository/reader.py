@@ -25,13 +25,19 @@ CLUSTERS_SHOWN_MAX = 10
 
 
 def choose_snapshot(
-    repository: Repository, snapshot_id: str, incomplete: Collection[str], cluster_id: str, before_ms: int = 0
+    repository: Repository,
+    snapshot_id: str,
+    incomplete: Collection[str],
+    cluster_id: str,
+    before_ms: int = 0,
+    find_foreign: Callable[[Sequence[BackupSnapshot]], Sequence[BackupSnapshot]] = lambda _: (),
 ) -> tuple[BackupSnapshot, list[str]]:
     """Return the named snapshot, else one whose restore is `incomplete`, else the newest, with warnings. Blocks.
 
     The snapshots of the cluster `cluster_id`, if there are any, take precedence. Otherwise the newest is chosen only
     if all are of one cluster: a replacement cluster may have been backed up before it is restored.
     With `before_ms`, only snapshots that cannot have a change from that time on are considered.
+    `find_foreign` returns those that another copy of the contacted cluster has added, which are never the default.
     """
     snapshots, corrupt = repository.snapshots()
     matching = [snapshot for snapshot in reversed(snapshots) if snapshot_id in ("", snapshot.id)]
@@ -53,6 +59,14 @@ def choose_snapshot(
     if chosen is None:
         oldest = f": the oldest is {snapshots[0].id}" if snapshots else ""
         raise CallerError(Status.ILLEGAL_PARAMETER, f"{repository.location} has no snapshots{scope}{oldest}")
+    if not snapshot_id and chosen.id not in incomplete and chosen in (foreign := find_foreign(snapshots)):
+        known = next((old for old in matching if old.cluster_id == chosen.cluster_id and old not in foreign), None)
+        own = f", and the contacted cluster's is {known.id}" if known else ""
+        raise CallerError(
+            Status.ILLEGAL_PARAMETER,
+            f"{repository.location} has snapshots that another copy of this cluster has taken: choose one with "
+            f"--snapshot. The newest{scope} of that copy is {chosen.id}{own}",
+        )
     newest = next(old for old in matching if old.cluster_id == chosen.cluster_id)
     if newest is not chosen:
         return chosen, [f"this resumed an incomplete restore of an older snapshot; the newest{scope} is {newest.id}"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from typing import Any, NamedTuple, Protocol
 
@@ -15,6 +15,7 @@ from iotdb_cluster.backup.outside import outside_store
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.runtime.world import World, make_durable_directories, replace_file
 
+FORMAT_FILE = "format"
 OBJECTS = "objects"
 OBJECT_NAME = re.compile(r"[0-9a-f]{64}-([0-9]+)(\.[0-9a-f]+\.tmp)?")  # the SHA-256, and the generation
 LOCATION_CHARS_MAX = 800  # an S3 key has at most 1,024 bytes
@@ -93,28 +94,45 @@ def _open_store(world: World, location: str, retries: RetryPolicy) -> ObjectStor
 
 
 class DirectoryStore:
-    """An `ObjectStore` in a directory. An interrupted `put` leaves a file `<name>.<random>.tmp`, which is listed."""
+    """An `ObjectStore` in a directory. An interrupted `put` leaves a file `<name>.<random>.tmp`, which is listed.
+
+    A volume that is unmounted looks like an empty directory. Once the store has seen its `FORMAT_FILE`, it therefore
+    looks for that again before it reports anything as missing or written.
+    """
 
     def __init__(self, world: World, directory: str) -> None:
         self._files = backup_files(world.files)
         self._random = world.random
         self._directory = directory
+        self._has_format = False
+
+    def _check_mounted(self) -> None:
+        if self._has_format and not self._files.exists(self._path("", FORMAT_FILE)):
+            raise OSError(f"the repository {self._directory} has disappeared: check that its volume is mounted")
 
     def _path(self, folder: str, name: str) -> str:
         return posixpath.join(self._directory, folder, name)
 
     def get(self, folder: str, name: str) -> bytes:
-        with closing(self._files.open_read_only(self._path(folder, name))) as file:
-            return file.read(0, file.size())
+        try:
+            with closing(self._files.open_read_only(self._path(folder, name))) as file:
+                self._has_format |= (folder, name) == ("", FORMAT_FILE)
+                return file.read(0, file.size())
+        except FileNotFoundError:
+            self._check_mounted()
+            raise
 
     def put(self, folder: str, name: str, data: bytes) -> None:
         path, temporary = self._path(folder, name), f"{name}.{self._random.getrandbits(64):x}.tmp"
+        self._check_mounted()
         make_durable_directories(self._files, posixpath.dirname(path))
         try:
             replace_file(self._files, path, data, self._path(folder, temporary))
         except OSError:
             self.delete(folder, temporary)  # on a full disk, a prune needs this space for its lock
             raise
+        self._has_format |= (folder, name) == ("", FORMAT_FILE)
+        self._check_mounted()
 
     def durable_size(self, folder: str, name: str) -> int | None:
         path = self._path(folder, name)
@@ -123,15 +141,21 @@ class DirectoryStore:
                 self._files.sync_directory(posixpath.dirname(path))  # its writer may have died right after the rename
                 return file.size()
         except FileNotFoundError:
+            self._check_mounted()
             return None
+
+    def _list(self, path: str) -> list[str]:
+        if not (names := self._files.list(path)):
+            self._check_mounted()
+        return names
 
     def names(self, folder: str) -> Iterator[str]:
         path = f"{self._directory}/{folder}"
-        for name in self._files.list(path):
+        for name in self._list(path):
             if folder != OBJECTS or OBJECT_NAME.fullmatch(name):
                 yield name
             elif _SUBFOLDER.fullmatch(name):  # file servers add files and directories of their own
-                yield from (f"{name}/{each}" for each in self._files.list(f"{path}/{name}") if each.startswith(name))
+                yield from (f"{name}/{each}" for each in self._list(f"{path}/{name}") if each.startswith(name))
 
     def listing(self, folder: str) -> Iterator[tuple[str, int, bool]]:
         # Every backup lists all objects, so this loop avoids context managers and repeated lookups.
@@ -141,6 +165,7 @@ class DirectoryStore:
             try:
                 file = open_read_only(prefix + name)
             except FileNotFoundError:  # a prune has deleted it
+                self._check_mounted()
                 continue
             try:
                 size = file.size()
@@ -150,6 +175,8 @@ class DirectoryStore:
 
     def delete(self, folder: str, name: str) -> None:
         path = self._path(folder, name)
-        with suppress(FileNotFoundError):
+        try:
             self._files.remove(path)
             self._files.sync_directory(posixpath.dirname(path))
+        except FileNotFoundError:
+            self._check_mounted()

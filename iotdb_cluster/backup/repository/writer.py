@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import ChainMap, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import closing, nullcontext
+from contextlib import closing, nullcontext, suppress
 from functools import partial
+from typing import NamedTuple
 
 from iotdb_cluster.backup.archive import ArchivedFile, ArchiveIndex, index_group, is_shared_path
 from iotdb_cluster.backup.capture import BARRIER_MS, Capture, PinnedCopy, kept_pinned
@@ -13,10 +15,11 @@ from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.pinned_group import PinnedGroup, open_groups
 from iotdb_cluster.backup.repository.base_snapshot import BaseSnapshot
 from iotdb_cluster.backup.repository.comparison import Comparison, SectionPlan
+from iotdb_cluster.backup.repository.history import SnapshotClaim, check_rivals, claim_snapshot
 from iotdb_cluster.backup.repository.index import Inventory, SectionEntry
 from iotdb_cluster.backup.repository.index_writer import IndexWriter
 from iotdb_cluster.backup.repository.layout import PENDING, SNAPSHOTS, SPARES, BackupSnapshot, Repository, time_label
-from iotdb_cluster.backup.repository.locks import check_lock
+from iotdb_cluster.backup.repository.locks import RELEASE_S_MAX, check_lock
 from iotdb_cluster.backup.repository.reuse import ShardMatch
 from iotdb_cluster.backup.repository.stores import is_shared
 from iotdb_cluster.backup.workers import blocking, for_each
@@ -30,11 +33,6 @@ from iotdb_cluster.meta.backups import CompletedBackup
 
 # For one object, including the wait for its turn on a slow uplink. A node that hangs loses its connection much sooner.
 STORE_MS = 6 * HOUR_MS
-
-
-def cluster_id_of(state: MetaState) -> str:
-    """Return the label of a cluster's snapshots. It derives from a node's random number until a backup records it."""
-    return state.backups.cluster_id or f"{state.nodes[0].incarnation & 0xFFFF_FFFF:08x}"
 
 
 def _last_loss(state: MetaState) -> int:
@@ -101,26 +99,54 @@ class _GroupUpload:
         return self.index.finish(ArchiveIndex(schemas, [], list(listing.corrections), listing.shard_maps))
 
 
+class _Start(NamedTuple):
+    """The repository as a backup has found it. `seen_ids` also has the pending and the unreadable snapshots."""
+
+    base: BaseSnapshot
+    generation: int
+    snapshot_ids: list[str]
+    seen_ids: set[str]
+
+
 class SnapshotWriter:
     """Writes one snapshot into a repository that is locked with `lock`."""
 
-    def __init__(self, node: NodeContext, repository: Repository, lock: str, base: BaseSnapshot, job: Job) -> None:
+    def __init__(
+        self, node: NodeContext, repository: Repository, lock: str, start: _Start, claim: SnapshotClaim, job: Job
+    ) -> None:
         self._node = node
         self._repository = repository
         self._lock = lock
-        self._base = base
+        self._start = start
+        self._base = start.base
+        self._generation = start.generation
+        self.claim = claim
         self._job = job
-        self._generation = self._added_bytes = 0
+        self._added_bytes = 0
 
     @classmethod
-    async def prepare(cls, node: NodeContext, repository: Repository, lock: str, job: Job) -> SnapshotWriter:
+    async def prepare(
+        cls, node: NodeContext, repository: Repository, lock: str, job: Job, *, allows_new_history: bool = False
+    ) -> SnapshotWriter:
         """Read the previous snapshot. In a large repository, that can take longer than unused files stay pinned."""
         job.begin_phase("reading the repository", 1, "snapshots")
+        world = node.world
+        generation = await blocking(world, repository.generation)
+        pending_ids = await blocking(world, repository.listed_ids, PENDING)
+        names = await blocking(world, repository.snapshot_names)
+        snapshots, _ = await blocking(world, repository.snapshots, names)
         await node.meta.barrier(node.deadline(BARRIER_MS))
+        claim = await claim_snapshot(node, repository.location, snapshots, allows_new_history=allows_new_history)
+
+        snapshot_ids = [snapshot.id for snapshot in snapshots]
+        if not names.recorded:  # a prune may then delete the leftovers of a first backup that fails
+            await blocking(world, repository.record_snapshots, snapshot_ids, generation)
         state = node.meta.state
         ancestors = {backup.snapshot for backup in state.backups.completed}
-        base = await blocking(node.world, BaseSnapshot, repository, cluster_id_of(state), ancestors, _last_loss(state))
-        return cls(node, repository, lock, base, job)
+        base = await blocking(
+            world, BaseSnapshot, repository, snapshots, claim.cluster_id, ancestors, _last_loss(state)
+        )
+        return cls(node, repository, lock, _Start(base, generation, snapshot_ids, names.all | pending_ids), claim, job)
 
     @property
     def archived_count(self) -> int:
@@ -133,22 +159,21 @@ class SnapshotWriter:
 
     async def write(self, capture: Capture) -> CompletedBackup:
         world, repository, base = self._node.world, self._repository, self._base
-        cluster_id, last_loss = cluster_id_of(self._node.meta.state), _last_loss(self._node.meta.state)
+        last_loss = _last_loss(self._node.meta.state)
         if last_loss != base.last_loss:
             raise CallerError(Status.QUERY_PROCESS_ERROR, "data loss was accepted during the backup: start it again")
-        self._generation = await blocking(world, repository.generation)
         # A request to S3 may be slow, but ends. A mount that hangs must not keep the files pinned forever.
         async with kept_pinned(self._node, capture.copies) if is_shared(repository.location) else nullcontext():
             uploads = await self._plan(capture)
             await self._store_missing(uploads)
         (meta, *indexes), total = await blocking(world, self._store_metadata, capture, uploads)
         await blocking(world, repository.allow_divided_indexes)
-        name = f"{time_label(capture.taken_ms)}-{world.random.getrandbits(32):08x}"
+        name = f"{time_label(capture.taken_ms)}-{self.claim.suffix}"
         snapshot = BackupSnapshot(
             id=name,
             sequence=max(base.next_sequence, capture.taken_ms),
             taken_ms=capture.taken_ms,
-            cluster_id=cluster_id,
+            cluster_id=self.claim.cluster_id,
             last_loss=last_loss,
             bytes=total,
             added_bytes=self._added_bytes,
@@ -156,8 +181,9 @@ class SnapshotWriter:
             indexes=indexes,
             pinned_ms=capture.pinned_ms,
             sources={copy.group: copy.node for copy in capture.copies},
+            inodes=self.claim.inodes,
         )
-        await blocking(world, self._commit, snapshot)
+        await self._commit(snapshot)
         return CompletedBackup(capture.taken_ms, name, repository.location, total, self._added_bytes)
 
     async def _plan(self, capture: Capture) -> list[_GroupUpload]:
@@ -236,12 +262,43 @@ class SnapshotWriter:
         inventory = Inventory(b"".join(encoded for upload in uploads for encoded in upload.index.inventories))
         return [meta, *roots], meta.size + inventory.distinct_bytes()
 
-    def _commit(self, snapshot: BackupSnapshot) -> None:
-        """Publish the snapshot. A prune that removes the lock after the check finds the pending record. (R)"""
-        self._repository.put_snapshot(PENDING, snapshot)
+    async def _commit(self, snapshot: BackupSnapshot) -> None:
+        """Publish the snapshot. A prune or a copy of the cluster that the checks miss finds the pending record. (R)
+
+        That record stays if the publication fails, because it may have taken effect.
+        """
+        world, repository = self._node.world, self._repository
+        await blocking(world, repository.put_snapshot, PENDING, snapshot)
         try:
-            check_lock(self._repository, self._lock)
-            self._repository.put_snapshot(SNAPSHOTS, snapshot)
-            self._repository.put_snapshot(SPARES, snapshot)
-        finally:
-            self._repository.store.delete(PENDING, snapshot.id)
+            added = await blocking(world, self._added_snapshots, snapshot.id)
+            await check_rivals(self._node, repository.location, snapshot.cluster_id, added)
+            await blocking(world, self._check_no_prune)
+        except BaseException:
+            with suppress(OSError):  # the record then protects its objects until it counts as abandoned
+                async with asyncio.timeout(RELEASE_S_MAX):
+                    await blocking(world, repository.store.delete, PENDING, snapshot.id)
+            raise
+        await blocking(world, self._publish, snapshot)
+
+    def _added_snapshots(self, own_id: str) -> list[BackupSnapshot]:
+        """Return the snapshots that others have published since this backup began, or are about to."""
+        repository = self._repository
+        ids = repository.listed_ids(PENDING) | repository.snapshot_names().all
+        added = (
+            repository.get_snapshot(PENDING, name) or repository.get_snapshot(SNAPSHOTS, name)
+            for name in sorted(ids - self._start.seen_ids - {own_id})
+        )
+        return list(filter(None, added))
+
+    def _check_no_prune(self) -> None:
+        check_lock(self._repository, self._lock)
+        if self._repository.generation() != self._generation:  # the prune's listing has omitted the lock
+            text = f"a prune has run on {self._repository.location} during the backup: run the backup again"
+            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+
+    def _publish(self, snapshot: BackupSnapshot) -> None:
+        repository = self._repository
+        repository.put_snapshot(SNAPSHOTS, snapshot)
+        repository.put_snapshot(SPARES, snapshot)
+        repository.record_snapshots([*self._start.snapshot_ids, snapshot.id], self._generation)
+        repository.store.delete(PENDING, snapshot.id)

@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from iotdb_cluster.backup.capture import BARRIER_MS, Capturer
 from iotdb_cluster.backup.creation import BackupCreation
+from iotdb_cluster.backup.destinations import check_destination
 from iotdb_cluster.backup.job_steps import (
     BRIEF_RETRIES,
     lock_holder,
@@ -19,9 +20,8 @@ from iotdb_cluster.backup.job_steps import (
 )
 from iotdb_cluster.backup.jobs import Job, JobRunner
 from iotdb_cluster.backup.repository.layout import Repository
-from iotdb_cluster.backup.repository.pruning import Pruning
+from iotdb_cluster.backup.repository.pruning import Pruning, ScheduledPrune, index_cache
 from iotdb_cluster.backup.repository.stores import RetryPolicy
-from iotdb_cluster.backup.repository.writer import cluster_id_of
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -42,6 +42,18 @@ def is_current(state: MetaState, revision: int) -> bool:
     return state.backup_schedule is not None and state.backup_schedule.revision == revision
 
 
+async def open_scheduled(node: NodeContext, schedule: BackupSchedule, retries: RetryPolicy) -> Repository:
+    """Open the schedule's repository. Raises CallerError if this node has none or another at that location.
+
+    A run never creates one: on a node's own disk or below an empty mount point, nobody would look for it.
+    """
+    repository = await open_repository(node, schedule.repository, retries)
+    if await reporting_faults(blocking(node.world, repository.identity)) != schedule.repository_id:
+        text = f"{schedule.repository} on this node is not the repository for which the schedule was set"
+        raise CallerError(Status.QUERY_PROCESS_ERROR, text)
+    return repository
+
+
 class ScheduleRunner:
     """Serves `BACKUP_SCHEDULED`. Each revision runs once, however many leaders ask for it."""
 
@@ -51,6 +63,7 @@ class ScheduleRunner:
         self._jobs = jobs
         self._audit = audit
         self._latest: dict[int, asyncio.Task[RunProgress]] = {}  # only one run, by its revision
+        self._indexes = index_cache()
         node.calls.serve(BACKUP_SCHEDULED, self._serve)
 
     async def _serve(self, request: RunSchedule, deadline: Deadline) -> RunProgress:
@@ -69,14 +82,15 @@ class ScheduleRunner:
     async def _run(self, schedule: BackupSchedule, began_ms: int) -> RunProgress:
         outcome = partial(ScheduledRun, self._node.id, began_ms)
         try:
-            await self._open(schedule, BRIEF_RETRIES)
+            await open_scheduled(self._node, schedule, BRIEF_RETRIES)
             backup = await self._run_job("backup", self._back_up, schedule)
             if not isinstance(backup.result, BackupResult):
                 return RunProgress(outcome(error=f"node {self._node.id}: {backup.failure}"))
-            prune = await self._run_job("prune", self._prune, schedule)
+            snapshot_id = backup.result.snapshot or ""
+            prune = await self._run_job("prune", partial(self._prune, snapshot_id), schedule)
         except CallerError as error:  # or the schedule has changed, and then nobody asks for the outcome
             return RunProgress(outcome(error=error.message), found_repository=False)
-        return RunProgress(outcome(snapshot=backup.result.snapshot or "", prune_error=prune.failure))
+        return RunProgress(outcome(snapshot=snapshot_id, prune_error=prune.failure))
 
     async def _run_job(
         self, name: str, work: Callable[[BackupSchedule, Job], Awaitable[Struct]], schedule: BackupSchedule
@@ -96,30 +110,20 @@ class ScheduleRunner:
         if not is_current(self._node.meta.state, schedule.revision):
             raise CallerError(Status.QUERY_PROCESS_ERROR, "the backup schedule has changed")
 
-    async def _open(self, schedule: BackupSchedule, retries: RetryPolicy) -> Repository:
-        """Open the schedule's repository. Raises CallerError if this node has none or another at that location.
-
-        A run never creates one: on a node's own disk or below an empty mount point, nobody would look for it.
-        """
-        repository = await open_repository(self._node, schedule.repository, retries)
-        if await reporting_faults(blocking(self._node.world, repository.identity)) != schedule.repository_id:
-            text = f"{schedule.repository} on this node is not the repository for which the schedule was set"
-            raise CallerError(Status.QUERY_PROCESS_ERROR, text)
-        return repository
-
     async def _begin(self, schedule: BackupSchedule, job: Job) -> Repository:
         """Open the repository for a job, which may have waited for hours, unless the schedule has changed."""
         await self._node.meta.barrier(self._node.deadline(BARRIER_MS))
         self._require_current(schedule)
-        return await self._open(schedule, RetryPolicy(on_outage=job.report_outage))
+        return await open_scheduled(self._node, schedule, RetryPolicy(on_outage=job.report_outage))
 
     async def _back_up(self, schedule: BackupSchedule, job: Job) -> BackupResult:
         repository = await self._begin(schedule, job)
+        await check_destination(self._node, repository.location)
         return await BackupCreation(self._node, self._capturer, job).add_snapshot(repository, lock_holder(self._node))
 
-    async def _prune(self, schedule: BackupSchedule, job: Job) -> PruneResult:
-        """Prune only this cluster's snapshots: the others may be those of the original of which it is a copy."""
+    async def _prune(self, snapshot_id: str, schedule: BackupSchedule, job: Job) -> PruneResult:
         repository = await self._begin(schedule, job)
-        state = self._node.meta.state
-        pruning = Pruning(repository, schedule.retention, (), snapshots_in_use(state), False, job, cluster_id_of(state))
+        in_use = snapshots_in_use(self._node.meta.state)
+        scheduled = ScheduledPrune(snapshot_id, self._indexes)
+        pruning = Pruning(repository, schedule.retention, (), in_use, False, job, scheduled)
         return await pruning.run(lock_holder(self._node))

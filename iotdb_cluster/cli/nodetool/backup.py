@@ -40,10 +40,13 @@ def _require_one_location(options: dict[str, Any]) -> None:
 @click.argument("directory", required=False)
 @repository_option()
 @click.option("--local-replicas", is_flag=True, help="Copy the connected node's replicas instead of the leaders'.")
+@click.option("--new-history", is_flag=True, help="Continue under a new label if this cluster was copied or moved.")
 @click.pass_obj
 def backup(client: NodetoolClient, /, **options: Any) -> None:
     """Add a snapshot to a repository, or back up to a new directory on the connected node"""
     _require_one_location(options)
+    if options["new_history"] and not options["repository"]:
+        raise click.UsageError("--new-history needs --repository")
     _run_job(client, nodetool.Backup, options)
 
 
@@ -102,7 +105,7 @@ def _verify_report(result: nodetool.VerifyResult) -> list[str]:
 
 @click.command()
 @repository_option(required=True)
-@retention_options
+@retention_options(count_min=1)
 @click.option("--snapshot", "snapshots", metavar="ID", multiple=True, help="Remove this snapshot; can be repeated.")
 @click.option("--dry-run", is_flag=True, help="Only show what would be removed.")
 @click.pass_obj

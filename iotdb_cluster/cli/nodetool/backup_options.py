@@ -64,26 +64,25 @@ repository_option = partial(
     metavar="LOCATION",
     help="An absolute path on the connected node, or s3://bucket/prefix.",
 )
-_count_option = partial(click.option, type=click.IntRange(min=1), metavar="N")
-_RETENTION_OPTIONS = (
-    duration_option(
-        "--keep-within",
-        "keep_within_ms",
-        help="Keep all snapshots of this time before the newest. A schedule with daily or longer rules has 48h.",
-    ),
-    _count_option("--keep-last", help="Keep the N newest snapshots."),
-    _count_option("--keep-daily", help="Keep the newest snapshot of each of the last N days that have one."),
-    _count_option("--keep-weekly", help="The same for weeks."),
-    _count_option("--keep-monthly", help="The same for months."),
-    _count_option("--keep-yearly", help="The same for years."),
-)
+_COUNT_HELP = {
+    "--keep-last": "Keep the N newest snapshots.",
+    "--keep-daily": "Keep the newest snapshot of each of the last N days that have one.",
+    "--keep-weekly": "The same for weeks.",
+    "--keep-monthly": "The same for months.",
+    "--keep-yearly": "The same for years.",
+}
+_WITHIN_HELP = "Keep all snapshots of this time before the newest. A new schedule with daily or longer rules has 48h."
 
 
-def retention_options(command: _CommandT) -> _CommandT:
-    """Add the options that say which snapshots stay."""
-    for option in reversed(_RETENTION_OPTIONS):
-        command = option(command)
-    return command
+def retention_options(count_min: int) -> Callable[[_CommandT], _CommandT]:
+    """Return a decorator that adds the options that say which snapshots stay."""
+
+    def add_options(command: _CommandT) -> _CommandT:
+        for name, text in reversed(_COUNT_HELP.items()):
+            command = click.option(name, type=click.IntRange(min=count_min), metavar="N", help=text)(command)
+        return duration_option("--keep-within", "keep_within_ms", help=_WITHIN_HELP)(command)
+
+    return add_options
 
 
 def given(options: dict[str, Any]) -> dict[str, Any]:

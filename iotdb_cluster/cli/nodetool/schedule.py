@@ -16,6 +16,7 @@ from iotdb_cluster.cli.nodetool.backup_options import (
     retention_options,
 )
 from iotdb_cluster.common import nodetool
+from iotdb_cluster.common.retention import Retention
 from iotdb_cluster.common.wording import count_of, rounded_duration
 from iotdb_cluster.server.exit_codes import REFUSED
 
@@ -23,15 +24,22 @@ TIMEOUT_S = 120.0  # the node waits for the repository and for a quorum
 
 
 @click.command("set-schedule")
-@repository_option(required=True)
-@duration_option("--every", "interval_ms", required=True, help="The interval between backups, such as 15m, 6h or 1d.")
-@retention_options
+@repository_option()
+@duration_option("--every", "interval_ms", help="The interval between backups, such as 15m, 6h or 1d.")
+@retention_options(count_min=0)
+@click.option("--yes", "confirmed", is_flag=True, help="Apply a retention that is shorter, or that removes snapshots.")
 @click.pass_obj
 def set_schedule(client: NodetoolClient, /, **options: Any) -> None:
-    """Back up to a repository now and at an interval, and prune it"""
-    if not options["interval_ms"]:
+    """Back up to a repository now and at an interval, and prune it
+
+    An existing schedule keeps the options that are omitted. A --keep option of 0 removes that rule.
+    """
+    if options["interval_ms"] == 0:
         raise click.BadParameter("it must not be 0", param_hint="--every")
-    _send(client, nodetool.SetSchedule(**given(options)))
+    fields = given(options)
+    if dropped := [name for name in Retention._fields[:-1] if options[name] == 0]:
+        fields = {name: value for name, value in fields.items() if name not in dropped} | {"dropped_rules": dropped}
+    _send(client, nodetool.SetSchedule(**fields))
 
 
 @click.command()

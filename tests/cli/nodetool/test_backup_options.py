@@ -32,6 +32,9 @@ def run(monkeypatch: pytest.MonkeyPatch, words: str, response: dict[str, Any]) -
         ("prune|--keep-daily|7", {"keep_daily": 7}),
         ("prune|--keep-daily|7|--keep-within|0", {"keep_daily": 7, "keep_within_ms": 0}),
         ("set-schedule|--every|15m|--keep-within|3d", {"interval_ms": 900_000, "keep_within_ms": 259_200_000}),
+        ("set-schedule|--keep-last|4|--keep-weekly|0", {"keep_last": 4, "dropped_rules": ["keep_weekly"]}),
+        ("set-schedule|--keep-within|0|--yes", {"keep_within_ms": 0, "confirmed": True}),
+        ("backup|--new-history", {"new_history": True}),
     ],
 )
 def test_options_become_milliseconds(monkeypatch: pytest.MonkeyPatch, words: str, fields: dict[str, int]) -> None:
@@ -53,7 +56,8 @@ def test_options_become_milliseconds(monkeypatch: pytest.MonkeyPatch, words: str
         ("prune|--keep-within|", "48h"),
         ("set-schedule|--every|1.5h", "whole number"),
         ("set-schedule|--every|0s", "must not be 0"),
-        ("set-schedule", "--every"),
+        ("set-schedule|--keep-last|-1", "--keep-last"),
+        ("prune|--keep-last|0", "--keep-last"),
     ],
 )
 def test_a_bad_option_sends_nothing(monkeypatch: pytest.MonkeyPatch, words: str, error: str) -> None:

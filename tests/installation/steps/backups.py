@@ -107,11 +107,10 @@ async def back_up(installation: Installation, rng: Random) -> None:
     await installation.edge.job("verify")
 
 
-async def _follow_schedule(edge: Sessions, interval_ms: int, keep_last: int, snapshot_count: int) -> dict[str, Any]:
+async def _follow_schedule(edge: Sessions, snapshot_count: int, interval_ms: int, **options: Any) -> dict[str, Any]:
     """Set a schedule. Return its status once it has taken some snapshots, and is waiting for its interval."""
     node = edge.cluster.members[0]
-    options = {"repository": edge.cluster.repository, "interval_ms": interval_ms, "keep_last": keep_last}
-    earlier = (await edge.nodetool("set-schedule", node, **options))["schedule"]["snapshot"]
+    earlier = (await edge.nodetool("set-schedule", node, interval_ms=interval_ms, **options))["schedule"]["snapshot"]
     taken: set[str] = set()
 
     def is_done(response: dict[str, Any]) -> bool:
@@ -131,8 +130,8 @@ async def schedule_backups(installation: Installation, rng: Random) -> None:
     """Let the cluster back itself up. A long interval comes last, so that the model knows the newest snapshot."""
     edge, keep_last = installation.edge, rng.choice((1, 3))
     with installation.table.watch() as states, _backing_up(edge.cluster):
-        await _follow_schedule(edge, 1_000, keep_last, snapshot_count=2)
-        status = await _follow_schedule(edge, HOUR, keep_last, snapshot_count=0)
+        await _follow_schedule(edge, 2, 1_000, repository=edge.cluster.repository, keep_last=keep_last, confirmed=True)
+        status = await _follow_schedule(edge, 0, HOUR)  # the other options stay
         await edge.nodetool("end-schedule")
     installation.backup = installation.snapshot(states)
     installation.backup.is_scheduled = True
