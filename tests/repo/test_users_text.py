@@ -30,6 +30,7 @@ RESTRICTED = {
         "formulas.escape_texts, and list the module here",
         "cli/accounts/secrets_file.py cli/import_export/files/formats/workbooks.py",
     ),
+    r"""replace\(['"]`['"], ['"]``""": ("sql_names.backquoted", "common/sql_names.py"),
 }
 OWN_NAMES = ("cli/migrate/state.py", "cli/local_cluster/demo", "table_sql/execute/", "simulation/")  # no user's names
 

@@ -8,6 +8,7 @@ from functools import cache as once
 from lark import Lark
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.sql.lalr import TreeBuilder, build_parser, run_parser
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.sql.source import abbreviate, account_hint, with_hint
@@ -160,7 +161,7 @@ def has_quotes(text: str) -> bool:
 
 
 def _to_backquotes(match: re.Match[str]) -> str:
-    return "`" + unquote(match[0]).replace("`", "``") + "`" if match[0].startswith('"') else match[0]
+    return backquoted(unquote(match[0])) if match[0].startswith('"') else match[0]
 
 
 def _refuse_embedded_secret(text: str) -> None:
