@@ -18,7 +18,6 @@ from iotdb_cluster.auth.tag_conditions import for_user, split, tags_of
 from iotdb_cluster.auth.tag_grants import TagGrant
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.schema.paths import split_path
-from iotdb_cluster.tables.grant_coverage import missing_tags
 
 AnyPrivilege: TypeAlias = GroupedPrivilege | TablePrivilege
 ALL_PRIVILEGES: frozenset[AnyPrivilege] = frozenset((*GroupedPrivilege, *TablePrivilege))
@@ -163,8 +162,9 @@ class GrantDraft:
         """Return whether equal names mean the same tags in all tables of a grant, although some were renamed."""
         renamed = dict((*own.renamed, *grant.renamed))
         for table in self._catalog.all_tables() if renamed and not grant.scope.table else ():
-            if table.id in renamed and not missing_tags(table, condition := grant.condition_in(table.id)):
-                names = dict(zip(tags_of(grant.condition), tags_of(condition), strict=True))
+            tested = tags_of(grant.condition_in(table.id))
+            if table.id in renamed and {tag.name for tag in table.tags}.issuperset(tested):
+                names = dict(zip(tags_of(grant.condition), tested, strict=True))
                 if tuple(map(names.get, tags_of(own.condition))) != tags_of(own.condition_in(table.id)):
                     return False
         return True

@@ -12,6 +12,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 import pytest
 
+from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
@@ -99,7 +100,7 @@ def only_plain_values(value: Any) -> bool:
         return all(only_plain_values(getattr(value, field)) for field in value.__struct_fields__)
     if isinstance(value, tuple):
         return all(only_plain_values(child) for child in value)
-    return not isinstance(value, str) or type(value) is str
+    return not isinstance(value, str) or type(value) in (str, DropBehavior)
 
 
 @pytest.mark.parametrize("text", lines_of("statements_401.txt"))
