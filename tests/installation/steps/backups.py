@@ -13,6 +13,7 @@ from tests.installation.cluster import Cluster
 from tests.installation.installation import Installation
 from tests.installation.model import Violation
 from tests.installation.refusals import LOST_CLUSTER
+from tests.installation.screens import resume_after_restore, share_before_backup
 from tests.installation.sessions import JOB_BUGS, Sessions, password_of
 from tests.installation.state import Backup
 from tests.installation.steps.registry import step
@@ -171,6 +172,7 @@ async def _resume_receiver(installation: Installation) -> None:
 async def restore_cluster(installation: Installation, rng: Random) -> None:
     """Lose all nodes, and restore the last backup into new ones, to which the devices connect by themselves."""
     edge = installation.edge
+    screen_tokens = [] if installation.backup else await share_before_backup(edge)
     backup = installation.backup or await take_backup(installation)
     installation.note("all nodes are lost")
     lose_all_nodes(edge.cluster)
@@ -182,6 +184,8 @@ async def restore_cluster(installation: Installation, rng: Random) -> None:
         installation.inbox.record_loss()
         await restore_latest(installation.edge, rng, "has databases")
     await _end_restored_schedule(edge, backup)
+    if screen_tokens:
+        await resume_after_restore(edge, screen_tokens)
     await edge.until_reported("the link 'up' is paused")
     await edge.execute(f"ALTER LINK up PASSWORD '{password_of('gateway')}'")
     await edge.execute("ALTER LINK up RESUME")
