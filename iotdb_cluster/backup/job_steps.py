@@ -6,12 +6,14 @@ from collections.abc import Awaitable
 from functools import partial
 from typing import TypeVar
 
+from iotdb_cluster.backup.jobs import SilentRepository
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.stores import RetryPolicy, parse_location
 from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
 from iotdb_cluster.meta import MetaState
+from iotdb_cluster.runtime.outside_calls import NoResponse
 
 T = TypeVar("T")
 BRIEF_RETRIES = RetryPolicy(5)  # outside of a job, an outage can neither be shown nor be cancelled
@@ -41,5 +43,7 @@ async def reporting_faults(work: Awaitable[T]) -> T:
     """Await `work`, and convert a failure of the backup's storage to an error for the operator."""
     try:
         return await work
+    except NoResponse as error:
+        raise SilentRepository(Status.QUERY_PROCESS_ERROR, str(error)) from None
     except (SystemFault, OSError) as error:
         raise CallerError(Status.QUERY_PROCESS_ERROR, str(error)) from None

@@ -22,6 +22,10 @@ JOB_NUMBER_BITS = 48  # exact in any JSON reader
 _WAITING = "waiting for a job of the backup schedule; `iotdb nodetool end-schedule` would stop that"
 
 
+class SilentRepository(CallerError):
+    """A job's repository has stopped responding to this node. Another node may still reach it."""
+
+
 @dataclass(slots=True)
 class Job:
     """A job's phase, its progress in that phase (`done` of `total`, in `unit`), and its result."""
@@ -39,6 +43,7 @@ class Job:
     note: str = ""  # why the job is taking a slow way
     ended: bool = False
     failure: str = ""
+    is_repository_silent: bool = False
     result: Struct | None = None
 
     def begin_phase(self, phase: str, total: int, unit: str) -> None:
@@ -132,6 +137,7 @@ class JobRunner:
             job.result = await work(job)
         except CallerError as error:
             job.failure = error.message
+            job.is_repository_silent = isinstance(error, SilentRepository)
         except (SystemFault, OSError) as error:
             job.failure = str(error)
         except Exception as error:

@@ -23,6 +23,7 @@ from iotdb_cluster.common.retention import Retention
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.meta.backup_schedule import BackupSchedule, ScheduledRun
+from iotdb_cluster.runtime.outside_calls import NoResponse
 from iotdb_cluster.simulation.disk import SimulatedDisk
 from tests.backup.scenario import REPOSITORY, WEEK_MS, Bucket, Fleet
 from tests.support.silent_loss import doctor, lose_files, shard_of
@@ -138,6 +139,24 @@ def test_another_node_takes_over_a_repository_that_it_shares(location: str) -> N
         with target_with({}) as target:
             assert not run_job(target, "restore", repository=location)["failure"]
             assert target.send_command(1, "content") == content
+
+
+@pytest.mark.slow
+def test_the_next_node_is_asked_if_the_repository_stops_responding_to_one() -> None:
+    class HangingBucket(Bucket):
+        def put(self, folder: str, name: str, data: bytes) -> None:
+            if folder == "objects":
+                raise NoResponse("the bucket does not respond")
+            super().put(folder, name, data)
+
+    bucket, hanging = Bucket(), HangingBucket()
+    hanging.files = bucket.files
+    with Site(3, 3) as site:
+        cut_off = site.nodes[1].context.world
+        with patch.object(layout, "open_store", lambda world, *_: hanging if world is cut_off else bucket):
+            site.set_schedule(1, repository=S3)
+            schedule = site.next_run()
+        assert (schedule.node, schedule.failures, bool(schedule.snapshot)) == (2, 0, True)
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from msgspec import structs
 
 from iotdb_cluster.backup.capture import BARRIER_MS
 from iotdb_cluster.backup.schedule import timing
-from iotdb_cluster.backup.schedule.runs import WAIT_MS, is_current
+from iotdb_cluster.backup.schedule.runs import SCHEDULE_TASK, WAIT_MS, is_current
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.messages import BACKUP_SCHEDULED, RunProgress, RunSchedule
 from iotdb_cluster.common.errors import CallerError
@@ -21,7 +21,6 @@ from iotdb_cluster.meta.backup_schedule import BackupSchedule, ScheduledRun
 
 logger = logging.getLogger(__name__)
 
-SCHEDULE_TASK = "backup schedule"
 ERROR_CHARS_MAX = 1_000  # in the meta state
 
 

@@ -33,6 +33,7 @@ from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.backup_schedule import BackupSchedule, ScheduledRun
 from iotdb_cluster.runtime.tasks import watched
 
+SCHEDULE_TASK = "backup schedule"
 WAIT_MS = 10_000  # of one request for the end of a run, which may take hours
 CHECK_MS = 500  # between two checks that a run is still wanted
 
@@ -74,7 +75,7 @@ class ScheduleRunner:
         if schedule is None or schedule.revision != revision:
             return RunProgress()
         if revision not in self._latest:
-            self._latest = {revision: node.tasks.start(self._run(schedule, request.began_ms))}
+            self._latest = {revision: node.tasks.start(self._run(schedule, request.began_ms), SCHEDULE_TASK)}
         run = self._latest[revision]
         await asyncio.wait([run], timeout=WAIT_MS / 1000)
         return run.result() if run.done() and not run.cancelled() else RunProgress()
@@ -84,6 +85,8 @@ class ScheduleRunner:
         try:
             await open_scheduled(self._node, schedule, BRIEF_RETRIES)
             backup = await self._run_job("backup", self._back_up, schedule)
+            if backup.is_repository_silent:
+                return RunProgress(outcome(error=backup.failure), found_repository=False)
             if not isinstance(backup.result, BackupResult):
                 return RunProgress(outcome(error=f"node {self._node.id}: {backup.failure}"))
             snapshot_id = backup.result.snapshot or ""
