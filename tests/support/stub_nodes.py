@@ -6,9 +6,12 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.runtime.maintenance import MaintenanceRunner
+from iotdb_cluster.runtime.node_tasks import NodeTasks
 from iotdb_cluster.simulation.nodes import node_settings
 from iotdb_cluster.simulation.world import WALL_START_MS, Simulation
 
@@ -65,6 +68,7 @@ class BareNode:
     def __init__(self, world: Any, **settings: Any) -> None:
         self.world = world
         self.settings = node_settings("node1", **settings)
+        self.tasks = NodeTasks(world.clock, Random(1), pytest.fail)
         self.calls = self
         self.handlers: dict[str, Any] = {}
 
@@ -88,7 +92,7 @@ class StubNode(BareNode):
         self.id = number
         self.registered = cluster.nodes
         self.meta = SimpleNamespace(state=cluster.state, leads=number == 1, barrier=lambda _: sleep_ms(1))
-        self.tasks = SimpleNamespace(start=cluster.start_task)
+        self.tasks.start = cluster.start_task
         self.runner = MaintenanceRunner(cluster)
 
     async def call_each(self, nodes: Iterable[int], method: Any, request: Any, deadline: Deadline) -> list[Any]:

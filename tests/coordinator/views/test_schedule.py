@@ -45,7 +45,7 @@ class Leader:
         self.has_ended = asyncio.Event()
         handlers = {}
         node.id, node.requests, node.driver = 1, SimpleNamespace(start=1), None
-        node.tasks = SimpleNamespace(start=self.start_job)
+        node.tasks.start = self.start_job
         node.calls = SimpleNamespace(serve=lambda method, handler: handlers.update({method.name: handler}))
         node.send_to_leader = lambda _, method, *arguments: handlers[method.name](*arguments)
         node.meta.wait_for_change = self.has_ended.wait
@@ -53,7 +53,7 @@ class Leader:
         queries = SimpleNamespace(load=do_nothing)
         self.jobs = RollupJobs(SimpleNamespace(node=node, scheduler=self.scheduler, queries=queries))
 
-    def start_job(self, job):
+    def start_job(self, job, _name):
         self.node.simulation.spawn(job).add_done_callback(lambda _: (self.has_ended.set(), self.has_ended.clear()))
 
     def start(self, **scripts):
