@@ -54,6 +54,7 @@ def test_a_history_that_a_clone_has_continued_is_neither_extended_nor_chosen() -
     files, foreign = files_added_by_a_clone()
     with clone_after_one_backup() as (site, own):
         site.put_files(files)
+        files = repository_of(site)
         failure = site.failure("backup")
         assert (foreign in failure, "backup --new-history" in failure, repository_of(site)) == (True, True, files)
         failure = site.failure("restore", database="plant", new_database="copy")
