@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from iotdb_cluster.backup.repository.history import OTHER_HISTORY
+from iotdb_cluster.backup.repository.locks import is_busy_error
 from iotdb_cluster.backup.schedule import timing
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.time_units import DAY_MS
@@ -16,7 +17,7 @@ from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.backup_schedule import BackupSchedule
 
 UNSCHEDULED_AGE_MS_MAX = 8 * DAY_MS  # a weekly timer gets no advice
-PRUNE_FAILURE_MS_MAX = DAY_MS  # a long restore or verification on another node also keeps a prune out
+PRUNE_FAILURE_MS_MAX = DAY_MS  # for which a restore or verification on another node may keep prunes out
 
 _SET_SCHEDULE = "run `iotdb nodetool set-schedule`; see docs/backup.md, Scheduling"
 _SEE_REASON = "`iotdb nodetool schedule` shows the reason; see docs/backup.md, Scheduling"
@@ -56,4 +57,5 @@ def _schedule_findings(state: MetaState, schedule: BackupSchedule, now_ms: int) 
     if schedule.prune_error:
         failing_ms = schedule.succeeded_ms - max(schedule.pruned_ms, schedule.since_ms)
         description = "the backup schedule could not prune its repository, which therefore grows"
-        yield Finding(failing_ms > PRUNE_FAILURE_MS_MAX, description, _SEE_REASON)
+        is_passing = is_busy_error(schedule.prune_error) and failing_ms <= PRUNE_FAILURE_MS_MAX
+        yield Finding(not is_passing, description, _SEE_REASON)

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
-from itertools import pairwise
+from itertools import count, pairwise
 from random import Random
 from typing import Any
 from unittest.mock import patch
@@ -16,6 +16,7 @@ import pytest
 from iotdb_cluster.backup.findings import backup_findings
 from iotdb_cluster.backup.repository import layout
 from iotdb_cluster.backup.repository.pruning import Pruning
+from iotdb_cluster.backup.repository.stores import DirectoryStore
 from iotdb_cluster.backup.repository.verification import RepositoryVerification
 from iotdb_cluster.backup.repository.writer import SnapshotWriter
 from iotdb_cluster.backup.schedule import timing
@@ -269,15 +270,32 @@ def test_ending_the_schedule_stops_its_run_before_the_prune() -> None:
         assert (site.snapshots(), site.files("locks")) == (earlier, {})
 
 
-def test_a_failed_prune_keeps_the_backup_and_becomes_a_problem_after_a_day() -> None:
+def test_a_failed_prune_keeps_the_backup_and_is_a_problem() -> None:
     with Site() as site:
         site.set_schedule()
         site.next_snapshot()
         site.put_files({f"{REPOSITORY}/snapshots/20200101T000000Z-00000000": b"corrupt"})
+        site.jump(HOUR_MS)
+        site.next_snapshot()
+        assert "nothing was pruned" in site.schedule.prune_error
+        assert [wrong for wrong, what in site.findings() if "could not prune" in what] == [True]
+
+
+def test_a_prune_that_another_job_keeps_out_becomes_a_problem_after_a_day() -> None:
+    beats = count()
+
+    def get(store: DirectoryStore, folder: str, name: str) -> bytes:
+        return b"%d" % next(beats) if folder == "heartbeats" else read(store, folder, name)
+
+    read = DirectoryStore.get
+    with Site() as site, patch.object(DirectoryStore, "get", get):
+        site.set_schedule()
+        site.next_snapshot()
+        site.put_files({f"{REPOSITORY}/locks/verify-1-1": b""})
         for step_ms, is_problem in ((HOUR_MS, False), (DAY_MS, True)):
             site.jump(step_ms)
             site.next_snapshot()
-            assert "nothing was pruned" in site.schedule.prune_error
+            assert "a verify is using" in site.schedule.prune_error
             assert [wrong for wrong, what in site.findings() if "could not prune" in what] == [is_problem]
 
 

@@ -110,6 +110,11 @@ def _busy(repository: Repository, job_name: str) -> CallerError:
     return CallerError(Status.QUERY_PROCESS_ERROR, f"a {job_name} is using {repository.location}: try again later")
 
 
+def is_busy_error(text: str) -> bool:
+    """Return whether a job has failed only because another one was using its repository."""
+    return re.fullmatch(r"a \w+ is using .+: try again later", text) is not None
+
+
 def _conflicts(repository: Repository, lock: str) -> tuple[dict[str, bytes], bool]:
     """Return the heartbeat of each conflicting lock, and whether `lock` itself is listed.
 
