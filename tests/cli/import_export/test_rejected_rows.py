@@ -57,8 +57,10 @@ WRITERS: dict[str, tuple[Callable[[Path], object], str]] = {
 }
 
 
-def reject_rows(path: Path, *, append: bool = False, formula_escape: bool = True) -> RejectedRowWriter:
-    options = Options(types=TYPES, formula_escape=formula_escape)
+def reject_rows(
+    path: Path, *, append: bool = False, formula_escape: bool = True, types: dict[str, ClientType] = TYPES
+) -> RejectedRowWriter:
+    options = Options(types=types, formula_escape=formula_escape)
     (planned,) = column_inputs(expand_sources([str(path)], None), options, ImportReporter(print), no_existing_series)
     with closing(RejectedRowWriter(planned, append=append)) as writer:
         for batch in planned.batches(InputScan()):
@@ -81,6 +83,18 @@ def test_rejected_rows_have_no_formulas_and_keep_their_values(name: str, tmp_pat
     assert load_files([failed], as_text).points == original.points
     assert original.values["root.f.low"] == [float("-inf")] * len(NOTES)
     assert original.values["root.f.count"] == ["=bad"] * len(NOTES)
+
+
+@pytest.mark.parametrize("note", ['"=A1*2"', '"@ops', '""-A1', ' "+A1" x', '"plain"', '"a" or "b"'])
+def test_a_quote_in_copy_text_hides_no_formula_and_is_kept(note: str, tmp_path: Path) -> None:
+    stored, rejected = "2025-02-01T00:00Z\t\\N\t1\n", f"2025-02-02T00:00Z\t{note}\tbad\n"
+    (tmp_path / "f.tsv").write_text(f"time\t=note\tcount\n{stored}{rejected}")
+    failed = reject_rows(tmp_path / "f.tsv", types={"count": ClientType.INT32}).path
+    with failed.open(newline="", encoding="utf-8") as file:
+        _, (_, shown, count) = csv.reader(file, delimiter="\t", skipinitialspace=True)
+    assert (shown[0], count) == ("\\", "bad")
+    assert reject_rows(failed, types={"count": ClientType.INT32}).path.read_text() == failed.read_text()
+    assert sorted(load_files([failed], Options()).values.values()) == [[note], ["bad"]]
 
 
 def test_rows_are_verbatim_without_the_escape(tmp_path: Path) -> None:

@@ -14,7 +14,12 @@ def escape_records(records: Sequence[str], separator: str, *, has_escapes: bool,
     """Return records that a spreadsheet shows as text, and from which import reads the original values.
 
     With `has_escapes`, a formula that already has an apostrophe is left alone, because import has removed that too.
+    Without `has_quotes`, the records are COPY text. A spreadsheet would remove a quote that begins a cell, and run what
+    follows, so that quote gets a backslash.
     """
+    if not has_quotes:
+        opening_quote = re.compile(rf'(?<![^{re.escape(separator)}])( *)"')
+        records = [opening_quote.sub(r'\1\\"', record) for record in records]
     candidates = [
         (row, start, text)
         for row, record in enumerate(records)

@@ -37,9 +37,11 @@ from iotdb_cluster.common.postgres.copy_escapes import unescape_texts
 TABLES_LISTED_MAX = 20
 _PROBED_LINES = 50
 _NULL = "\\N"
-_WRITTEN_ESCAPE = re.compile(rb"\\[\\bfnrtv]|(?<![^\t\n])\\N(?![^\t\r\n])")  # PostgreSQL writes no others
+# A null, or a quote that begins a cell, which has a backslash in a file of rejected rows.
+_ESCAPED_START = rb'(?<![^\t\n])(?:\\N(?![^\t\r\n])| *\\")'
+_WRITTEN_ESCAPE = re.compile(rb"\\[\\bfnrtv]|" + _ESCAPED_START)  # PostgreSQL writes no others
 # Two backslashes that start a word can also be a Windows path, such as \\nas\reports.
-_CERTAIN_ESCAPE = re.compile(rb"(?<=[^\s\"'(=])\\\\|\\\\x[0-9a-f]*(?![^\t\r\n])|(?<![^\t\n])\\N(?![^\t\r\n])")
+_CERTAIN_ESCAPE = re.compile(rb"(?<=[^\s\"'(=])\\\\|\\\\x[0-9a-f]*(?![^\t\r\n])|" + _ESCAPED_START)
 _ZONED_TIME = re.compile(r"(?m)(?:^|\t)\d{4}-\d\d-\d\d \d\d:\d\d:\d\d(?:\.\d+)?[+-]\d\d(?:\t|\r?$)")
 _QUOTED_FIELD = re.compile(r'(?m)(?:^|\t)"[^\t\n]*"(?:\t|\r?$)')
 _DUMP = re.compile(r"--\r?\n-- PostgreSQL database (?:cluster )?dump|COPY [^\n]+ FROM stdin;")
