@@ -15,7 +15,7 @@ from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import commands, grant_refusals
 from iotdb_cluster.meta.grant_draft import ALL_PRIVILEGES, AnyPrivilege, Dependent, GrantDraft, divided
-from iotdb_cluster.meta.grant_refusals import holder_text, refusal
+from iotdb_cluster.meta.grant_refusals import holder_text, privilege_text, refusal
 from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.meta.receivers import Notification, Receivers
 from iotdb_cluster.meta.table_catalog import TableCatalog
@@ -114,7 +114,7 @@ class GrantChange:
         """Repeat the coordinator's check, which a concurrent REVOKE may have overtaken."""
         before = GrantDraft(self._auth, self._state.tables)
         if grantor != NO_GRANTOR and before.divide_by_options(grantor, grant)[1] is not None:
-            text = f"No permissions for this operation: you need {grant.privilege} ON {grant.scope} WITH GRANT OPTION"
+            text = f"No permissions for this operation: you need {privilege_text(grant)} WITH GRANT OPTION"
             raise CallerError(Status.NO_PERMISSION, text)
 
     # --- GRANT --------------------------------------------------------------------------------------------------------
@@ -124,7 +124,7 @@ class GrantChange:
         self._require_option(grantor, grant)
         if option and grantor != NO_GRANTOR and self._depends_on(holder, grantor, grant):
             raise refusal(
-                f"A grant option cannot be granted back: yours for {grant.privilege} ON {grant.scope} comes from "
+                f"A grant option cannot be granted back: yours for {privilege_text(grant)} comes from "
                 f"{holder_text(holder)}. Omit WITH GRANT OPTION"
             )
         self._draft.add(PassedGrant(holder, grant, grantor, option))

@@ -23,10 +23,15 @@ def holder_text(holder: Holder) -> str:
     return f"{'role' if holder[0] else 'user'} {tree_name(holder[1])}"
 
 
+def privilege_text(grant: Grant) -> str:
+    """Return a privilege and its scope, quoted as in a statement. A path is stored with its quotes."""
+    return f"{grant.privilege} ON {grant.scope if isinstance(grant, PathGrant) else grant.scope.sql_name}"
+
+
 def grant_text(holder: Holder, grant: Grant, grantor: str) -> str:
     condition = "" if isinstance(grant, PathGrant) else condition_text(grant.condition)
     where = condition and f" WHERE {condition[:CONDITION_CHARS_MAX]}{'...' * (len(condition) > CONDITION_CHARS_MAX)}"
-    return f"{grant.privilege} ON {grant.scope}{where} from {tree_name(grantor)} to {holder_text(holder)}"
+    return f"{privilege_text(grant)}{where} from {tree_name(grantor)} to {holder_text(holder)}"
 
 
 def listing(items: Sequence[str], count: int) -> str:

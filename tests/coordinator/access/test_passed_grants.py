@@ -7,8 +7,11 @@ from collections.abc import Iterator
 
 import pytest
 
+from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.dialects.versions import V0_12, V0_13
+from iotdb_cluster.meta.commands import ChangeTablePrivileges
+from iotdb_cluster.meta.grant_changes import GrantChange
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
@@ -135,6 +138,19 @@ def test_cycles_support_nothing(trial: Trial) -> None:
     run(trial, f"agent: GRANT {READ} TO ROLE dealers WITH GRANT OPTION", "GRANT ROLE dealers TO dealer")
     run(trial, f"REVOKE {READ} FROM USER dealer CASCADE")
     assert flows(trial, "dealer") == flows(trial, "agent") == []
+
+
+def test_refusals_quote_the_scope(trial: Trial) -> None:
+    read = 'SELECT ON plant."a; drop user agent"'
+    run(
+        trial, f"GRANT {read} TO USER dealer WITH GRANT OPTION", f"dealer: GRANT {read} TO USER agent WITH GRANT OPTION"
+    )
+    assert f"{read} from dealer" in refusal(trial, f"REVOKE {read} FROM USER dealer")
+    assert f"{read} comes from" in refusal(trial, f"agent: GRANT {read} TO USER dealer WITH GRANT OPTION")
+    scope = ObjectName("plant", "a; drop user agent")
+    overtaken = ChangeTablePrivileges("agent", False, True, [TablePrivilege.SELECT], scope, False, issuer="buyer")
+    with pytest.raises(CallerError, match=f"you need {read} WITH GRANT OPTION"):
+        GrantChange(trial.state(), overtaken)
 
 
 def test_a_user_keeps_grants_only_in_their_own_name_and_learns_no_names(trial: Trial) -> None:
