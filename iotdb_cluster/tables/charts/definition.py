@@ -29,6 +29,9 @@ FUTURE_MS = 5 * 60_000  # later readings count as dated in the future
 NODE = re.compile(r"`(?>``|[^`])++`|[\w*\u2e80-\u9fff]++")
 _PATTERN = re.compile(rf"{ROOT}(?>\.(?>{NODE.pattern}))++")
 _MODES = ("devices", "mean", "top", "increase", "silent")
+_FILTER_ADVICE = 'write a filter as where=["site","north"], or copy the chart from the address of Explore'
+_OPTIONS = ("mode", "page", "by", "period", "drawing", "count", "ranking", "silence", "until")
+_PARAMETERS = frozenset(("database", "table", "field", "where", "s", "last", "from", "to", "all", "zone", *_OPTIONS))
 _EXAMPLES = "'database=plant&table=meters&field=power&last=1d' or 's=root.plant.*.power&last=1d'"
 
 
@@ -81,6 +84,19 @@ class Chart:
             values.setdefault(column, []).append(value)
         return values
 
+    def check_options(self) -> None:
+        """Raise CallerError for a mistake after which a screen's link would read more than its author meant."""
+        if unknown := sorted(self._parameters.keys() - _PARAMETERS):
+            raise semantic_error(f"a chart has no parameter {abbreviate(unknown[0])!r}: {_FILTER_ADVICE}")
+        for name, choices in (("last", list(RECENT_RANGES_MS)), ("mode", _MODES)):
+            if (value := self._option(name)) is not None and value not in choices:
+                raise semantic_error(f"a chart cannot have {name}={abbreviate(value)}: use one of {', '.join(choices)}")
+        if self._option("all") not in (None, "", "1", "true"):
+            raise semantic_error("a chart's parameter 'all' takes no value: omit it, unless all times are meant")
+        start, end = self._option("from"), self._option("to")
+        if (start, end) != (None, None) and not (start and end and _number(start) < _number(end)):
+            raise semantic_error("a chart's 'from' and 'to' must be two ascending times, in milliseconds since 1970")
+
     def range_ms(self, now_ms: float) -> tuple[float, float]:
         """Return the start and the end of the range that a screen shows at this time. Both may be infinite."""
         if "all" in self._parameters:
@@ -129,5 +145,6 @@ def check_screen_charts(texts: Sequence[str]) -> None:
             f"the charts of a screen have at most {SCREEN_CHARS_MAX} characters: select fewer series or tag values"
         )
     for chart in map(parse_chart, texts):
+        chart.check_options()
         chart.patterns()
         chart.filters()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import re
 from collections.abc import Iterator
 from contextlib import AbstractContextManager
 from dataclasses import replace
@@ -15,6 +16,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
+import iotdb_cluster
 from iotdb_cluster.common import chart_requests as requests
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.password_masking import without_passwords
@@ -25,7 +27,7 @@ from iotdb_cluster.meta.levels import FEATURE_LEVELS
 from iotdb_cluster.schema.globs import Glob
 from iotdb_cluster.server.http.chart_routes import CHART_CALLS
 from iotdb_cluster.server.http.rest.queries import QueryCall, run_query
-from iotdb_cluster.tables.charts.definition import SCREEN_CHARS_MAX
+from iotdb_cluster.tables.charts.definition import SCREEN_CHARS_MAX, check_screen_charts
 from iotdb_cluster.tables.line_protocol.requests import PREFIX
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
@@ -139,6 +141,13 @@ def test_a_chart_of_a_missing_table_gets_a_warning_that_reveals_no_names(trial: 
         ("CREATE SCREEN s CHARTS ('s=root.`a')", "not a legal path"),
         ("CREATE SCREEN s CHARTS ('s=root.a FROM root')", "not a legal path"),
         (f"CREATE SCREEN s CHARTS ('{ROOMS}&where=site=north')", "filter 'site=north' is malformed"),
+        (f"CREATE SCREEN s CHARTS ('{ROOMS}&unit=a')", "no parameter 'unit': write a filter as"),
+        (f'CREATE SCREEN s CHARTS (\'{ROOMS}&filter=["unit","a"]\')', "no parameter 'filter'"),
+        ("CREATE SCREEN s CHARTS ('s=root.a.b&last=10m')", "cannot have last=10m: use one of 5m, 15m"),
+        ("CREATE SCREEN s CHARTS ('s=root.a.b&mode=silence')", "cannot have mode=silence"),
+        ("CREATE SCREEN s CHARTS ('s=root.a.b&all=false')", "'all' takes no value"),
+        ("CREATE SCREEN s CHARTS ('s=root.a.b&from=2025-01-01&to=2025-02-01')", "two ascending times"),
+        ("CREATE SCREEN s CHARTS ('s=root.a.b&to=5000')", "two ascending times"),
         (f"CREATE SCREEN s CHARTS ({', '.join([repr(ROOMS)] * (CHARTS_PER_SCREEN_MAX + 1))})", "at most 12 charts"),
         (f"CREATE SCREEN s CHARTS ('{ROOMS}&by={'x' * SCREEN_CHARS_MAX}')", "characters"),
         (f"CREATE SCREEN {'s' * 65}", "up to 64"),
@@ -424,3 +433,13 @@ def test_the_example_of_the_manual_returns_a_link() -> None:
         SqlSession(trial)(f"INSERT INTO cold.rooms VALUES ({now_ms}, 'north', 'a', 1), ({now_ms}, 'south', 'b', 2)")
         (chart,) = trial.state().screens.all()[0].charts
         assert sites(trial, link.partition("token=")[2], chart) == ["north"]
+
+
+def test_a_screen_accepts_every_option_and_range_of_explore() -> None:
+    explore = Path(iotdb_cluster.__file__).parent / "server/http/console/static/explore"
+    options = re.findall(r"(?m)^  (\w+): \[", (explore / "selection.js").read_text())
+    ranges = re.findall(r'\["(\d+[a-z])", ', (explore / "ranges.js").read_text())
+    assert "ranking" in options
+    assert "7d" in ranges
+    for parameter in (*(f"{name}=top" for name in options), *(f"last={name}" for name in ranges), "zone=UTC"):
+        check_screen_charts([f"s=root.a.b&{parameter}"])
