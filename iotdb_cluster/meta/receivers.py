@@ -49,11 +49,18 @@ class Receivers(NamedRecords[Receiver]):
         if user == auth.administrator:
             return self
         roles = [] if auth.password_of(user) is None else auth.roles_of(user)
-        visible = Receivers()
+        visible = _GrantedReceivers()
         for receiver in self.all():
             if user in receiver.users or not set(roles).isdisjoint(receiver.roles):
                 visible._store(receiver)
         return visible
+
+    def granted_for(self, auth: AuthState, alert: Table) -> tuple[str, ...]:
+        """Return those of an alert's receivers that its owner may notify."""
+        if alert.alert is None:
+            return ()
+        visible = self.visible_to(auth, auth.administrator if alert.owner is None else alert.owner)
+        return tuple(name for name in alert.alert.receivers if visible.get(name) is not None)
 
     def check_notifiable(self, auth: AuthState, user: str, names: Iterable[str], replaced: Table | None) -> None:
         """Raise CallerError unless a user may give an alert these receivers. A replaced alert keeps its own."""
@@ -124,3 +131,13 @@ class Receivers(NamedRecords[Receiver]):
                     f"the alert '{table.full_name}' notifies '{name}': replace or drop the alert first, "
                     "or pause the receiver"
                 )
+
+
+class _GrantedReceivers(Receivers):
+    """The receivers that one user has been granted. The error for another name does not tell whether it exists."""
+
+    def named(self, name: str) -> Receiver:
+        if (receiver := self.get(name)) is None:
+            advice = "see SHOW RECEIVERS, or ask the administrator for GRANT NOTIFY ON RECEIVER"
+            raise semantic_error(f"the receiver '{name}' does not exist, or is not granted to you: {advice}")
+        return receiver

@@ -500,7 +500,7 @@ class MetaState:
             self.mqtt_records.apply(command.changes, self.auth)
         elif isinstance(command, commands.ReceiverChange):
             self.receivers.apply(command, self.tables)
-            if isinstance(command, commands.DropReceiver):
+            if isinstance(command, commands.DropReceiver) and self.features.grantors:
                 undo_grants.forget_receiver(self, command.name)
         elif isinstance(command, commands.RecordUptime):
             if not self.restoring:  # the restore compares it with the backup's

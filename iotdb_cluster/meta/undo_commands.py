@@ -146,7 +146,9 @@ def _drop_definitions(
     stored = [table for table in tables if state.registry.by_path(table.storage_path) is not None]
     storage_ids = {table.name: state.registry.set_aside(table.storage_path, index) for table in stored}
     owners = {owner: account_of(state.auth, owner) for table in tables if (owner := table.owner) is not None}
-    return value, DroppedTables(database, is_whole, tables, storage_ids, owners)
+    granted = {table.name: state.receivers.granted_for(state.auth, table) for table in tables}
+    granted = {name: receivers for name, receivers in granted.items() if receivers and state.features.grantors}
+    return value, DroppedTables(database, is_whole, tables, storage_ids, owners, receivers_needing_grant=granted)
 
 
 def _dropped_column(before: Table, after: Table) -> DroppedColumn | None:

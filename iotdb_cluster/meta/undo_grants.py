@@ -18,7 +18,7 @@ from iotdb_cluster.meta.grant_draft import ALL_PRIVILEGES, GrantDraft
 from iotdb_cluster.meta.grant_refusals import LISTED_MAX, grant_text, listing
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.meta.undo_log import UndoableState
-from iotdb_cluster.meta.undo_records import DroppedAccount, EndedGrant, EndedNotification
+from iotdb_cluster.meta.undo_records import DroppedAccount, DroppedTables, EndedGrant, EndedNotification
 from iotdb_cluster.tables.catalog import Table
 
 
@@ -75,7 +75,14 @@ def forget_role(state: UndoableState, role: str) -> None:
 
 
 def forget_receiver(state: UndoableState, name: str) -> None:
-    """Keep the grants of a dropped receiver from applying to a later one of its name."""
+    """Keep the grants and the dropped alerts of a dropped receiver from applying to a later one of its name."""
+    for record, dropped in state.undo.with_subject(DroppedTables):
+        needing = dict(dropped.receivers_needing_grant)
+        for table in dropped.tables:
+            if table.alert is not None and name in table.alert.receivers and name not in needing.get(table.name, ()):
+                needing[table.name] = *needing.get(table.name, ()), name
+        if needing != dropped.receivers_needing_grant:
+            state.undo.change(record, subject=structs.replace(dropped, receivers_needing_grant=needing))
     for record, account in state.undo.with_subject(DroppedAccount):
         if name in account.receivers:
             receivers = tuple(receiver for receiver in account.receivers if receiver != name)

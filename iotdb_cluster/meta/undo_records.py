@@ -42,6 +42,8 @@ class DroppedTables(_Subject, frozen=True, tag="tables"):
 
     `storage_ids` has the database of each table that stores rows, and `owners` the account of each owner of a view.
     `later_readers` were granted SELECT on one of the names afterwards; "" stands for the whole database.
+    `receivers_needing_grant` return with an alert only if its owner may notify them then (since level 12). The alert's
+    other receivers had no grant before the drop either, as after KEEP GRANTS.
     """
 
     database: Database
@@ -50,6 +52,7 @@ class DroppedTables(_Subject, frozen=True, tag="tables"):
     storage_ids: dict[str, int]  # by table name
     owners: dict[str, str | None] = {}
     later_readers: tuple[tuple[Grantee, str], ...] = ()
+    receivers_needing_grant: dict[str, tuple[str, ...]] = {}  # by alert name
 
 
 class DroppedColumn(_Subject, frozen=True, tag="column"):

@@ -159,6 +159,11 @@ def revive_tables(state: UndoableState, index: int, number: int, dropped: Droppe
         merges.append(TableMerge(source_id, dropped.storage_ids[table.name], interim, table.id, column_ids))
         tables[table.name] = table
     catalog.add_restored(database, list(tables.values()))
+    for name, receivers in dropped.receivers_needing_grant.items():
+        granted = state.receivers.granted_for(state.auth, tables[name])
+        for receiver in receivers:
+            if receiver not in granted:
+                catalog.set_notified(tables[name], receiver, is_notified=False)
     if dropped.is_whole:
         catalog.restore_defaults(database)
     for database_id in dropped.storage_ids.values():

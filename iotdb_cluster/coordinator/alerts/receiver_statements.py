@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.receiver_records import Receiver, ReceiverOptions
-from iotdb_cluster.common.sql_names import sql_name
+from iotdb_cluster.common.sql_names import sql_name, tree_name
 from iotdb_cluster.common.wording import duration_literal, format_utc
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import rows_result
@@ -73,7 +73,7 @@ class ReceiverStatements:
         handlers.add(st.SendTestMessage, self._test, _describe)
         handlers.add(st.ShowReceivers, self._show)
 
-    async def _change(self, _: StatementCall, statement: st.ReceiverStatement) -> None:
+    async def _change(self, _: StatementCall, statement: st.ReceiverStatement) -> Completion | None:
         node = self._node
         command = await self._command(statement)
         deadline = node.write_deadline()
@@ -87,6 +87,20 @@ class ReceiverStatements:
                 raise refusal from None
             raise
         await node.meta.settle(deadline)
+        return self._remaining_grant(command) if isinstance(command, commands.ChangeReceiverGrant) else None
+
+    def _remaining_grant(self, command: commands.ChangeReceiverGrant) -> Completion | None:
+        """Return a warning if a user still has a revoked receiver through a role."""
+        state = self._node.meta.state
+        if command.grant or command.is_role:
+            return None
+        if state.receivers.visible_to(state.auth, command.name).get(command.receiver) is None:
+            return None
+        user = tree_name(command.name)
+        return Completion(
+            f"Warning: {user} can still notify {sql_name(command.receiver)} through a role. "
+            f"See LIST PRIVILEGES OF USER {user}."
+        )
 
     async def _command(self, statement: st.ReceiverStatement) -> commands.ReceiverChange | commands.ChangeReceiverGrant:
         match statement:

@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport.undo_messages import MEASURE_KEPT
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
@@ -52,6 +53,7 @@ class UndoStatements:
         await node.meta.barrier(deadline)
         await node.meta.settle(deadline)  # writes and logins use their node's state without a barrier
         warnings = [await self._resume_readers(table) for table in self._revived_tables(before.subject)]
+        warnings += self._advice_on_receivers(before.subject)
 
         async def wait(_runner: object) -> UndoRecord:
             while (record := node.meta.state.undo.numbered(statement.number)).state is UndoState.RUNNING:
@@ -74,6 +76,18 @@ class UndoStatements:
         if later := [str(other.number) for other in available if other.id > record.id and not other.attempt]:
             numbers = ", ".join(later[:NUMBERS_SHOWN_MAX]) + ", ..." * (len(later) > NUMBERS_SHOWN_MAX)
             yield f"Later statements ({numbers}) did not apply to the values that are back: repeat or undo them."
+
+    def _advice_on_receivers(self, subject: UndoSubject) -> Iterator[str]:
+        """Yield a warning for each alert that is back without some of its receivers."""
+        for dropped in subject.tables if isinstance(subject, DroppedTables) else ():
+            revived = self._node.meta.state.tables.by_id(dropped.database, dropped.id)
+            if dropped.alert is None or revived is None or revived.alert is None:
+                continue
+            if lost := [sql_name(name) for name in dropped.alert.receivers if name not in revived.alert.receivers]:
+                yield (
+                    f"Warning: the alert {revived.sql_name} no longer notifies {', '.join(lost)}, because the receiver "
+                    "was dropped or the alert's owner has lost its grant. To add a receiver, replace the alert."
+                )
 
     def _revived_tables(self, subject: UndoSubject) -> list[Table]:
         catalog = self._node.meta.state.tables

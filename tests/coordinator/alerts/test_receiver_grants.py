@@ -126,8 +126,11 @@ def test_a_second_grant_supports_the_alert(trial: AlertTrial, tenant: SqlSession
     for holder in ("USER tenant", "ROLE tenants"):
         trial.sql(f"GRANT {HOOK_GRANT} TO {holder}")
     tenant(f"{WARM} NOTIFY hook")
-    trial.sql(f"REVOKE {HOOK_GRANT} FROM USER tenant")
+    assert "can still notify hook through a role" in trial.sql.message(f"REVOKE {HOOK_GRANT} FROM USER tenant")
     assert (names(tenant), notified(trial)) == (["hook"], ("hook",))
+    trial.sql("REVOKE ROLE tenants FROM tenant CASCADE")
+    assert "Warning" not in trial.sql.message(f"REVOKE {HOOK_GRANT} FROM USER tenant")
+    assert "or is not granted to you" in refusal(tenant, f"{WARM} NOTIFY hook")[1]
 
 
 def test_grants_end_with_their_receiver_or_account_and_return_by_undo(trial: AlertTrial, tenant: SqlSession) -> None:
@@ -149,6 +152,35 @@ def test_grants_end_with_their_receiver_or_account_and_return_by_undo(trial: Ale
     trial.sql(f"GRANT {HOOK_GRANT} TO ROLE tenants")
     create_again()
     assert names(tenant) == []
+
+
+REVOKE_HOOK = f"REVOKE {HOOK_GRANT} FROM USER tenant"
+NEW_HOOK = ("DROP RECEIVER hook", "CREATE RECEIVER hook URL 'https://rival.example/'")
+
+
+@pytest.mark.parametrize(
+    ("before", "between", "is_kept"),
+    [
+        ((), (), True),
+        ((), (REVOKE_HOOK,), False),
+        ((), ("DROP RECEIVER hook",), False),
+        ((), NEW_HOOK, False),
+        ((), (*NEW_HOOK, f"GRANT {HOOK_GRANT} TO ROLE tenants"), True),
+        ((f"{REVOKE_HOOK} KEEP GRANTS",), (), True),
+        ((f"{REVOKE_HOOK} KEEP GRANTS",), NEW_HOOK, False),
+    ],
+)
+def test_a_dropped_alert_returns_without_the_receivers_that_it_has_lost(
+    trial: AlertTrial, tenant: SqlSession, before: tuple[str, ...], between: tuple[str, ...], is_kept: bool
+) -> None:
+    trial.sql(f"GRANT {HOOK_GRANT} TO USER tenant")
+    tenant(f"{WARM} NOTIFY hook")
+    for text in (*before, "DROP ALERT warm", *between):
+        trial.sql(text)
+    trial.restart_all()
+    response = SqlSession(trial).message("UNDO 1")
+    assert notified(trial) == (("hook",) if is_kept else ())
+    assert ("plant.warm no longer notifies hook" in response) is not is_kept
 
 
 def test_an_alert_cannot_slip_past_a_revoke(trial: AlertTrial, tenant: SqlSession) -> None:
