@@ -46,17 +46,20 @@ class AddressDiscovery:
             await asyncio.sleep(ROUND_MS / 1000)
             leaderless_ms = 0 if self._node.meta.has_live_leader else leaderless_ms + ROUND_MS
             if leaderless_ms >= LEADERLESS_MS:
-                own_address = self._node.settings.address
-                addresses = {
-                    address.name: address
-                    for address in (*self._node.settings.seeds, *self._known_nodes.addresses.values())
-                }
-                await asyncio.gather(
-                    *(self._exchange_with(address) for name, address in addresses.items() if name != own_address.name)
-                )
+                await self._exchange_with_all()
             leader = self._node.driver.leader_node(META_GROUP)
             if leader and leader not in self._known_nodes.addresses:
                 await self._look_up(leader)
+                if leader not in self._known_nodes.addresses:  # this node may know no member but the seeds
+                    await self._exchange_with_all()
+
+    async def _exchange_with_all(self) -> None:
+        """Exchange addresses with the seeds and the known members."""
+        settings = self._node.settings
+        addresses = {address.name: address for address in (*settings.seeds, *self._known_nodes.addresses.values())}
+        await asyncio.gather(
+            *(self._exchange_with(address) for name, address in addresses.items() if name != settings.address.name)
+        )
 
     async def _look_up(self, node: int) -> None:
         """Ask the known members for the address of a node."""

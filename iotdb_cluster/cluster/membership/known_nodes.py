@@ -59,6 +59,8 @@ class KnownNodes:
                 self.incarnations[node.id] = node.incarnation
             if lacks_join_record and not node.dead:
                 self.addresses[node.id] = node.address
+            elif node.id in initial_members and not node.dead:  # the seed list need not have their data ports
+                self.addresses.setdefault(node.id, node.address)
 
     def update_from(self, state: MetaState) -> None:
         """Update the addresses and incarnations from the meta state, keeping announcements that are not older."""
