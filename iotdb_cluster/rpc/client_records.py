@@ -23,6 +23,8 @@ HOST_REFUSALS_MAX = 100  # a device that draws a new identifier for each attempt
 NAME_CHARS_MAX = 100
 MESSAGE_CHARS_MAX = 300
 PORT_FULL = "the port has reached its limit of connections"
+DEFAULT_PASSWORD_REFUSAL = "The default password works only on the node's own machine"
+WRONG_PASSWORD = "wrong user or password, or too many failed logins from this address"
 
 
 def login_refusal_reason(error: CallerError) -> RefusalReason:
@@ -66,7 +68,7 @@ class ClientRecords:
         host = client_host(address)
         key = interface, _printable(user), _printable(client_id), reason
         if reason == "password":  # the port's own message may quote a password that was sent as the user
-            message = "wrong user or password, or too many failed logins from this address"
+            message = DEFAULT_PASSWORD_REFUSAL if DEFAULT_PASSWORD_REFUSAL in message else WRONG_PASSWORD
         now_ms = self._wall_ms()
         with self._lock:
             self.refusal_counts[interface, reason] += 1

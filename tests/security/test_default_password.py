@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.rpc.client_records import ClientRecords
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT
 from tests.support.commands import run_iotdb
@@ -35,6 +36,9 @@ def test_another_machine_logs_in_with_any_password_but_the_default(administrator
         refusal = outcome(administrator, "root", "10.0.0.9")
         assert refusal.startswith(REFUSAL), "although the password is cached as verified"
         assert outcome(administrator, "toor", "10.0.0.9") == "Authentication failed."
+        records = ClientRecords(lambda: 0)
+        records.add_refusal("PostgreSQL", "10.0.0.9:4711", "password", f"login failed: {refusal}", administrator)
+        assert [each.message for each in records.refusals()] == [REFUSAL], "`doctor` must not blame a wrong password"
 
         client = SimulatedClient(trial.world, "node1", CLIENT_PORT, user=administrator)
         trial.run(client.execute("CREATE USER pump7 'root'"))

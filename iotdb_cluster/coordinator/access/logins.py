@@ -42,7 +42,7 @@ from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue, login_groups
 from iotdb_cluster.coordinator.access.login_history import PASSWORD, LoginHistory
 from iotdb_cluster.rpc.accounts import Credential, UserAccount
-from iotdb_cluster.rpc.client_records import ClientInterface
+from iotdb_cluster.rpc.client_records import DEFAULT_PASSWORD_REFUSAL, ClientInterface
 from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger("iotdb_cluster.cluster.coordinator.access.logins")
@@ -216,7 +216,7 @@ class Logins:
         if is_proxied or not self._node.world.network.is_own_address(normalize_host(address.rpartition(":")[0])):
             raise CallerError(
                 Status.WRONG_LOGIN_PASSWORD,
-                f"The default password works only on the node's own machine{', without a proxy' if is_proxied else ''}."
+                f"{DEFAULT_PASSWORD_REFUSAL}{', without a proxy' if is_proxied else ''}."
                 f" Set another one there, in iotdb sql: ALTER USER {tree_name(user)} SET PASSWORD '...'",
             )
 
