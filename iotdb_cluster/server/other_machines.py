@@ -29,8 +29,8 @@ def check_peer_security(machine: Settings) -> None:
     if layout.is_whole_cluster(machine, count) and not _knows_other_members(inventory, count):
         return
     advice = (
-        f"Create one with `{name_of('secret')}`, and copy the file {SECRET_FILE} to the configuration directory of "
-        "every machine."
+        f"If another machine has the file {SECRET_FILE} in its configuration directory, copy it to this one. Otherwise "
+        f"create it with `{name_of('secret')}` on one machine, and copy it to all others."
     )
     if not inventory.is_new():
         advice += (

@@ -7,9 +7,11 @@ from typing import Any
 import pytest
 from msgspec import convert
 
-from iotdb_cluster.cli.nodetool import job_progress
+from iotdb_cluster.backup.capture import BARRIER_MS
+from iotdb_cluster.cli.nodetool import job_progress, schedule
 from iotdb_cluster.cli.nodetool.backup import restore_report
 from iotdb_cluster.common.nodetool import JobProgress, Restore, RestoreResult
+from iotdb_cluster.runtime import outside_calls
 from tests.backup.scenario import REPOSITORY, Plant
 from tests.support.simulated_backups import files_below
 
@@ -100,6 +102,7 @@ def test_a_backup_says_that_it_created_the_repository_and_warns_if_there_was_one
         plant.disk(1).remove(f"{REPOSITORY}/format")
         results.append(plant.job("backup"))
         plant.disk(1).remove_tree(REPOSITORY)
+        assert "check that its volume is mounted" in plant.failure("verify")
         results.append(plant.job("backup"))
         assert [(result["created"], len(result["warnings"])) for result in results] == [
             (True, 0),
@@ -108,6 +111,10 @@ def test_a_backup_says_that_it_created_the_repository_and_warns_if_there_was_one
             (True, 1),
         ]
         assert "volume is mounted" in results[-1]["warnings"][0]
+
+
+def test_set_schedule_waits_until_the_node_can_report_a_silent_repository() -> None:
+    assert schedule.TIMEOUT_S > outside_calls.SILENCE_S_MAX + 2 * BARRIER_MS / 1000
 
 
 def test_the_report_says_which_points_were_inserted_and_why() -> None:

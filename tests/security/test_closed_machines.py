@@ -136,7 +136,7 @@ def test_a_single_node_needs_nothing_and_admits_no_other_machine(hosts: list[Hos
 
 def test_three_machines_form_a_cluster_which_grows_and_shrinks(hosts: list[Host]) -> None:
     *seeds, fourth, client = hosts
-    assert "Create one with `sbin/iotdb secret`" in seeds[0].run(START, 1)
+    assert "create it with `sbin/iotdb secret`" in seeds[0].run(START, 1)
     seeds[0].run("sbin/iotdb secret")
     for host in seeds[1:]:
         host.copy_secret(seeds[0])

@@ -151,7 +151,7 @@ def test_one_machine_and_the_opt_out_need_no_secret(tmp_path: Path, text: str) -
 @pytest.mark.parametrize("changes", [{}, {"joins": True}, {"processes": 0}, {"processes": 4}])
 def test_several_machines_need_a_secret(tmp_path: Path, changes: dict[str, int]) -> None:
     settings: Settings = replace(load(tmp_path, SEVERAL_MACHINES).settings, **changes)
-    with pytest.raises(BadConfiguration, match=r"needs a secret.* Create one with `iotdb secret`"):
+    with pytest.raises(BadConfiguration, match=r"needs a secret.* copy it to this one.* with `iotdb secret` on one"):
         check_peer_security(settings)
     assert [path.name for path in tmp_path.iterdir()] == ["conf"]
 

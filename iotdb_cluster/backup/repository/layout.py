@@ -186,6 +186,8 @@ class Repository:
             self.store.put("", FORMAT_FILE, FORMAT)
         elif marker is None and not has_snapshots:
             text = f"{location} is not a backup repository on this node: it has no file '{FORMAT_FILE}'"
+            if not is_shared(location):
+                text += "; check that its volume is mounted"
             if self._get_record("", BACKUP_FILE) is not None:
                 text = f"{location} is a full copy, not a repository: use `restore DIRECTORY`, without --repository"
             raise CallerError(Status.ILLEGAL_PARAMETER, text)

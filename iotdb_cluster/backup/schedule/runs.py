@@ -50,7 +50,10 @@ async def open_scheduled(node: NodeContext, schedule: BackupSchedule, retries: R
     """
     repository = await open_repository(node, schedule.repository, retries)
     if await reporting_faults(blocking(node.world, repository.identity)) != schedule.repository_id:
-        text = f"{schedule.repository} on this node is not the repository for which the schedule was set"
+        text = (
+            f"{schedule.repository} on this node is not the repository for which the schedule was set: "
+            "mount that one, or run `set-schedule --repository` to use this one"
+        )
         raise CallerError(Status.QUERY_PROCESS_ERROR, text)
     return repository
 

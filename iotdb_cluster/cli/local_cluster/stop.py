@@ -60,4 +60,5 @@ def signal_node(pid: int, signum: signal.Signals = signal.SIGTERM) -> None:
         return
     except PermissionError:
         user = owner(Path(f"/proc/{pid}"))
-        raise CommandFailed(f"the node (pid {pid}) runs as user {user}: only {user} and root can stop it") from None
+        allowed = "root" if user == "root" else f"{user} and root"
+        raise CommandFailed(f"the node (pid {pid}) runs as user {user}: only {allowed} can stop it") from None

@@ -20,7 +20,7 @@ from iotdb_cluster.common.retention import Retention
 from iotdb_cluster.common.wording import count_of, rounded_duration
 from iotdb_cluster.server.exit_codes import REFUSED
 
-TIMEOUT_S = 120.0  # the node waits for the repository and for a quorum
+TIMEOUT_S = 300.0  # longer than the node waits for a silent repository, so that its error arrives
 
 
 @click.command("set-schedule")
