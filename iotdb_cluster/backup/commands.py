@@ -24,7 +24,7 @@ from iotdb_cluster.backup.job_steps import (
     snapshots_in_use,
 )
 from iotdb_cluster.backup.jobs import Job, JobRunner
-from iotdb_cluster.backup.repository.history import cluster_id_of, foreign_snapshots, serve_inodes
+from iotdb_cluster.backup.repository.history import check_own_history, cluster_id_of, foreign_snapshots, serve_inodes
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.locks import locked
 from iotdb_cluster.backup.repository.pruning import Pruning
@@ -238,12 +238,17 @@ class BackupCommands:
 
     async def _prune(self, request: nodetool.Prune, job: Job) -> nodetool.PruneResult:
         retention = nodetool.requested_retention(request)
+        is_current = False
         try:
             await self._node.meta.barrier(self._node.write_deadline())  # another node may have begun a restore
+            is_current = True
         except CallerError as error:  # a prune may be the only way to free the disk that keeps the cluster down
             logger.warning("the prune may not know of a restore that has just begun: %s", error.message)
         in_use = snapshots_in_use(self._node.meta.state)
         repository = await self._open(request, job)
+        if is_current and any(retention) and self._node.meta.state.features.backup_histories:
+            snapshots, _ = await blocking(self._world, repository.snapshots)
+            await check_own_history(self._node, repository.location, snapshots)
         return await Pruning(repository, retention, request.snapshots, in_use, bool(request.dry_run), job).run(
             lock_holder(self._node)
         )

@@ -17,6 +17,7 @@ from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.backup_schedule import BackupSchedule
 
 UNSCHEDULED_AGE_MS_MAX = 8 * DAY_MS  # a weekly timer gets no advice
+FAILURES_TOLERATED = 2  # in a row, as while a node restarts; they take about half a minute
 PRUNE_FAILURE_MS_MAX = DAY_MS  # for which a restore or verification on another node may keep prunes out
 
 _SET_SCHEDULE = "run `iotdb nodetool set-schedule`; see docs/backup.md, Scheduling"
@@ -52,7 +53,8 @@ def _schedule_findings(state: MetaState, schedule: BackupSchedule, now_ms: int) 
         waiting = f", and it waits for {obstacle}" if (obstacle := timing.obstacle(state)) else ""
         yield Finding.problem(f"the backup schedule is overdue: {latest}{waiting}", _SEE_REASON)
     elif schedule.failures:
-        yield Finding.advice("the last scheduled backup has failed, and will be repeated", _SEE_REASON)
+        description = "the last scheduled backup has failed, and will be repeated"
+        yield Finding(schedule.failures > FAILURES_TOLERATED, description, _SEE_REASON)
 
     if schedule.prune_error:
         failing_ms = schedule.succeeded_ms - max(schedule.pruned_ms, schedule.since_ms)

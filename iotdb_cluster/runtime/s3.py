@@ -34,7 +34,7 @@ CONNECT_TIMEOUT_S, READ_TIMEOUT_S = 10, 20
 SLOW_TIMEOUT_FACTOR = 6  # extends both for large uploads on a slow connection
 LARGE_UPLOAD_BYTES_MIN = 32 * KIB
 FAST_BYTES_MIN = 8 * MIB  # a connection is no longer slow if it sends this much per CONNECT_TIMEOUT_S
-_BACKOFF = Backoff(first_ms=100, longest_ms=4_000)
+RETRY_PAUSES = Backoff(first_ms=100, longest_ms=4_000)
 CANCEL_POLL_S = 0.1
 UNKNOWN_ATTEMPTS_MAX = 3  # of a request whose error is not known to be either transient or permanent
 ARCHIVE_CLASSES = ("GLACIER", "DEEP_ARCHIVE")  # their objects must be retrieved before they can be read
@@ -186,7 +186,7 @@ class S3Store:
                         logger.warning("%s: %s; retrying for up to %d s", url, _describe(error), self._retry_s)
                     reason = _describe(error)
                     self._on_outage(f"{reason}; retrying for up to {self._retry_s:g} s")
-                _sleep(_BACKOFF.pause_ms(failures, random.Random()) / 1000)
+                _sleep(RETRY_PAUSES.pause_ms(failures, random.Random()) / 1000)
         finally:
             if reason:
                 self._on_outage("")

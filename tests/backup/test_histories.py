@@ -35,6 +35,13 @@ def clone_after_one_backup() -> Iterator[tuple[Site, str]]:
         yield site, site.job("backup")["snapshot"]
 
 
+@pytest.fixture(scope="module", autouse=True)
+def warm_process() -> None:
+    """Load what only the first run of a process loads, so that later runs are equal."""
+    with clone_after_one_backup() as (site, _):
+        site.sql("DELETE FROM m")
+
+
 def files_added_by_a_clone() -> tuple[dict[str, bytes], str]:
     """Return the repository after a clone has deleted its rows and backed up, and that snapshot."""
     with clone_after_one_backup() as (clone, _):
@@ -54,7 +61,6 @@ def test_a_history_that_a_clone_has_continued_is_neither_extended_nor_chosen() -
     files, foreign = files_added_by_a_clone()
     with clone_after_one_backup() as (site, own):
         site.put_files(files)
-        files = repository_of(site)
         failure = site.failure("backup")
         assert (foreign in failure, "backup --new-history" in failure, repository_of(site)) == (True, True, files)
         failure = site.failure("restore", database="plant", new_database="copy")
@@ -95,6 +101,15 @@ def test_copied_directories_get_no_backup_into_the_original_repository_but_into_
             assert ("have been copied" in site.failure("backup"), repository_of(site)) == (True, files)
         assert site.job("backup", new_history=True)["warnings"]
         assert site.job("backup")["warnings"] == []
+
+
+def test_a_copy_prunes_the_snapshots_of_its_original_only_by_name() -> None:
+    with clone_after_one_backup() as (site, first):
+        second = site.job("backup")["snapshot"]
+        with copied(site, 1):
+            assert "have been copied" in site.failure("prune", keep_last=1)
+            assert site.snapshots() == [first, second]
+            assert site.job("prune", snapshots=[first])["removed"] == [first]
 
 
 @pytest.mark.slow

@@ -12,10 +12,11 @@ from typing import Any
 from unittest.mock import patch
 
 import pytest
-from botocore.client import BaseClient
+from botocore.endpoint import Endpoint
 from urllib3.exceptions import SSLError
 from urllib3.response import HTTPResponse
 
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.runtime import s3
 from iotdb_cluster.runtime.cancellation import Abandoned
 from tests.support.faulty_s3 import FaultyS3, Response, faulty_s3, no_fault, s3_error
@@ -42,7 +43,7 @@ def proxy() -> Iterator[FaultyS3]:
         memory_s3(),
         faulty_s3() as running,
         patch.dict(os.environ, AWS_MAX_ATTEMPTS=str(ATTEMPTS)),
-        patch.object(s3, "_sleep"),
+        patch.object(s3, "RETRY_PAUSES", Backoff(0, 0)),
     ):
         yield running
 
@@ -106,7 +107,7 @@ def test_an_unforeseen_error_is_tried_a_few_times_and_its_text_is_not_shown() ->
 
     store = new_store()
     for request, _ in REQUESTS:
-        with patch.object(BaseClient, "_make_api_call", side_effect=Unforeseen("secret")) as call:
+        with patch.object(Endpoint, "make_request", side_effect=Unforeseen("secret")) as call:
             with pytest.raises(OSError, match="failed with Unforeseen") as failure:
                 request(store)
             assert (call.call_count, "secret" in str(failure.value)) == (s3.UNKNOWN_ATTEMPTS_MAX, False)

@@ -102,7 +102,7 @@ def test_salvage_of_each_object_of_a_repository_restores_what_it_does_not_report
                 job = salvage(plant, rows, repository=REPOSITORY)
                 assert not job["failure"], path
                 reported += texts(job["result"])
-                if not path.endswith("/format"):
+                if not path.endswith(("/format", "/contents")):  # no snapshot needs them
                     report = plant.job("verify")
                     assert (report["ok"], texts(report)) == (False, texts(job["result"])), path
     assert sorted(reported) == [

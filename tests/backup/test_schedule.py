@@ -173,6 +173,8 @@ def test_a_directory_of_one_node_gets_all_backups_and_no_other_gets_any() -> Non
         assert "node 1: /repository is not a backup repository on this node" in site.schedule.error
         assert "node 3: /repository on this node is not the repository" in site.schedule.error
         assert (False, "the last scheduled backup has failed, and will be repeated") in site.findings()
+        site.poll(lambda: site.schedule.failures > 2)
+        assert (True, "the last scheduled backup has failed, and will be repeated") in site.findings()
         assert not site.disk(1).exists(REPOSITORY)
         assert site.disk(3).list(f"{REPOSITORY}/snapshots") == [foreign]
 

@@ -13,6 +13,7 @@ import pytest
 
 from iotdb_cluster.backup.repository import layout, locks
 from iotdb_cluster.backup.repository.stores import DirectoryStore
+from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.runtime import s3
 from tests.backup.scenario import REPOSITORY, Plant
 from tests.support.faulty_s3 import FaultyS3, Response, faulty_s3, s3_error
@@ -249,7 +250,7 @@ def servers() -> Iterator[Servers]:
         memory_s3() as bucket,
         faulty_s3() as proxy,
         patch.dict("os.environ", AWS_MAX_ATTEMPTS=str(ATTEMPTS)),
-        patch.object(s3, "_sleep", lambda _: None),
+        patch.object(s3, "RETRY_PAUSES", Backoff(0, 0)),
         patch.object(locks, "STALE_S", 2),
     ):
         yield Servers(bucket, proxy, s3.S3Store(BUCKET, "r", 60, len))

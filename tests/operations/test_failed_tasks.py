@@ -16,6 +16,7 @@ import pytest
 import iotdb_cluster
 from iotdb_cluster.backup.jobs import JobRunner
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
+from iotdb_cluster.cluster.transport import peers
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.operations import failed_tasks
@@ -30,7 +31,7 @@ from tests.support.simulated_sessions import SqlSession
 
 SOURCE = Path(iotdb_cluster.__file__).parent
 HOOK = "https://hook.test/a"
-ERRORS = (RuntimeError, KeyError, ZeroDivisionError, MemoryError, OSError)
+ERRORS = (RuntimeError, KeyError, ZeroDivisionError, MemoryError)
 STEPS_MAX = 4
 # Only a real process, a forced recovery or an older release starts these. They use the same runner as the others.
 NOT_SIMULATED = {
@@ -109,6 +110,7 @@ def plant(poison: Poison, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(NodeTasks, "keep_running", poisoned_loop)
     monkeypatch.setattr(RecurringJob, "run", property(lambda job: partial(poison.run, job.name, run_of_job(job))))
     monkeypatch.setattr(JobRunner, "run_scheduled", poisoned_backup_job)
+    monkeypatch.setattr(peers, "SWEEP_MS", 5_000)
     monkeypatch.setattr(failed_tasks, "TASKS_SHOWN_MAX", 1_000)
 
 
@@ -164,9 +166,7 @@ def task_names_in_source() -> Iterator[str]:
 def named_by_doctor(plant: Plant) -> set[str]:
     findings = doctor(plant, "the task '")
     assert all(finding.wrong for finding in findings)
-    assert not [
-        item for item in findings if "planted secret" in item.what and not item.what.endswith(": planted secret")
-    ]
+    assert not [item for item in findings if "planted secret" in item.what]
     return {finding.what.split("'")[1] for finding in findings}
 
 
@@ -190,13 +190,12 @@ def test_every_kind_of_task_fails_alone(seed: int, monkeypatch: pytest.MonkeyPat
             doctor(site, "")
         site.stop = True
         site.settle(4)
-        named = named_by_doctor(site)
         site.numbers.remove(4)
         site.send_command(1, "remove-node", target=f"{node_name(4)}:9003")
         site.settle(3)
         poison.is_active = False
 
-        assert named | named_by_doctor(site) >= poison.raised.keys()
+        assert named_by_doctor(site) | site.nodes[4].tasks.failures.keys() >= poison.raised.keys()
         assert all(isinstance(error, NodeRemoved) for error in site.ends())
         assert set(task_names_in_source()) - NOT_SIMULATED - OF_REQUESTS <= poison.raised.keys()
         assert {

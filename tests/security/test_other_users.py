@@ -88,7 +88,7 @@ def test_a_reload_does_not_cut_a_node_off_from_other_machines(monkeypatch: pytes
     with Trial(7, nodes=2, replication=2, internal_security_optional=True) as trial:
         node = trial.nodes[1]
         closed = LoadedSettings(replace(node.settings, internal_security_optional=False), ())
-        monkeypatch.setattr(node.coordinator.reloader, "_read", lambda: closed)
+        monkeypatch.setattr(node.coordinator.reloader, "read_files", lambda: closed)
         with pytest.raises(CallerError, match="first restart every node with the secret"):
             trial.execute("LOAD CONFIGURATION")
         assert node.settings.internal_security_optional

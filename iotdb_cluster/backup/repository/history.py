@@ -70,19 +70,12 @@ async def claim_snapshot(
     suffix = f"{node.world.random.getrandbits(32):08x}"
     if not node.meta.state.features.backup_histories:
         return SnapshotClaim(cluster_id_of(node.meta.state), suffix, {})
-    responses = await node.poll(node.registered, BACKUP_INODES, INODES_MS)
+    inodes = await _current_inodes(node)
     await node.meta.barrier(node.deadline(BARRIER_MS))  # another node may have begun one of the snapshots just now
     state = node.meta.state
-    cluster_id = cluster_id_of(state)
-    newest = next((snapshot for snapshot in reversed(snapshots) if snapshot.cluster_id == cluster_id), None)
+    cluster_id, newest = cluster_id_of(state), _newest_own(state, snapshots)
     earlier = newest.inodes if newest else {}
-    inodes = {member.incarnation: responses[member.id] for member in state.nodes if member.id in responses}
-
-    reason = ""
-    if foreign := foreign_snapshots(state, snapshots):
-        reason = _unknown(foreign[0])
-    elif _were_copied(earlier, inodes):
-        reason = "the data directories of its nodes have been copied since the last snapshot"
+    reason = _evidence_of_copy(state, snapshots, inodes)
     if reason and not allows_new_history:
         raise _refusal(location, reason)
 
@@ -96,6 +89,32 @@ async def claim_snapshot(
             suffixes.insert(0, suffix_of(newest.id))
     await node.meta.propose(commands.BeginSnapshot(cluster_id, suffixes, bool(reason)), node.deadline(BARRIER_MS))
     return SnapshotClaim(cluster_id, suffix, inodes, bool(reason))
+
+
+async def check_own_history(node: NodeContext, location: str, snapshots: Sequence[BackupSnapshot]) -> None:
+    """Raise CallerError if the snapshots with this cluster's label are those of another copy of it."""
+    inodes = await _current_inodes(node)
+    await node.meta.barrier(node.deadline(BARRIER_MS))
+    if reason := _evidence_of_copy(node.meta.state, snapshots, inodes):
+        raise _refusal(location, reason)
+
+
+async def _current_inodes(node: NodeContext) -> dict[int, list[int]]:
+    responses = await node.poll(node.registered, BACKUP_INODES, INODES_MS)
+    return {member.incarnation: responses[member.id] for member in node.meta.state.nodes if member.id in responses}
+
+
+def _newest_own(state: MetaState, snapshots: Sequence[BackupSnapshot]) -> BackupSnapshot | None:
+    return next((snapshot for snapshot in reversed(snapshots) if snapshot.cluster_id == cluster_id_of(state)), None)
+
+
+def _evidence_of_copy(state: MetaState, snapshots: Sequence[BackupSnapshot], inodes: Mapping[int, list[int]]) -> str:
+    """Return why this cluster cannot be the one that has taken the newest snapshot with its label, or ""."""
+    if foreign := foreign_snapshots(state, snapshots):
+        return _unknown(foreign[0])
+    if (newest := _newest_own(state, snapshots)) and _were_copied(newest.inodes, inodes):
+        return "the data directories of its nodes have been copied since the last snapshot"
+    return ""
 
 
 async def check_rivals(node: NodeContext, location: str, cluster_id: str, added: Iterable[BackupSnapshot]) -> None:

@@ -41,7 +41,7 @@ class ConfigReloader:
     def __init__(self, node: NodeContext, read: Callable[[], LoadedSettings], on_change: Callable[[], None]) -> None:
         """Create the reloader. `read` loads the property files on a worker; `on_change` runs after every change."""
         self._node = node
-        self._read = read
+        self.read_files = read
         self._on_change = on_change
         self.reload_machine: Callable[[], None] = lambda: None  # makes the processes that share the files reload them
         node.calls.serve(messages.CONFIGURATION, self._apply_from_peer)
@@ -67,7 +67,7 @@ class ConfigReloader:
         """
         settings = self._node.settings
         try:
-            loaded = await read_outside(self._node.world.workers, "the configuration directory", self._read)
+            loaded = await read_outside(self._node.world.workers, "the configuration directory", self.read_files)
             self._check_reaches_members(loaded.settings)
             certificates = settings.credentials.renew_certificates(loaded.settings.credentials)
         except (BadConfiguration, OSError, ValueError) as error:

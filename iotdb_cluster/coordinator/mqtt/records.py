@@ -94,6 +94,10 @@ class RecordStore:
                 logger.debug("changes of MQTT records stay pending: %s", error.message)
                 failure = error
                 self._has_pending.set()
+            except Exception:  # the loop is started again, and must then find its work
+                self._waiters += waiters
+                self._has_pending.set()
+                raise
             for waiter in waiters:
                 if not waiter.done():
                     waiter.set_result(failure)

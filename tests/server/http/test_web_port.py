@@ -55,7 +55,7 @@ class Node:
     def next_id(self, _: str) -> int:
         return 1
 
-    async def _login(self, user: str, password: str, _: str, _interface: str) -> Credential:
+    async def _login(self, user: str, password: str, _: str, _interface: str, _is_proxied: bool) -> Credential:
         assert (user, password) == ("root", "root")
         self.logins += 1
         return Credential()
