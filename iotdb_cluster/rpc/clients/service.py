@@ -356,7 +356,7 @@ class _Connection(FramedConnection):
 class ClientService:
     """Serves Apache IoTDB's Thrift clients on one port.
 
-    `on_fault` is called with an `InvariantViolation` that a call raises, after which the node must stop. The call fails
+    `on_fault` is called with an `InvariantViolation` that a call raises, and may stop the node. The call fails
     with code 500, as after any other unexpected exception.
     """
 
