@@ -18,6 +18,7 @@ import pytest
 from iotdb_cluster.cli.client.admin_client import NodetoolClient
 from iotdb_cluster.common.nodetool import Backup
 from iotdb_cluster.runtime import outside_calls, world
+from iotdb_cluster.runtime.cancellation import current_work
 from iotdb_cluster.server.messages.messenger import NetworkMessenger
 from tests.query import loop_monitor
 from tests.query.loop_monitor import WatchedNode
@@ -58,6 +59,7 @@ class Mount:
         self.calls = 0
         self.faulty = math.inf
         self.hangs = False
+        self.times_out = True
         self._recovered = threading.Event()
         for name in FILE_CALLS:
             monkeypatch.setattr(world.RealFileSystem, name, self._with_faults(getattr(world.RealFileSystem, name)))
@@ -84,6 +86,8 @@ class Mount:
         if self.calls > self.faulty:
             if not self.hangs:
                 raise RuntimeError("planted")
+            if self.times_out:  # only this call's limit is shortened, so that a slow machine fails no other
+                current_work().limit_s = 0
             self._recovered.wait()
 
     @contextmanager
@@ -135,7 +139,6 @@ class Site:
 
 @pytest.fixture
 def mount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Mount:
-    monkeypatch.setattr(outside_calls, "SILENCE_S_MAX", 0.5)
     monkeypatch.setattr(outside_calls, "CHECK_S", 0.02)
     (tmp_path / "mount").mkdir()
     return Mount(tmp_path / "mount", monkeypatch)
@@ -210,7 +213,7 @@ def test_many_calls_of_a_job_fail_or_hang(site: Site, mount: Mount, job: str) ->
 
 
 def test_a_hung_schedule_is_reported_and_blocks_neither_another_place_nor_a_stop(
-    site: Site, mount: Mount, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    site: Site, mount: Mount, tmp_path: Path
 ) -> None:
     def schedule(directory: object) -> None:
         assert not site.nodetool(
@@ -231,7 +234,7 @@ def test_a_hung_schedule_is_reported_and_blocks_neither_another_place_nor_a_stop
         assert has_snapshot(tmp_path / "other")
         assert not site.nodetool("end-schedule")
 
-        monkeypatch.setattr(outside_calls, "SILENCE_S_MAX", 3_600)
+        mount.times_out = False
         for ending in (partial(site.nodetool, "job", "--cancel"), site.node.stop):
             calls = mount.calls
             site.begin(Backup(repository=f"{mount.directory}/repository"))

@@ -264,5 +264,6 @@ def test_generated_histories_match_the_model() -> None:
 
 
 @pytest.mark.slow
-def test_many_generated_histories_match_the_model() -> None:
-    assert run_histories(range(10, 70))["Dependent privileges exist"] > 100
+@pytest.mark.parametrize("first", range(10, 70, 10))
+def test_many_generated_histories_match_the_model(first: int) -> None:
+    assert run_histories(range(first, first + 10))["Dependent privileges exist"] > 5

@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Iterator
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
@@ -72,15 +73,24 @@ async def test_a_cancelled_caller_waits_for_its_own_work_but_not_for_a_hung_call
     assert (task.cancelled(), steps) == (True, ["computed"])
 
 
-async def test_long_work_large_transfers_and_retries_are_not_taken_to_hang(pool: OutsideThreads) -> None:
+async def test_long_work_large_transfers_and_retries_are_not_taken_to_hang(
+    pool: OutsideThreads, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now_s = [0.0]
+    monkeypatch.setattr(outside_calls, "time", SimpleNamespace(monotonic=lambda: now_s[0]))
+
+    def spend(duration_s: float) -> None:
+        now_s[0] += duration_s
+        time.sleep(0.05)  # for several checks
+
     def retry() -> None:
-        for _ in range(30):
+        for _ in range(4):
             interruption_point()
-            time.sleep(SILENCE_S / 20)
+            spend(SILENCE_S / 2)
 
     def work() -> str:
-        time.sleep(1.5 * SILENCE_S)
-        call_outside("s3://bucket", time.sleep, 1.5 * SILENCE_S, extra_s=PATIENCE_S)
+        spend(2 * SILENCE_S)
+        call_outside("s3://bucket", spend, 2 * SILENCE_S, extra_s=2 * SILENCE_S)
         call_outside("s3://bucket", retry)
         return "done"
 
