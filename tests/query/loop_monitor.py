@@ -98,3 +98,4 @@ class WatchedNode:
                 await self._node.run(on_serving=self._serves.set)
         finally:
             world.workers.close()
+            world.caches.set_growth(1)  # the node has enlarged the caches of the whole process

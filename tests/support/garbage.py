@@ -13,6 +13,7 @@ from collections.abc import Callable
 def cyclic_garbage(work: Callable[[], None]) -> Counter[str]:
     """Count by class the server's objects that `work` leaves to the garbage collector."""
     gc.collect()
+    gc.freeze()  # what earlier tests have left may become garbage only now
     gc.set_debug(gc.DEBUG_SAVEALL)
     try:
         work()
@@ -21,4 +22,5 @@ def cyclic_garbage(work: Callable[[], None]) -> Counter[str]:
         return Counter(kind.__qualname__ for kind in classes if kind.__module__.startswith("iotdb_cluster."))
     finally:
         gc.set_debug(0)
+        gc.unfreeze()
         gc.garbage.clear()
