@@ -63,7 +63,7 @@ class Status(IntEnum):
 
 
 class InvariantViolation(Exception):
-    """A bug has violated an invariant. Whoever catches this must pass it to `NodeTasks.record_failure`."""
+    """A bug has violated an invariant. Code that catches this must pass it to `NodeTasks.record_failure`."""
 
 
 def check(condition: object, message: str, *numbers: object) -> None:

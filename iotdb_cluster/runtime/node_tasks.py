@@ -131,7 +131,7 @@ class NodeTasks(Tasks):
             logger.error("the task '%s' failed (%d in a row), and is retried", name, failures.streak, exc_info=error)
 
     def pause_ms(self, name: str) -> float:
-        """Return how long a task must still wait after its latest failure. Whoever starts it again asks this."""
+        """Return how long a task must still wait after its latest failure before it is started again."""
         failures = self.failures.get(name)
         return 0.0 if failures is None else max(0.0, failures.retry_ms - self._clock.monotonic_ms())
 
