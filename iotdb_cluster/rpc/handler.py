@@ -22,6 +22,7 @@ from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.screens import SharedScreen
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect, dialect_of_login
 from iotdb_cluster.rpc.accounts import Credential, SessionEnded, UserAccount
 from iotdb_cluster.rpc.client_records import ClientInterface
@@ -214,7 +215,7 @@ class ResultHeader:
     non_align: bool = False
     type_names: Sequence[str] | None = None
     physical: Sequence[int] | None = None
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[WarningText, ...] = ()
     undo: str = ""
     shown_sql: str = ""
 
@@ -257,7 +258,7 @@ class Completion:
 
     `database` and `tables` are the session's new settings, which clients repeat when they reconnect. `counts` has the
     numbers of rows that were "written", "merged", "updated" or "deleted", or of "devices" that were updated.
-    `warnings` are those about the query in the statement. `undo` says how it can be undone or, if it
+    A warning belongs in `warnings`, never in `message`. `undo` says how it can be undone or, if it
     `is_final`, why not.
     """
 
@@ -265,7 +266,7 @@ class Completion:
     database: str | None = None
     tables: bool | None = None
     counts: Mapping[str, int] | None = None
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[WarningText, ...] = ()
     undo: str = ""
     is_final: bool = False
 

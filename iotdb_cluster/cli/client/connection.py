@@ -25,8 +25,8 @@ from iotdb_cluster.common.addresses import normalize_host
 from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.limits import FRAME_BYTES_MAX
 from iotdb_cluster.common.postgres.quoting import quote_name
-from iotdb_cluster.common.query_warnings import split_warnings
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.common.warning_text import split_warnings
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.codec.structs import decode, encode

@@ -25,7 +25,7 @@ from iotdb_cluster.cli.shell.formatting import format_page, repaginate
 from iotdb_cluster.cli.shell.guard import DestructionGuard
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.query_warnings import split_warnings
+from iotdb_cluster.common.warning_text import WarningText, labeled, split_warnings
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.zones import zone_info
 
@@ -239,13 +239,13 @@ class Shell:
         self._tell(*split_warnings(result))
         return True
 
-    def _tell(self, message: str, warnings: list[str]) -> None:
+    def _tell(self, message: str, warnings: list[WarningText]) -> None:
         if self._style == "table" and message not in ("", PLAIN_SUCCESS):
             self.print_lines(message)
         elif "Warning: " in message:  # other formats omit the message, but a GRANT or a rename has its warning there
             print(message, file=sys.stderr, flush=True)
         for warning in warnings:
-            print(f"Warning: {warning}", file=sys.stderr, flush=True)
+            print(labeled(warning), file=sys.stderr, flush=True)
 
     def _print(self, results: RemoteResultSet, started_at: float) -> bool:
         times = TimeFormat(self._time_display, self._precision, zone_info(self.connection.zone()))

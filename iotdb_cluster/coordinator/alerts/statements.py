@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh
 from iotdb_cluster.common.errors import CallerError, UnhandledStatement
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.warning_text import unconverted
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.grant_reach import scope_of
 from iotdb_cluster.coordinator.access.grant_warnings import view_warning
@@ -136,7 +137,9 @@ class AlertStatements:
             await view_warning(node.meta.state, statement.table),
         ]
         warning = " ".join(filter(None, sentences))
-        return Completion(warning or EXECUTED, warnings=plan.warnings) if warning or plan.warnings else None
+        return (
+            Completion(warning or EXECUTED, warnings=unconverted(plan.warnings)) if warning or plan.warnings else None
+        )
 
     async def _first_round(self, statement: st.CreateAlert) -> str:
         """Wait briefly for the first evaluation of a new alert, and return a warning if it fails."""

@@ -17,6 +17,7 @@ from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadForm
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.warning_text import unconverted
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptMessage, KeptTable, MessageKey, encode_content
 from iotdb_cluster.coordinator.mqtt.line_writer import LineMessageWriter
@@ -125,14 +126,14 @@ class KeptStatements:
         counts = replayed, total - replayed, superseded
         result = rows_result("replayed:INT64 waiting:INT64 superseded_rows:INT64", [counts])
         if superseded:
-            result.header = replace(result.header, warnings=(superseded_warning(superseded),))
+            result.header = replace(result.header, warnings=unconverted([superseded_warning(superseded)]))
 
         # After a mistyped user or filter, the counts look as if nothing were left to replay.
         if not total and condition != "true" and self._table.exists:
             ((others,),) = await self._table.select("count(*)", "true")
             if others:
                 text = f"no message matches this user or topic; SHOW MQTT REJECTIONS lists {count_of(others, 'others')}"
-                result.header = replace(result.header, warnings=(text,))
+                result.header = replace(result.header, warnings=unconverted([text]))
         return result
 
     async def _readable(self, page: list[KeptMessage], arrivals: ReplayedArrivals) -> _ReadPage:

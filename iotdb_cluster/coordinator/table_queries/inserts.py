@@ -13,6 +13,7 @@ from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import unconverted
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -146,7 +147,9 @@ class TableInserts:
             await result.close()
         counts = await workers.run(counter.counts, pool=Pool.LONG)
         misplaced = misplaced_names_warning(table, columns, query.text, result.header.columns, has_list=has_list)
-        return Completion(EXECUTED, counts=counts, warnings=(*result.header.warnings, *filter(None, [misplaced])))
+        return Completion(
+            EXECUTED, counts=counts, warnings=(*result.header.warnings, *unconverted(filter(None, [misplaced])))
+        )
 
 
 def _conversion_cost(call: StatementCall) -> float:

@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_units import DAY_MS
+from iotdb_cluster.common.warning_text import unconverted
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.tables.results import rows_result
@@ -130,9 +131,11 @@ class UndoStatements:
         if statement.number is None:
             count = sum(record.may_end for record in undo.all())
             warnings = await self._purger.purge_all(deadline)
-            return Completion(f"{count_of(count, 'statements')} can no longer be undone.", warnings=tuple(warnings))
+            return Completion(
+                f"{count_of(count, 'statements')} can no longer be undone.", warnings=unconverted(warnings)
+            )
         record = undo.numbered(statement.number)
         warnings = await self._purger.purge([record], deadline, is_forced=True)
         if record.has_newer_rows:
             warnings.append("rows that were written after the statement and had not been merged yet are lost")
-        return Completion(f"Statement {record.number} can no longer be undone.", warnings=tuple(warnings))
+        return Completion(f"Statement {record.number} can no longer be undone.", warnings=unconverted(warnings))

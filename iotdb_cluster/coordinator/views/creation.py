@@ -13,6 +13,7 @@ from iotdb_cluster.common.cutoffs import shifted_cutoff
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.sql_names import sql_name
+from iotdb_cluster.common.warning_text import unconverted
 from iotdb_cluster.coordinator.access.grant_warnings import view_warning
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -137,7 +138,7 @@ class RollupStatements:
         warning = " ".join(
             filter(None, [orphans, warning, *mistakes, doubt, await view_warning(node.meta.state, statement.table)])
         )
-        return Completion(warning or EXECUTED, warnings=warnings) if warning or warnings else None
+        return Completion(warning or EXECUTED, warnings=unconverted(warnings)) if warning or warnings else None
 
     async def _with_orphans_frozen(
         self, call: StatementCall, old: Table, plan: RollupPlan, rollup: Rollup

@@ -12,6 +12,7 @@ from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.warning_text import unconverted
 from iotdb_cluster.coordinator.access.grant_warnings import view_warning
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
@@ -93,7 +94,9 @@ class SavedQueryStatements:
         await node.meta.settle(deadline)
         warning = "" if old is None else await self.review_readers(old)
         warning = f"{warning} {await view_warning(node.meta.state, statement.table)}".strip()
-        return Completion(warning or EXECUTED, warnings=plan.warnings) if warning or plan.warnings else None
+        return (
+            Completion(warning or EXECUTED, warnings=unconverted(plan.warnings)) if warning or plan.warnings else None
+        )
 
     async def review_readers(self, changed: Table) -> str:
         """Update the listed types of the views over a table that has changed. Return a warning if one now fails."""

@@ -13,7 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SESSIONS_PER_CONNECTION_MAX
-from iotdb_cluster.common.query_warnings import with_warnings
+from iotdb_cluster.common.warning_text import with_warnings
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.client_records import RefusalReason, login_refusal_reason
 from iotdb_cluster.rpc.clients.cursors import LoginState

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status, check
-from iotdb_cluster.common.query_warnings import with_warnings
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.common.warning_text import with_warnings
 from iotdb_cluster.dialects import CURRENT_DIALECT, with_exact_patterns
 from iotdb_cluster.rpc.clients.calls import CallContext, login_of, success_status, timeout_ms_of, with_query_timeout
 from iotdb_cluster.rpc.clients.cursors import ClientCursor, LoginState, fetch_rows
