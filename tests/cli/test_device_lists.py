@@ -28,6 +28,7 @@ DRY_RUN = ("accounts", "create", "--role", "devices", "-o", "unused.csv", "--dry
 )
 def test_names_are_read_exactly(tmp_path: Path, text: str, options: str, encoding: str) -> None:
     (tmp_path / "list").write_bytes(text.encode(encoding))
+    options += "" if encoding.startswith("utf-8") else f" --encoding {encoding}"
     assert run_iotdb(*DRY_RUN, tmp_path / "list", *options.split()).stdout == "007\nKühl2\n"
 
 

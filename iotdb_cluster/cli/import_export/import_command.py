@@ -82,7 +82,7 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--zone", help="Zone of times without an offset, such as Europe/Berlin (default: this machine's).")
 @click.option("--separator", help="Field separator: one character, tab or space.")
 @click.option("--decimal", type=click.Choice([".", ","]), help="Decimal separator.")
-@click.option("--encoding", help="Text encoding, such as cp1250 or shift_jis.")
+@click.option("--encoding", help="Text encoding, such as cp1252 or utf-16 (default: UTF-8).")
 @click.option(
     "--quoting",
     type=click.Choice(["standard", "iotdb", "postgres"]),

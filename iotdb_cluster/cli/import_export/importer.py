@@ -45,7 +45,7 @@ class RejectedRowWriter:
     `first_reasons` keeps the first few reasons of this run for the summary.
     """
 
-    def __init__(self, planned: PlannedInput, *, append: bool) -> None:
+    def __init__(self, planned: PlannedInput, encoding: str | None, *, append: bool) -> None:
         source = planned.source
         source_folder = () if source.stdin else (source.path.parent,)
         folders = (*source_folder, Path(), Path(tempfile.gettempdir()))
@@ -56,13 +56,14 @@ class RejectedRowWriter:
         self._input = planned
         self._context = ""
         self._append = append
+        self._encoding = encoding or "utf-8"  # so that the same options import the corrected file
         self._files: tuple[IO[str], IO[str]] | None = None
 
     def add(self, refused: list[RefusedRecord]) -> None:
         if not refused:
             return
         if self._files is None:
-            self._files = self._open(self.path), self._open(self.reasons_path)
+            self._files = self._open(self.path, self._encoding), self._open(self.reasons_path, "utf-8")
             if self._input.header and not self._files[0].tell():
                 self._files[0].write(self._input.as_rejected([self._input.header])[0] + "\n")
         records = self._input.as_rejected([refusal.record for refusal in refused])
@@ -76,10 +77,10 @@ class RejectedRowWriter:
             file.flush()  # before the saved position moves past these rows
         self.first_reasons += [refusal.reason for refusal in refused[: REASONS_SHOWN_MAX - len(self.first_reasons)]]
 
-    def _open(self, path: Path) -> IO[str]:
+    def _open(self, path: Path, encoding: str) -> IO[str]:
         source = self._input.source
         descriptor = open_derived(path, None if source.stdin else source.path, append=self._append)
-        return open(descriptor, "a", newline="", encoding="utf-8")
+        return open(descriptor, "a", newline="", encoding=encoding, errors="backslashreplace")
 
     def close(self) -> None:
         for file in self._files or ():
@@ -187,7 +188,7 @@ class _InputImport:
         self._progress = ImportProgress() if state is None else state.progress
         self._rejected = None
         if planned.header is not None:
-            self._rejected = RejectedRowWriter(planned, append=self._progress.refused > 0)
+            self._rejected = RejectedRowWriter(planned, context.options.encoding, append=self._progress.refused > 0)
         self._series: set[tuple[str, str]] = set()
         self._saved_at = time.monotonic()
 

@@ -159,7 +159,7 @@ class _LineInput(PlannedInput):
             yield batch
 
     def _read(self, scan: InputScan) -> Iterator[_LineBatch]:
-        file, raw = open_decompressed(self.source.path)
+        file, raw = open_decompressed(self._file.path)
         offset = 0
         with file, raw:
             for position, chunk in enumerate(self._file.chunks):

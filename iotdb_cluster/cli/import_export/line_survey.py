@@ -6,6 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
@@ -14,7 +15,14 @@ from iotdb_cluster.cli.import_export.files.hashes import RepeatedHashes, mix_has
 from iotdb_cluster.cli.import_export.files.input_table import ProgressCallback
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
-from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource, open_decompressed
+from iotdb_cluster.cli.import_export.files.sources import (
+    READ_ERRORS,
+    InputSource,
+    TemporaryCopy,
+    check_utf8,
+    open_decompressed,
+    utf8_copy,
+)
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.precision import PER_SECOND
@@ -65,12 +73,18 @@ class LineFile:
     """A surveyed line protocol file: its chunks, its number of points and the unit of its timestamps."""
 
     source: InputSource
+    converted: TemporaryCopy | None = None  # if the source is not UTF-8
     chunks: list[LineChunk] = field(default_factory=list)
     points: int = 0
     unit: str = "ns"
     measurements: dict[tuple[LineContext, str], None] = field(default_factory=dict)
     # without invalid lines; the times are as written
     parsed_cache: dict[LineChunk, list[Lines]] = field(default_factory=dict)
+
+    @property
+    def path(self) -> Path:
+        """The file with the lines in UTF-8."""
+        return (self.converted or self.source).path
 
     def take_parsed(self, chunk: LineChunk, clock: LineTimeRules) -> list[Lines] | None:
         """Return the lines of a chunk with converted times, or None if it must be parsed again."""
@@ -113,9 +127,13 @@ class LineSurvey:
         return context.policy or self.default_policy(context.database) or DEFAULT_POLICY
 
     def read(self, source: InputSource, progress: ProgressCallback) -> LineFile:
-        file, units, guess = LineFile(source), _UnitEvidence(), self._options.time_format
+        try:
+            file = LineFile(source, utf8_copy(source.path, self._options.encoding))
+        except READ_ERRORS as error:
+            raise DataFileError(f"{source.title} cannot be read after line 0: {error}") from None
+        units, guess = _UnitEvidence(), self._options.time_format
         tags = tuple(name_tags(source, self._options).items())
-        for chunk, parsed, is_valid in self._chunks(source, progress):
+        for chunk, parsed, is_valid in self._chunks(file, progress):
             file.chunks.append(chunk)
             self._parsed_bytes += _estimate_bytes(parsed)
             if is_valid and self._parsed_bytes <= CACHED_BYTES_MAX:
@@ -142,8 +160,9 @@ class LineSurvey:
         times = lines.times // max(stored_ns // UNITS_NS[unit], 1) * max(UNITS_NS[unit] // stored_ns, 1)
         self._cells.add(_cell_hashes(lines, mix_hashes(times.view(np.uint64) + table)))
 
-    def _chunks(self, source: InputSource, progress: ProgressCallback) -> Iterator[tuple[LineChunk, list[Lines], bool]]:
-        file, raw = open_decompressed(source.path)
+    def _chunks(self, lines: LineFile, progress: ProgressCallback) -> Iterator[tuple[LineChunk, list[Lines], bool]]:
+        source = lines.source
+        file, raw = open_decompressed(lines.path)
         buffer, offset, start, line, context = b"", 0, 0, 1, LineContext()  # `buffer` begins at `offset` of the file
         with file, raw:
             while True:
@@ -162,6 +181,8 @@ class LineSurvey:
                 following = _NEXT_DIRECTIVE.search(buffer, start, start + CHUNK_BYTES + len("# CONTEXT-"))
                 size, rejections = CHUNK_BYTES if following is None else following.start() - start, Rejections()
                 parsed, end, line_count = parse_chunk(buffer, start, _UNSCALED, rejections, line, size)
+                if rejections:  # the parser rejects a line that is not UTF-8
+                    check_utf8(lines.path, buffer[start:end])
                 if line == 1 and rejections and not parsed and b"=" not in buffer[:end]:
                     raise DataFileError(
                         f"{source.title} is not line protocol: for other formats, name a table with --table"

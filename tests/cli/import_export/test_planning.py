@@ -74,9 +74,33 @@ def test_csv_dialect_variants_import_identical_series(tmp_path: Path, kind: str)
     assert read(tmp_path, CSV_VARIANTS[kind])[0] == EXPECTED_SERIES
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "utf-32", "latin-1", "cp1252"])
-def test_import_detects_text_encoding(tmp_path: Path, encoding: str) -> None:
-    assert read(tmp_path, CSV_VARIANTS["clean"].encode(encoding))[0] == EXPECTED_SERIES
+@pytest.mark.parametrize("mark", ["", "\ufeff"])
+def test_text_is_utf8_with_or_without_a_byte_order_mark(tmp_path: Path, mark: str) -> None:
+    assert read(tmp_path, mark + CSV_VARIANTS["clean"])[0] == EXPECTED_SERIES
+
+
+@pytest.mark.parametrize(
+    ("encoding", "line"), [("utf-16", 1), ("utf-16-le", 1), ("utf-16-be", 1), ("utf-32", 1), ("cp1252", 3)]
+)
+def test_another_encoding_needs_the_option(tmp_path: Path, encoding: str, line: int) -> None:
+    content = CSV_VARIANTS["clean"].encode(encoding)
+    with pytest.raises(DataFileError, match=f"line {line}: the text is not UTF-8; .*--encoding"):
+        read(tmp_path, content)
+    assert read(tmp_path, content, encoding=encoding)[0] == EXPECTED_SERIES
+
+
+@pytest.mark.parametrize(("encoding", "tail"), [(None, b"\xe4r\n"), ("utf-8", b"\xc3"), ("cp1252", b"\x81\n")])
+def test_an_invalid_byte_in_the_last_of_many_lines_is_found(tmp_path: Path, encoding: str | None, tail: bytes) -> None:
+    rows = "".join(f"{1_700_000_000 + row},{'é' * 50}\n" for row in range(30_000))
+    content = f"time,note\n{rows}1800000000,".encode(encoding or "utf-8") + tail
+    with pytest.raises(DataFileError, match=r"line 30002: the text is not .*--encoding"):
+        read(tmp_path, content, encoding=encoding)
+
+
+@pytest.mark.parametrize("actual", ["utf-8-sig", "utf-16"])
+def test_an_encoding_that_contradicts_the_byte_order_mark_is_refused(tmp_path: Path, actual: str) -> None:
+    with pytest.raises(DataFileError, match=r"line 1: .*--encoding"):
+        read(tmp_path, CSV_VARIANTS["clean"].encode(actual), encoding="latin-1")
 
 
 TOWNS = "day,town,a\n2021-01-01,Rome,1\n2021-01-01,Oslo,2\n2021-01-02,Rome,3\n2021-01-02,Oslo,4\n"

@@ -62,7 +62,7 @@ def reject_rows(
 ) -> RejectedRowWriter:
     options = Options(types=types, formula_escape=formula_escape)
     (planned,) = column_inputs(expand_sources([str(path)], None), options, ImportReporter(print), no_existing_series)
-    with closing(RejectedRowWriter(planned, append=append)) as writer:
+    with closing(RejectedRowWriter(planned, None, append=append)) as writer:
         for batch in planned.batches(InputScan()):
             writer.add(batch.refused)
     return writer
@@ -129,3 +129,21 @@ def test_a_word_among_numbers_is_rejected_and_not_counted_as_empty(data_type: Cl
     (tmp_path / "f.csv").write_text("time,n\n2025-02-01T00:00Z,4\n2025-02-02T00:00Z,four\n2025-02-03T00:00Z,n/a\n")
     counts = load_files([tmp_path / "f.csv"], Options(types={"n": data_type})).counts
     assert (counts.stored, counts.rejected, counts.empty) == (1, 1, 1)
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16"])
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("f.csv", "time,note\n2024-01-01,Öl\n2024-x1-02,Tür\n"),
+        ("f.lp", 'm note="Öl" 1700000000\nm note="Tür" 17000x0001\n'),
+    ],
+)
+def test_rejected_rows_keep_the_encoding_of_their_file(db, name: str, text: str, encoding: str) -> None:
+    Path(name).write_text(text, encoding)
+    assert "--encoding" in db.load_table(name, code=1)
+    db.load_table(name, "--encoding", encoding, code=1)
+    failed = Path(f"{name}.failed")
+    failed.write_text(failed.read_text(encoding).replace("x", "0"), encoding)
+    db.load_table(failed, "--encoding", encoding)
+    assert db.select("note") == [("Tür",), ("Öl",)]

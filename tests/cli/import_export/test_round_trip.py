@@ -197,7 +197,7 @@ def test_interrupted_import_resumes_where_it_stopped(
 
     def run_with(kind: type[ServerConnection]) -> bool:
         output.clear()
-        options = Options(device="root.long")
+        options = Options(device="root.long", encoding="latin-1")
         reporter = ImportReporter(lambda *lines: output.extend(lines))
         return import_files(lambda: connect(kind), [str(file)], options, reporter, retry_s=0)
 

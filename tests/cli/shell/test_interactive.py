@@ -293,8 +293,8 @@ def test_cli_reads_statements_from_pipe_and_file(port: str, tmp_path: Path) -> N
     assert (code, out.splitlines()[-1]) == (0, "Current fetch size: 1000")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
-def test_cli_detects_encoding_of_script_file(port: str, tmp_path: Path, encoding: str) -> None:
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_cli_reads_a_script_in_utf8(port: str, tmp_path: Path, encoding: str) -> None:
     script = tmp_path / "statements.sql"
     lines = (
         "-- sizes",
@@ -313,7 +313,7 @@ def test_a_file_of_unknown_encoding_is_refused_in_one_line(port: str, tmp_path: 
     script.write_bytes("insert into root.size.d(time, t) values(1, '温度传感器')".encode("gb18030"))
     code, out = cli("-p", port, "-f", str(script))
     assert code == 1
-    assert "line 1: the text is neither UTF-8 nor a Western code page" in out
+    assert "line 1: the text is not UTF-8" in out
     assert out.endswith("save it as UTF-8\n")
     assert out.count("\n") == 1
 

@@ -187,7 +187,7 @@ def test_sql_reads_a_file_standard_input_and_the_password_variable(
     iotdb: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     script = "INSERT INTO root.script.d(time, `it's;`) VALUES (1, 'C:\\')\nSELECT *\nFROM root.script.d\n"
-    (tmp_path / "script.sql").write_text(script, encoding="utf-16")
+    (tmp_path / "script.sql").write_text(script, encoding="utf-8-sig")
     expected = (0, "Time,root.script.d.`it's;`\n1,C:\\\n", "")
     for source in (["-f", str(tmp_path / "script.sql")], ["-f", "-"], []):
         monkeypatch.setattr(sys, "stdin", io.StringIO(script))

@@ -76,7 +76,7 @@ def generate_file(seed: int, number: int) -> GeneratedFile:
         columns,
         suffix=".jsonl" if is_json else ".csv",
         encoding=encoding,
-        options=tuple(time_columns.options),
+        options=(*time_columns.options, *(() if encoding.startswith("utf-8") else ("--encoding", encoding))),
         traits=(*traits, *time_columns.traits),
         is_for_tree=random.random() < 0.3,
         has_ambiguous_dates=time_columns.is_ambiguous,

@@ -13,7 +13,7 @@ import tempfile
 import weakref
 import zlib
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
@@ -36,20 +36,9 @@ _CONTROLS = {b"r": b"\r", b"n": b"\n"}
 SAMPLE_BYTES = 1 << 20
 # What the decompressors raise for a corrupt or truncated file.
 READ_ERRORS = (OSError, EOFError, zlib.error, lzma.LZMAError, zstandard.ZstdError)
-_BOMS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
-# Adjacent non-ASCII letters are rare in Western languages, except as in Größe, süß, créée, määrä and insinööri.
-_HIGH_RUN = re.compile(
-    rb"(?!(?:[\xe4\xf6\xfc]\xdf|\xe9\xe9|\xe4\xe4|\xf6\xf6)(?![\x80-\xff]))(?<![\x80-\xff])[\x80-\xff]{2,}"
-)
+_UNDECODABLE = "\udc00"  # a lone surrogate, which valid text never contains
 _BACKSLASHED = re.compile(rb'\\(["\\])')
 _BACKSLASH_STYLE = re.compile(rb'[^"\\,;\t|\r\n]\\"[^",;\t|\r\n]')
-_SIGN_IN_WORD = re.compile(r"[^\W\d_][¡-¿×÷‚„…†‡‰‹›•][^\W\d_]")  # no Western word has these inside
 
 
 def has_iotdb_escapes(lines: bytes) -> bool:
@@ -178,6 +167,8 @@ class TextReader:
         self._pending = b""
         self.at_end = False
         self._stream, self._raw = open_decompressed(path)
+        self._path = path
+        self._is_at_start = True
         self.encoding = encoding
         if encoding == "utf-8-sig":
             self._stream.read(3)
@@ -208,9 +199,12 @@ class TextReader:
         try:
             text = self._text.read(count)
             self.at_end = len(text) < count
+            if self._is_at_start:  # codecs that name the byte order, such as utf-16-le, keep the mark
+                text = text.removeprefix("\ufeff")
+                self._is_at_start = False
             return text.encode()
-        except UnicodeError as error:
-            raise DataFileError(f"the text is not {self.encoding}: {error}; use --encoding") from None
+        except UnicodeError:
+            raise _encoding_error(self._path, self.encoding) from None
 
     @property
     def raw_bytes(self) -> int:
@@ -222,9 +216,20 @@ class TextReader:
         self._raw.close()
 
 
+def utf8_copy(path: Path, requested: str | None) -> TemporaryCopy | None:
+    """Return a copy of a file in UTF-8, or None if the file needs no conversion."""
+    encoding = encoding_name(path, requested)
+    if encoding.startswith("utf-8"):
+        return None
+    copy = TemporaryCopy()
+    with copy.path.open("wb") as output:
+        output.writelines(line_chunks(path, encoding))
+    return copy
+
+
 def detect_coding(path: Path, options: Options) -> TextCoding:
-    """Detect the encoding and the quoting, unless the options give them."""
-    encoding = _detect_encoding(path, options.encoding)
+    """Return the encoding, and detect the quoting unless an option gives it."""
+    encoding = checked_encoding(path, options.encoding)
     if options.quoting is not None:
         return TextCoding(encoding, CsvQuoting.IOTDB if options.quoting == "iotdb" else CsvQuoting.STANDARD)
     with closing(TextReader(path, TextCoding(encoding))) as reader:
@@ -246,8 +251,8 @@ def line_chunks(path: Path, encoding: str) -> Iterator[bytes]:
 
 
 def read_text(path: Path, encoding: str | None = None) -> str:
-    """Return a file's text without a byte order mark. Raise `DataFileError` if its encoding is unknown."""
-    return b"".join(line_chunks(path, _detect_encoding(path, encoding))).decode()
+    """Return a file's text without a byte order mark. Raise `DataFileError` if it has another encoding."""
+    return b"".join(line_chunks(path, checked_encoding(path, encoding))).decode()
 
 
 def count_byte(data: bytes, byte: bytes) -> int:
@@ -260,52 +265,73 @@ def has_backslash_style(data: bytes) -> bool:
     return b"\\" in data and b'\\"' in data and _BACKSLASH_STYLE.search(data) is not None
 
 
-def _detect_encoding(path: Path, requested: str | None) -> str:
-    """Return a file's encoding: the requested one, that of its byte order mark, UTF-16, UTF-8 or Windows-1252."""
+def encoding_name(path: Path, requested: str | None) -> str:
+    """Return the codec for a file: the requested one, or UTF-8. Raise `DataFileError` if its start contradicts that."""
+    try:
+        name = codecs.lookup(requested or "utf-8").name.removesuffix("-sig")
+        "a".encode(name)  # fails for codecs that are not for text, such as base64
+    except (LookupError, UnicodeError):
+        raise DataFileError(f"--encoding {requested}: unknown encoding") from None
     stream, raw = open_decompressed(path)
     with stream, raw:
-        head = stream.read(SAMPLE_BYTES)
-        if requested is not None:
-            try:
-                name = codecs.lookup(requested).name
-            except LookupError:
-                raise DataFileError(f"--encoding {requested}: unknown encoding") from None
-            return "utf-8-sig" if name == "utf-8" and head.startswith(codecs.BOM_UTF8) else name
-        for mark, name in _BOMS:
-            if head.startswith(mark):
-                return name
-        if 0 in head[:4] and head[:200].count(0) * 3 > len(head[:200]):  # in UTF-16, every other byte of ASCII is zero
-            return "utf-16-le" if head[1:2] == b"\0" else "utf-16-be"
-        decoder = codecs.getincrementaldecoder("utf-8")()
-        checked = 0
-        chunk = head
-        while chunk:
-            try:
+        head = stream.read(4)
+    if head.startswith(codecs.BOM_UTF8):
+        if name != "utf-8":
+            raise DataFileError(f"{path.name}, line 1: the text starts with UTF-8's byte order mark; omit --encoding")
+        return "utf-8-sig"
+    # Decoding would not always fail: ASCII in UTF-16 is valid UTF-8, and any byte is valid Latin-1.
+    is_wide = 0 in head or head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    if is_wide and not name.startswith(("utf-16", "utf-32")):
+        raise DataFileError(
+            f"{path.name}, line 1: the text is not {name.upper()}; specify its encoding, such as --encoding utf-16, "
+            "or utf-16-le if it has no byte order mark"
+        )
+    return name
+
+
+def checked_encoding(path: Path, requested: str | None) -> str:
+    """Return `encoding_name`, after checking all of a UTF-8 file, because `TextReader` passes that on undecoded."""
+    name = encoding_name(path, requested)
+    if name.startswith("utf-8") and not _is_utf8(path):
+        raise _encoding_error(path, "utf-8")
+    return name
+
+
+def check_utf8(path: Path, lines: bytes) -> None:
+    """Raise `DataFileError` unless these complete lines of a file are UTF-8."""
+    try:
+        lines.decode()
+    except UnicodeDecodeError:
+        raise _encoding_error(path, "utf-8") from None
+
+
+def _is_utf8(path: Path) -> bool:
+    decoder = codecs.getincrementaldecoder("utf-8")()
+    stream, raw = open_decompressed(path)
+    with stream, raw:
+        try:
+            while chunk := stream.read(SAMPLE_BYTES):
                 if not chunk.isascii() or decoder.getstate()[0]:
                     decoder.decode(chunk)
-            except UnicodeDecodeError as error:
-                return _guess_code_page(path, chunk, _line_at(path, checked + error.start))
-            checked += len(chunk)
-            chunk = stream.read(SAMPLE_BYTES)
-    return "utf-8"
+            decoder.decode(b"", final=True)
+        except UnicodeDecodeError:
+            return False
+    return True
 
 
-def _line_at(path: Path, offset: int) -> int:
-    """Return the number of the line with a byte of the decompressed file."""
+def _encoding_error(path: Path, encoding: str) -> DataFileError:
+    """Return the error for a file that cannot be decoded, with the number of the first such line."""
+    codecs.register_error("import_mark", lambda error: (_UNDECODABLE, cast(UnicodeDecodeError, error).end))
+    line = 1
     stream, raw = open_decompressed(path)
-    with stream, raw:
-        chunks = (stream.read(min(SAMPLE_BYTES, offset - start)) for start in range(0, offset, SAMPLE_BYTES))
-        return 1 + sum(count_byte(chunk, b"\n") for chunk in chunks)
-
-
-def _guess_code_page(path: Path, chunk: bytes, line: int) -> str:
-    """Return Windows-1252, which covers Latin-1, if the text is plausible in it. Otherwise raise `DataFileError`."""
-    non_ascii = len(re.findall(rb"[\x80-\xff]", chunk))
-    in_runs = sum(map(len, _HIGH_RUN.findall(chunk)))
-    text = chunk.decode("cp1252", "replace")
-    if in_runs * 3 > non_ascii or "\ufffd" in text or _SIGN_IN_WORD.search(text):
-        raise DataFileError(
-            f"{path.name}, line {line}: the text is neither UTF-8 nor a Western code page; specify its encoding, "
-            "such as --encoding cp1250 (Central Europe), cp1251 (Cyrillic), gb18030, shift_jis"
-        )
-    return "cp1252"
+    # UTF-16 without a byte order mark fails at once, whatever the error handler.
+    with raw, io.TextIOWrapper(stream, encoding, "import_mark") as text, suppress(UnicodeError):
+        while chunk := text.read(SAMPLE_BYTES):
+            valid, mark, _ = chunk.partition(_UNDECODABLE)
+            line += valid.count("\n")
+            if mark:
+                break
+    return DataFileError(
+        f"{path.name}, line {line}: the text is not {encoding.upper()}; specify its encoding, such as "
+        "--encoding cp1252 (Western Europe), cp1250 (Central Europe), cp1251 (Cyrillic), gb18030 or shift_jis"
+    )
