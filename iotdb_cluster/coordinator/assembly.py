@@ -30,6 +30,7 @@ from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriv
 from iotdb_cluster.coordinator.jobs.continuous import ContinuousQueryRunner
 from iotdb_cluster.coordinator.jobs.scheduler import SCHEDULER_TASK, JobScheduler
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
+from iotdb_cluster.coordinator.lines.widening import FieldWidener
 from iotdb_cluster.coordinator.lines.writer import LineWriter
 from iotdb_cluster.coordinator.links.jobs import LinkJobs
 from iotdb_cluster.coordinator.links.receiver import SiteReceiver
@@ -229,7 +230,7 @@ class Coordinator:
         self.undo_services = UndoServices(node, services.catalog, self.changes, self.writer, attributes, devices.queue)
         UndoRunner(self.undo_services, scheduler)
         self._undo_purger = UndoPurger(node, dropped_columns)
-        self._lines = LineWriter(node, self.privileges, writer, writes)
+        self._lines = LineWriter(node, self.privileges, writer, writes, FieldWidener(refreshing, definitions))
         self.mqtt = MqttComponents(
             refreshing, self.privileges, writer, self._lines, devices, lambda: self.port.service.published
         )
@@ -257,7 +258,7 @@ class Coordinator:
             inserts=TableInserts(node, writer, queries),
             writer=writer,
             batches=devices.batches,
-            influx=InfluxStatements(node, self.privileges, self.audit),
+            influx=InfluxStatements(node, self.privileges, self.audit, self._lines.widener),
             guard=StatementGuard(node, self.privileges, self.audit, handlers),
         )
 

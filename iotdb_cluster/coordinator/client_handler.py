@@ -208,7 +208,7 @@ class CoordinatorHandler:
 
     async def check_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:
         session.require_open()
-        catalog = LineCatalog(self._node, self._privileges, session)
+        catalog = LineCatalog(self._node, self._privileges, self._lines.widener, session)
         await LineCheck(self._node, catalog, database).run(session.user, body, unit_ns)
 
     async def require_site(self, session: Session) -> None:

@@ -41,8 +41,8 @@ class TableColumn(msgspec.Struct, frozen=True, array_like=True):
     """A column of a table or view.
 
     `id` is never reused within a table. `source` is the measurement that a field of a view reads. `spelling` is the
-    case-sensitive tag or field name in line protocol. Lines with another type are rejected in the `typed_weeks`, or
-    always if that is empty because the column was defined in advance. `earlier_types` are the types that a field had
+    case-sensitive tag or field name in line protocol. `typed_weeks` is empty if the column was defined before its first
+    line; earlier releases stored week numbers otherwise. `earlier_types` are the types that a field had
     before it was widened, oldest first.
     """
 

@@ -80,8 +80,8 @@ def _exclusion_warning(selection: DeviceSelection, columns: Sequence[TableColumn
         return ""
     examples = ", ".join(example for _, example in excluded[:EXAMPLES_MAX])
     return (
-        f"The view is defined, but leaves out {sum(count for count, _ in excluded)} series of other types, such as "
-        f"{examples}. Use a wider type, or add a field for each type."
+        f"The view is defined, but its queries will fail for {sum(count for count, _ in excluded)} series of other "
+        f"types, such as {examples}. Use a wider type, or add a field for each type."
     )
 
 

@@ -183,6 +183,8 @@ def test_a_view_shows_only_readable_series(trial: Trial, root: SqlSession) -> No
     tree("INSERT INTO root.p.west.u3.deep(time, Temp) VALUES (5, 5.5)")
     assert root.code("CREATE VIEW v (site TAG, unit TAG) AS root.p.**") == 507
     root("CREATE VIEW v (site TAG, unit TAG, temp FIELD, f DOUBLE FIELD FROM flow) AS root.p.**")
+    assert root.code("SELECT * FROM v") == 507
+    tree("DELETE TIMESERIES root.p.south.`u.2`.flow")
     north = [(1, "north", "u1", 1.5, None), (2, "north", "u1", None, 7.0), (3, "north", "u1", 2.5, 8.0)]
     others = [(1, "south", "u.2", 9.5, None), (4, "west", None, 4.5, None)]
     assert root("SELECT * FROM v ORDER BY site, time") == north + others

@@ -1,9 +1,11 @@
 """Tests views over series that have the same name but different types."""
 
+import ast
 from collections.abc import Iterator
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -60,3 +62,36 @@ def test_create_view_reports_series_omitted_for_their_type(trial: Trial, sql: Sq
     options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": sql.service.next_query_id()}
     done = trial.run(sql.service.handler.execute(sql.session, text, "any", **options))
     assert "2 series of other types, such as root.p.a.v (FLOAT), root.p.c.v (DOUBLE)." in done.message
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT * FROM {view} WHERE {devices}",
+        "SELECT level FROM {view} WHERE {devices} ORDER BY time DESC LIMIT 1",
+        "SELECT max(level) FROM {view} WHERE {devices}",
+        "SELECT k, last(level) FROM {view} WHERE {devices} GROUP BY k",
+        "SELECT sum(level * 2) FROM {view} WHERE {devices}",
+        "SELECT count(*) FROM {view} WHERE level > 3 AND {devices}",
+    ],
+)
+@pytest.mark.parametrize(("kind", "value"), [("DOUBLE", "7.25"), ("TEXT", "'full'")])
+def test_a_query_fails_for_a_later_series_that_its_field_cannot_read(
+    trial: Trial, sql: SqlSession, query: str, kind: str, value: str
+) -> None:
+    tree = SqlSession(trial, tables=False)
+    tree("CREATE TIMESERIES root.q.first.level INT32")
+    tree("INSERT INTO root.q.first(time, level, flow) VALUES (1, 4, 0.5)")
+    sql("CREATE OR REPLACE VIEW tanks (k TAG) AS root.q.**")
+    before = sql(query.format(view="tanks", devices="true"))
+    tree(f"CREATE TIMESERIES root.q.later.level {kind}")
+    tree(f"INSERT INTO root.q.later(time, level) VALUES (2, {value})")
+    try:
+        with pytest.raises(CallerError, match=f"series root.q.later.level has the type {kind}") as refusal:
+            sql(query.format(view="tanks", devices="true"))
+        assert sql(query.format(view="tanks", devices="k <> 'later'")) == before
+        assert sql("SELECT count(*), max(flow) FROM tanks") == [(2, 0.5)]
+        sql(f"ALTER VIEW tanks ADD COLUMN {refusal.value.message.partition('add the field ')[2]}")
+        assert sql(f"SELECT count(level), max(level__{kind}) FROM tanks") == [(1, ast.literal_eval(value))]
+    finally:
+        tree("DELETE DATABASE root.q")

@@ -394,6 +394,7 @@ def test_node_writes_with_a_barrier_until_it_has_applied_its_registration(trial:
 
 
 def test_lines_of_both_types_reach_the_widened_column(trial: Trial, sql: SqlSession) -> None:
+    sql("CREATE TABLE rain (mm INT64)")
     for time in 1, 2:  # the second request takes the path for known series
         assert send(trial, 1, f"rain mm={time}i {time}000000") == []
     assert send(trial, 1, "rain mm=0.5 3000000") == [1]

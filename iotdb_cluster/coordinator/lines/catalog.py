@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterable
 from functools import partial
 
 from msgspec import structs
@@ -12,7 +13,9 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
+from iotdb_cluster.coordinator.lines.widening import FieldWidener
 from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.write.ttl import oldest_accepted
@@ -23,6 +26,7 @@ from iotdb_cluster.tables.catalog import Database, LineSource, Table, TableColum
 from iotdb_cluster.tables.column_quota import ColumnQuota, added_by
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, unknown_database, unknown_table
 from iotdb_cluster.tables.granted_devices import GrantedDevices
+from iotdb_cluster.tables.line_protocol.field_types import may_widen
 from iotdb_cluster.tables.line_protocol.targets import (
     NEW_TABLE,
     LineTarget,
@@ -71,8 +75,10 @@ def creation_error(
 class LineCatalog:
     """Finds and creates tables for one sender of line protocol. The methods check privileges and raise CallerError."""
 
-    def __init__(self, node: NodeContext, privileges: PrivilegeChecker, session: Session) -> None:
-        self._node, self._privileges = node, privileges
+    def __init__(
+        self, node: NodeContext, privileges: PrivilegeChecker, widener: FieldWidener, session: Session
+    ) -> None:
+        self._node, self._privileges, self._widener = node, privileges, widener
         self._access = TableAccess(node, session)
 
     def find(self, database_name: str, source: LineSource) -> tuple[LineTarget, Table | None]:
@@ -113,6 +119,8 @@ class LineCatalog:
             shares_claim=shares_claim,
             renamed_labels={} if table is None else table.renamed_labels,
             sender=self._access.sender(scope),
+            may_widen=table is not None and creation_error(node, self._access, scope, True, "line") is None,
+            unwidened={} if table is None else self._widener.refusals(table.id),
         )
         return target, table
 
@@ -151,6 +159,20 @@ class LineCatalog:
         """Return the error for a line that needs a new column or table; None if the sender may create them."""
         return creation_error(self._node, self._access, target.scope, bool(target.table_id), "line")
 
+    async def widen(self, target: LineTarget, columns: Iterable[TableColumn], *, is_trial: bool = False) -> bool:
+        """Widen the target's fields that are DOUBLE in `columns`, and return whether there are any.
+
+        Call `find` again for the outcome. A trial changes nothing.
+        """
+        names = [
+            column.name
+            for column in columns
+            if (old := target.columns.get(column.name)) and column.type is ClientType.DOUBLE and may_widen(target, old)
+        ]
+        if names:
+            await self._widener.widen(target.scope.database, target.table_id, names, is_trial=is_trial)
+        return bool(names)
+
     async def declare(
         self,
         target: LineTarget,
@@ -164,6 +186,8 @@ class LineCatalog:
         A concurrent change can prevent that, so call `find` again afterwards.
         """
         self._privileges.require_writable()
+        if await self.widen(target, columns):
+            return  # the other columns depend on which lines are accepted now
         node, scope = self._node, target.scope
         account = target.sender.limited_account
         columns = tuple(column if column.name in target.columns else added_by(account, column) for column in columns)

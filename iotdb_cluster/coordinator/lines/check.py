@@ -71,8 +71,12 @@ class LineCheck:
             lines.reject(np.flatnonzero(lines.accepted), error, self._rejections)
             await next_turn()  # a request can name thousands of forbidden tables
             return
-        extend = partial(self._extend, target, lines, self._catalog.creation_error(target))
-        self._targets[lines.measurement] = await self._node.world.workers.run(extend, pool=Pool.SHORT)
+        run, cannot_add = self._node.world.workers.run, self._catalog.creation_error(target)
+        extended = await run(self._extend, target, lines, cannot_add, pool=Pool.SHORT)
+        if await self._catalog.widen(target, extended.columns.values(), is_trial=True):
+            target = structs.replace(target, unwidened=self._catalog.find(self._database.lower(), source)[0].unwidened)
+            extended = await run(self._extend, target, lines, cannot_add, pool=Pool.SHORT)
+        self._targets[lines.measurement] = structs.replace(extended, may_widen=cannot_add is None)
 
     def _extend(self, target: LineTarget, lines: Lines, cannot_add: CallerError | None) -> LineTarget:
         """Reject the lines that do not fit the target, and return it with the columns that the other lines add."""

@@ -15,6 +15,7 @@ from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.lines.catalog import LineCatalog, check_lengths
+from iotdb_cluster.coordinator.lines.widening import FieldWidener
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.dialects.write_outcomes import outcome_of
@@ -32,7 +33,8 @@ _POLICY_COLUMNS = ["name", "duration", "shardGroupDuration", "replicaN", "defaul
 class InfluxStatements:
     """Executes InfluxQL statements with the privileges of their SQL equivalents, and audits changes."""
 
-    def __init__(self, node: NodeContext, privileges: PrivilegeChecker, audit: AuditLog) -> None:
+    def __init__(self, node: NodeContext, privileges: PrivilegeChecker, audit: AuditLog, widener: FieldWidener) -> None:
+        self._widener = widener
         self._node, self._privileges, self._audit = node, privileges, audit
 
     async def execute(self, session: Session, text: str, database: str) -> list[dict[str, Any]]:
@@ -161,7 +163,7 @@ class InfluxStatements:
         if isinstance(request, requests.Create):
             await self._create(session, request.database, request.policy, None)
             return None
-        catalog, database = LineCatalog(self._node, self._privileges, session), request.database.lower()
+        catalog, database = LineCatalog(self._node, self._privileges, self._widener, session), request.database.lower()
         target, table = catalog.find(database, request.source)
         if isinstance(request, requests.Declare) and request.table_id == target.table_id:
             requests.check_columns(request.columns)

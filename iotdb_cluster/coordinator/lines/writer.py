@@ -15,6 +15,7 @@ from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.lines.catalog import LineCatalog
 from iotdb_cluster.coordinator.lines.probe import require_writable_table
 from iotdb_cluster.coordinator.lines.request import LineRequest
+from iotdb_cluster.coordinator.lines.widening import FieldWidener
 from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.rpc.handler import Session
@@ -41,8 +42,14 @@ class LineWriter:
     """Writes line protocol segment by segment: by the fast path of `known_lines` if possible, else by the parser."""
 
     def __init__(
-        self, node: NodeContext, privileges: PrivilegeChecker, writer: TableWriter, writes: WriteService
+        self,
+        node: NodeContext,
+        privileges: PrivilegeChecker,
+        writer: TableWriter,
+        writes: WriteService,
+        widener: FieldWidener,
     ) -> None:
+        self.widener = widener
         self._node, self._privileges, self._writer, self._writes = node, privileges, writer, writes
         self._fast_path: KnownLines | None = None
         self._parsing = asyncio.Lock()  # parallel parses contend for the GIL, which costs a quarter more CPU
@@ -58,7 +65,7 @@ class LineWriter:
     async def begin(self, session: Session, bucket: str, body_bytes: int, unit_ns: int) -> LineRequest:
         """Return a request that has not written anything yet."""
         await self._writer.widenings.catch_up()
-        catalog = LineCatalog(self._node, self._privileges, session)
+        catalog = LineCatalog(self._node, self._privileges, self.widener, session)
         return LineRequest(self._node, catalog, self._writer, session, bucket, unit_ns, partial(self._run, body_bytes))
 
     async def attempt(self, session: Session, bucket: str, body: bytes, unit_ns: int) -> LineRequest:

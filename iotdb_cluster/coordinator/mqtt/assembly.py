@@ -43,7 +43,8 @@ class MqttComponents:
         # A replay runs the same code, and so the same checks, over a write service that replaces no value.
         fills = services.writes.filling()
         filled_tables = tables.writing_through(fills, EmptyAttributeWriter(node, services.catalog, services.schema))
-        replaying = _writers(node, privileges, filled_tables, LineWriter(node, privileges, filled_tables, fills), fills)
+        filled_lines = LineWriter(node, privileges, filled_tables, fills, lines.widener)
+        replaying = _writers(node, privileges, filled_tables, filled_lines, fills)
         self.kept_statements = KeptStatements(node, table, self.keeper.quotas, replaying, fills.take_superseded_rows)
 
 

@@ -9,13 +9,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-import numpy as np
-
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.lines.request import LineRequest
 from iotdb_cluster.tables.catalog import Category, Table
-from iotdb_cluster.tables.line_protocol.fitting import column_denial, value_conflict, weeks_of
+from iotdb_cluster.tables.line_protocol.field_types import value_conflict
+from iotdb_cluster.tables.line_protocol.fitting import column_denial
 from iotdb_cluster.tables.line_protocol.lines import LineKey
 from iotdb_cluster.tables.line_protocol.parser import LineTimeRules
 from iotdb_cluster.tables.line_protocol.targets import LineTarget
@@ -73,7 +72,7 @@ def _check(
     if time < target.oldest or (latest_ms is not None and time > from_ms(latest_ms, target.precision)):
         return None
 
-    errors = {} if table is None else _type_conflicts(line, table, int(weeks_of(np.array([time]), target.precision)[0]))
+    errors = {} if table is None else _type_conflicts(line, table, target)
     if cannot_add is not None and new_names:
         first = new_names[0]
         if table is not None and isinstance(cannot_add, CreationDenied):
@@ -84,14 +83,14 @@ def _check(
     return WithheldFields(line, fields, errors[fields[0]]) if fields else None
 
 
-def _type_conflicts(line: PlainLine, table: Table, week: int) -> dict[str, CallerError]:
+def _type_conflicts(line: PlainLine, table: Table, target: LineTarget) -> dict[str, CallerError]:
     """Return the errors of the values that the only column of their field rejects."""
     errors = {}
     for name, value in line.values.items():
         columns = table.by_spelling.get(name, ())
         if len(columns) == 1 and columns[0].category is Category.FIELD:
             key = LineKey(name, Category.FIELD, TYPES[type(value)])
-            if (error := value_conflict(line.measurement, columns[0], key, value, week)) is not None:
+            if (error := value_conflict(target, columns[0], key, value)) is not None:
                 errors[name] = error
     return errors
 

@@ -34,6 +34,7 @@ from iotdb_cluster.tables.scans.interface import (
 )
 from iotdb_cluster.tables.scans.row_scans import RowCursor
 from iotdb_cluster.tables.scans.state_scans import AggregateCursor, LatestCursor
+from iotdb_cluster.tables.scans.view_types import require_readable
 
 
 class ClusterTableReader:
@@ -64,7 +65,7 @@ class ClusterTableReader:
         granted = self._granted(table) if isinstance(table, RestrictedTable) else ALL_DEVICES
         if table.view is None:
             return table_devices(table, wanted, visible_from, granted)
-        return view_devices(table, table.view, wanted.tags, visible_from, granted)
+        return view_devices(table, table.view, wanted.tags, visible_from, granted, with_other_types=True)
 
     def _granted(self, table: RestrictedTable) -> GrantedDevices:
         granted = table.granted
@@ -88,6 +89,7 @@ class ClusterTableReader:
         return span
 
     def scan(self, request: TableScan) -> BatchCursor:
+        require_readable(request)
         if isinstance(request, FragmentScan):
             return FragmentCursor(request)
         if isinstance(request, RowScan):

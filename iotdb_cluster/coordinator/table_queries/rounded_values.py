@@ -31,15 +31,28 @@ class RoundingCheck:
 
     async def warning(self, call: StatementCall, table: Table, change: SetColumnType) -> str:
         """Return a warning if the change rounds a value of the table or of its materialized views, or else ""."""
+        for holder, column in self._widened_integers(table, change):
+            if text := await self._describe_rounding(call, holder, column):
+                return f"Warning: {text}. {_REMEDY}"
+        return ""
+
+    async def rounds(self, call: StatementCall, table: Table, change: SetColumnType) -> bool:
+        """Return whether the change rounds a value of the table or of its materialized views. Raises CallerError."""
+        for holder, column in self._widened_integers(table, change):
+            if await self._rounded_value(call, holder, quote_name(column.name)) is not None:
+                return True
+        return False
+
+    def _widened_integers(self, table: Table, change: SetColumnType) -> list[tuple[Table, TableColumn]]:
         fields = [(table, table.by_name[change.column], change.new_type)]
         for field in change.view_fields:
             if (view := self._node.meta.state.tables.by_id(field.database, field.table_id)) is not None:
                 fields += [(view, column, field.type) for column in view.fields if column.id == field.column_id]
-        for holder, column, kind in fields:
-            may_round = column.type is ClientType.INT64 and kind is ClientType.DOUBLE
-            if may_round and (text := await self._describe_rounding(call, holder, column)):
-                return f"Warning: {text}. {_REMEDY}"
-        return ""
+        return [
+            (holder, column)
+            for holder, column, kind in fields
+            if column.type is ClientType.INT64 and kind is ClientType.DOUBLE
+        ]
 
     async def _describe_rounding(self, call: StatementCall, table: Table, column: TableColumn) -> str:
         access = TableAccess(self._node, call.session)

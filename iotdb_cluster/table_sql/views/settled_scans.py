@@ -27,6 +27,7 @@ from iotdb_cluster.tables.scans.fragment_scans import FragmentCursor, renumber_d
 from iotdb_cluster.tables.scans.fragments import DEVICE, TIME
 from iotdb_cluster.tables.scans.interface import AggregateScan, BatchCursor, DeviceList, FragmentScan, TableScan
 from iotdb_cluster.tables.scans.state_scans import AggregateCursor
+from iotdb_cluster.tables.scans.view_types import require_readable
 
 MERGED_STATES_MAX = tunable(200_000, tiny_views=20)  # devices times fields that are merged at once
 PERIODS_PER_LEVEL = tunable(4, tiny_views=2)  # so many periods of a fragment are read again as one
@@ -213,6 +214,7 @@ def _read_states(scan: AggregateScan, chunk: Int64Array, starts: Sequence[int], 
         ends=np.append(lows[1:] - 1, high),
         groups=np.arange(len(chunk)),
     )
+    require_readable(request)
     cursor = AggregateCursor(request, has_exact_sums=True)
     batches = []
     while (batch := (yield from cursor.next())) is not None:
@@ -258,7 +260,9 @@ def _read_fragment(scan: FragmentScan, devices: Int64Array, period: Period) -> S
     if not len(devices):
         return batches
     groups = np.arange(len(devices))
-    cursor = FragmentCursor(FragmentScan(scan.devices.take(devices), scan.fragment, groups, period.low, period.high))
+    request = FragmentScan(scan.devices.take(devices), scan.fragment, groups, period.low, period.high)
+    require_readable(request)
+    cursor = FragmentCursor(request)
     while (batch := (yield from cursor.next())) is not None:
         batches.append(renumber_devices(batch, devices))
         if sum(map(len, batches)) > ROWS_PER_DEVICE_MAX * len(scan.devices):

@@ -20,11 +20,10 @@ from iotdb_cluster.common.columns import Column, Int64Array, factorize
 from iotdb_cluster.common.limits import INT64_MAX, KIB
 from iotdb_cluster.common.packed_cells import PACKERS, RowPacker, null_cell, pack_time, packed_rows
 from iotdb_cluster.common.value_types import ClientType, DataType
-from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.line_protocol.escapes import unescape_string
 from iotdb_cluster.tables.line_protocol.field_columns import read_arrays, read_lists
+from iotdb_cluster.tables.line_protocol.field_types import fitting_values, has_type, narrows
 from iotdb_cluster.tables.line_protocol.fitting import table_rows
 from iotdb_cluster.tables.line_protocol.lines import LineKey, Rejections
 from iotdb_cluster.tables.line_protocol.parser import LineTimeRules, guess_unit_ns, parse
@@ -71,7 +70,11 @@ def _double_cell(token: bytes) -> bytes:
     if len(token) <= _PLAIN_CHARS_MAX and not token.strip(b"0123456789.-"):
         return _pack_double(float(token))
     value = read_float(token.decode())
-    return _pack_double(value if value is not None and math.isfinite(value) else _suffixed_integer(token))
+    if value is None or not math.isfinite(value):
+        value = _suffixed_integer(token)
+        if float(value) != value:
+            raise ValueError("the integer would be rounded")
+    return _pack_double(value)
 
 
 def _string_cell(token: bytes) -> bytes:
@@ -233,7 +236,13 @@ class LineConverter:
             raise ValueError("a line is invalid, or continues in the next one")
         parsed = []
         for lines in chunks:
-            for indexes, rows in table_rows(lines, self.scope, {key: self._column(key) for key in lines.keys}):
+            by_key = {key: self._column(key) for key in lines.keys}
+            narrowed = np.array([narrows(by_key[key], key) for key in lines.keys])
+            if narrowed.any():
+                integers = lines.values[narrowed.take(lines.columns)]
+                if not fitting_values(integers, ClientType.INT64, ClientType.DOUBLE).all():
+                    raise ValueError("an integer would be rounded")
+            for indexes, rows in table_rows(lines, self.scope, by_key):
                 fields = map(self.table.by_name.__getitem__, rows.shape.measurements)
                 columns = dict(zip(fields, rows.columns, strict=True))
                 parsed.append(_ParsedRows(columns, rows.times, lines.remainders[indexes]))
@@ -241,7 +250,7 @@ class LineConverter:
 
     def _column(self, key: LineKey) -> TableColumn:
         column = self.fields.get(key.name.encode())
-        if column is None or not accepts_type(column.type, key.type, CURRENT_DIALECT):
+        if column is None or not has_type(column, key):
             raise ValueError("the field has no column of its type")
         return column
 

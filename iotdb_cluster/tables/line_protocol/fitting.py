@@ -15,7 +15,6 @@ from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import client_shape
 from iotdb_cluster.common.columns import (
     Array,
-    BoolArray,
     Column,
     Int64Array,
     Values,
@@ -24,35 +23,32 @@ from iotdb_cluster.common.columns import (
     positions_by_key,
 )
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
-from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.limits import INT64_MIN, TABLE_COLUMNS_MAX, TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
 from iotdb_cluster.common.sparse_columns import column_of_values, is_sparse
-from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
-from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.tables.catalog import Category, TableColumn
-from iotdb_cluster.tables.column_quota import ColumnQuota, is_added_by_limited_account
+from iotdb_cluster.tables.column_quota import ColumnQuota
 from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
-from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections
+from iotdb_cluster.tables.line_protocol.field_types import (
+    accepts,
+    fitting_values,
+    has_type,
+    may_widen,
+    narrows,
+    type_conflict,
+    unsigned_overflow,
+)
+from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX, LineKey, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.targets import LineTarget, add_suffix, case_conflict, first_name, numbered_names
 from iotdb_cluster.tables.rows import TableRows
 
 CELLS_MAX = 1 << 20  # cells per `TableRows`, including nulls
-_EXACT_INTEGER_MAX = (1 << 53) - 1  # a larger float may have been rounded by the parser
-_NARROW_TYPES = (ClientType.INT32, ClientType.INT64, ClientType.FLOAT)
-_INFLUX_TYPES = {
-    ClientType.BOOLEAN: "boolean",
-    **dict.fromkeys((ClientType.INT32, ClientType.INT64, ClientType.TIMESTAMP), "integer"),
-    **dict.fromkeys((ClientType.FLOAT, ClientType.DOUBLE), "float"),
-    **dict.fromkeys((ClientType.TEXT, ClientType.STRING, ClientType.BLOB), "string"),
-}
 _TOO_WIDE = f"a table may have at most {TABLE_COLUMNS_MAX} columns, {TABLE_TAGS_MAX} of them tags"
 
 
 class ColumnMapping(NamedTuple):
-    """The column for each tag and field of the accepted lines, and the columns to declare in the catalog first."""
+    """The column for each tag and field of the accepted lines, and the columns to declare or widen first."""
 
     columns: Mapping[LineKey, TableColumn]
     declared: tuple[TableColumn, ...] = ()
@@ -108,37 +104,6 @@ def _layouts(lines: Lines) -> Iterator[tuple[list[int], Array]]:
         yield by_line[bounds[rows[0]] : bounds[rows[0] + 1]].tolist(), rows
 
 
-def _narrows(column: TableColumn, key: LineKey) -> bool:
-    """Return whether a column stores only those numbers of a field that fit its type.
-
-    A column that line protocol created follows InfluxDB instead, for which 1 and 1i have different types.
-    """
-    is_predefined = column.spelling is None or column.typed_weeks == ()
-    is_number = key.type in (ClientType.INT64, ClientType.DOUBLE)
-    return is_predefined and is_number and column.type in _NARROW_TYPES and column.type is not key.type
-
-
-def _has_provisional_type(column: TableColumn) -> bool:
-    """Return whether a limited sender chose a field's type. Other types then get variants, and reject no line."""
-    return column.category is Category.FIELD and is_added_by_limited_account(column)
-
-
-def _accepts(column: TableColumn, key: LineKey) -> bool:
-    return accepts_type(column.type, key.type, CURRENT_DIALECT) or _narrows(column, key)
-
-
-def _fitting_values(values: Int64Array, written: ClientType, stored: ClientType) -> BoolArray:
-    """Find the numbers that a narrower type can store. Only a float may be rounded, and only to FLOAT."""
-    numbers = values.view(np.float64) if written is ClientType.DOUBLE else values.astype(np.float64)
-    is_exact = np.abs(numbers) <= _EXACT_INTEGER_MAX
-    if stored is ClientType.FLOAT:
-        with np.errstate(over="ignore"):
-            rounded = numbers.astype(np.float32)
-        return np.asarray(np.isfinite(rounded) if written is ClientType.DOUBLE else is_exact & (rounded == numbers))
-    bounds = np.iinfo(np.int32) if stored is ClientType.INT32 else np.iinfo(np.int64)
-    return np.asarray(is_exact & (numbers == np.trunc(numbers)) & (numbers >= bounds.min) & (numbers <= bounds.max))
-
-
 def _cells_of(keys: Array, wanted: Sequence[int], key_count: int) -> Int64Array:
     """Return the cells that have one of the wanted keys, given the key of each cell."""
     is_wanted = np.zeros(key_count, np.bool_)
@@ -146,42 +111,13 @@ def _cells_of(keys: Array, wanted: Sequence[int], key_count: int) -> Int64Array:
     return np.flatnonzero(is_wanted.take(keys))
 
 
-def _type_conflict(measurement: str, column: TableColumn, key: LineKey) -> CallerError:
-    """Return the error for a value that its column cannot store. Clients convert it if they find InfluxDB's wording."""
-    text = f"'{column.name}' has the type {column.type.name}, not {key.type.name}"
-    written = _INFLUX_TYPES[key.type]
-    stored = _INFLUX_TYPES.get(column.type)
-    if stored not in (None, written):
-        subject = f'input field "{key.name}" on measurement "{measurement}"'
-        text = f"{subject} is type {written}, already exists as type {stored} ({text})"
-    return table_error(TableStatus.TYPE_MISMATCH, f"field type conflict: {text}")
-
-
 def column_denial(name: str, kind: ClientType, category: Category, cause: CallerError) -> CallerError:
     """Return the error for a line with a new column that its sender may not add."""
     return CreationDenied(f"the {kind.name} {category.name} '{name}' cannot be added: {cause.message}")
 
 
-def value_conflict(
-    measurement: str, column: TableColumn, key: LineKey, value: float | str, week: int
-) -> CallerError | None:
-    """Return the error with which `fit` rejects a value in this week, if its field has only this column."""
-    if _narrows(column, key):
-        bits = np.array([value], np.float64 if key.type is ClientType.DOUBLE else np.int64).view(np.int64)
-        is_rejected = not _fitting_values(bits, key.type, column.type)[0]
-    else:
-        is_binding = column.typed_weeks == () or week in (column.typed_weeks or ())
-        is_rejected = is_binding and not _accepts(column, key) and not _has_provisional_type(column)
-    return _type_conflict(measurement, column, key) if is_rejected else None
-
-
-def weeks_of(times: Int64Array, precision: str) -> Int64Array:
-    """Return the number of each time's week. Weeks begin on Mondays."""
-    return (times // (DAY_MS * PER_MS[precision]) + 3) // 7
-
-
 class _Fitter:
-    """Assigns columns to keys. A field has several columns, its variants, if its type has changed."""
+    """Assigns columns to keys. A field has several columns, its variants, if the table has one for each type."""
 
     def __init__(
         self, lines: Lines, target: LineTarget, cannot_add: CallerError | None, doubles: Collection[str]
@@ -192,7 +128,6 @@ class _Fitter:
         for column in self._columns.values():
             self._by_spelling.setdefault(column.spelling, []).append(column)
         self._tag_names = {key.name for key in lines.keys if key.category is Category.TAG}
-        self._weeks = weeks_of(lines.times, target.precision)
         self._chosen: dict[LineKey, TableColumn] = {}
         self._declared: list[TableColumn] = []
         self._account = target.sender.limited_account
@@ -218,44 +153,88 @@ class _Fitter:
         if self._target.renamed_labels:
             self.reject_tags_named_twice(rejections)
         if (columns := self._existing_columns()) is not None:
-            self._reject_misfits(columns, rejections)
-            return ColumnMapping(columns)
-        expected = {key: column for key in lines.keys if (column := self._existing(key) or self._unused(key))}
+            return self._final_mapping(columns, rejections)
+        expected = {
+            key: column
+            for key in lines.keys
+            if (column := self._existing(key) or self._prepared(key) or self._unused(key))
+        }
         self._reject_misfits(expected, rejections)  # before such a line can add columns
-        first, last = np.full(len(lines.keys), INT64_MAX), np.full(len(lines.keys), INT64_MIN)
-        accepted = lines.accepted[lines.rows]
-        for extreme, weeks in (np.minimum, first), (np.maximum, last):
-            extreme.at(weeks, lines.columns[accepted], self._weeks[lines.rows[accepted]])
-        spans = list(zip(first.tolist(), last.tolist(), strict=True))
         for indexes, rows in _layouts(lines):
-            keys = {lines.keys[index]: spans[index] for index in indexes}
-            for key in keys:
-                if len(conflicts := self._conflicting_rows(key, rows)):
-                    lines.reject(conflicts, _type_conflict(lines.measurement, self._variants(key)[0], key), rejections)
             try:
                 if lines.accepted[rows].any():
-                    self._assign(keys)
+                    self._assign([lines.keys[index] for index in indexes])
             except CallerError as error:
                 lines.reject(rows, error.with_traceback(None), rejections)
-        self._reject_misfits(self._chosen, rejections)
-        return ColumnMapping(self._chosen, tuple(self._declared))
+        return self._final_mapping(self._chosen, rejections)
 
-    def _reject_misfits(self, columns: Mapping[LineKey, TableColumn], rejections: Rejections) -> None:
-        """Reject the lines with a number that its column cannot hold."""
+    def _final_mapping(self, columns: Mapping[LineKey, TableColumn], rejections: Rejections) -> ColumnMapping:
+        """Reject the numbers that do not fit, and widen the columns for those of the remaining lines."""
+        fractions = self._reject_misfits(columns, rejections)
+        widened = {
+            column.name: structs.replace(column, type=ClientType.DOUBLE)
+            for column, rows in fractions
+            if self._lines.accepted[rows].any()
+        }
+        if not widened:
+            return ColumnMapping(columns, tuple(self._declared))
+        declared = {column.name: column for column in self._declared} | widened
+        return ColumnMapping(
+            {key: widened.get(column.name, column) for key, column in columns.items()}, tuple(declared.values())
+        )
+
+    def _reject_misfits(
+        self, columns: Mapping[LineKey, TableColumn], rejections: Rejections
+    ) -> list[tuple[TableColumn, Array]]:
+        """Reject the lines with a number that its column cannot hold, unless that can be widened.
+
+        Return each column that can, with the rows that need it.
+        """
         lines = self._lines
         narrowed: dict[tuple[ClientType, ClientType], list[int]] = {}
         for index, key in enumerate(lines.keys):
-            if (column := columns.get(key)) is not None and _narrows(column, key):
+            if (column := columns.get(key)) is None or not narrows(column, key):
+                continue
+            if column.type is not ClientType.DOUBLE or key.name not in self._doubles:
                 narrowed.setdefault((key.type, column.type), []).append(index)
         misfits = [np.zeros(0, np.int64)]
         for types, indexes in narrowed.items():
             cells = _cells_of(lines.columns, indexes, len(lines.keys))
-            misfits.append(cells[~_fitting_values(lines.values[cells], *types)])
+            misfits.append(cells[~fitting_values(lines.values[cells], *types)])
         cells = np.concatenate(misfits)
-        for index in np.unique(lines.columns[cells]).tolist() if len(cells) else ():
-            key = lines.keys[index]
-            error = _type_conflict(lines.measurement, columns[key], key)
-            lines.reject(lines.rows[cells[lines.columns[cells] == index]], error, rejections)
+        fractions = []
+        for index, positions in positions_by_key(lines.columns[cells]) if len(cells) else ():
+            key, rows = lines.keys[index], lines.rows[cells[positions]]
+            if self._can_widen(columns[key], key):
+                fractions.append((columns[key], rows))
+            else:
+                lines.reject(rows, type_conflict(self._target, columns[key], key), rejections)
+        return fractions
+
+    def _can_widen(self, column: TableColumn, key: LineKey) -> bool:
+        is_new = column.name not in self._target.columns
+        return (is_new or may_widen(self._target, column)) and key.name not in self._long_integers
+
+    @cached_property
+    def _long_integers(self) -> set[str]:
+        """The fields with an integer that DOUBLE would round."""
+        lines = self._lines
+        integers = [index for index, key in enumerate(lines.keys) if key.type is ClientType.INT64]
+        cells = _cells_of(lines.columns, integers, len(lines.keys))
+        cells = cells[~fitting_values(lines.values[cells], ClientType.INT64, ClientType.DOUBLE)]
+        return {lines.keys[index].name for index in np.unique(lines.columns[cells]).tolist()}
+
+    def _prepared(self, key: LineKey) -> TableColumn | None:
+        """Return the unused column that a user has created for this type of a field, such as `v__string`."""
+        first = next(iter(self._variants(key)), None) or self._unused(key)
+        if first is None or Category.FIELD is not first.category or Category.FIELD is not key.category:
+            return None
+        plain = key.name.lower()
+        base = plain if first.name == add_suffix(plain, first.type.name) else first.name
+        for column in map(self._columns.get, (base, add_suffix(base, key.type.name))):
+            if column and column.spelling is None and column.category is Category.FIELD and has_type(column, key):
+                return column
+        return None
 
     def _unused(self, key: LineKey) -> TableColumn | None:
         """Return the column with the name of a new key, if line protocol has not written to it yet."""
@@ -264,9 +243,9 @@ class _Fitter:
 
     def _existing_columns(self) -> dict[LineKey, TableColumn] | None:
         """Return the columns if all lines fit the table as it is."""
-        columns, rows = {}, np.flatnonzero(self._lines.accepted)
+        columns = {}
         for key in self._lines.keys:
-            if (column := self._existing(key)) is None or len(self._conflicting_rows(key, rows)):
+            if (column := self._existing(key)) is None:
                 return None
             columns[key] = column
         return columns
@@ -286,7 +265,7 @@ class _Fitter:
         column = renamed.get(key.name) or renamed.get(key.name.lower())
         if column is None or not self._has_role(column, key):
             return []
-        if key.category is Category.FIELD and (key.name.lower() in self._columns or not _accepts(column, key)):
+        if key.category is Category.FIELD and (key.name.lower() in self._columns or not accepts(column, key)):
             return []
         return [self._columns[column.name]]
 
@@ -297,7 +276,7 @@ class _Fitter:
         attributes = {
             key: column.name
             for key, column in existing.items()
-            if column is not None and column.category is Category.ATTRIBUTE and _accepts(column, key)
+            if column is not None and column.category is Category.ATTRIBUTE and accepts(column, key)
         }
         keys_by_column: dict[str, list[int]] = {}
         for key, name in (self.tag_columns() | attributes).items():
@@ -330,31 +309,20 @@ class _Fitter:
         return [column] if column.typed_weeks == () and not is_apart else []
 
     def _existing(self, key: LineKey) -> TableColumn | None:
-        return next((column for column in self._variants(key) if _accepts(column, key)), None)
-
-    def _conflicting_rows(self, key: LineKey, rows: Array) -> Array:
-        """Return the rows in which the field's type conflicts with that of its existing column."""
         variants = self._variants(key)
-        if not variants or _accepts(variants[0], key):
-            return rows[:0]
-        if _has_provisional_type(variants[0]):
-            return rows[:0]
-        weeks = variants[0].typed_weeks if variants[0].spelling else ()
-        if weeks == () or variants[0].category is Category.ATTRIBUTE or not self._target.stores_apart:
-            return rows
-        return rows[np.isin(self._weeks[rows], weeks or ())]
+        if (column := next((column for column in variants if has_type(column, key)), None)) is not None:
+            return column
+        column = next((column for column in variants if narrows(column, key)), None)
+        return None if column is None or self._prepared(key) else column
 
-    def _assign(self, keys: Mapping[LineKey, tuple[int, int]]) -> None:
-        """Choose or declare a table column for each tag and field of one line. Raises CallerError.
-
-        `keys` maps each tag and field to the first and last week in which it occurs.
-        """
+    def _assign(self, keys: Sequence[LineKey]) -> None:
+        """Choose or declare a table column for each tag and field of one line. Raises CallerError."""
         chosen, added = {}, 0
         declared: dict[str, TableColumn] = {}
         columns = ChainMap(declared, self._columns)
-        for key, weeks in keys.items():
+        for key in keys:
             if (column := self._chosen.get(key) or self._existing(key)) is None:
-                column = self._declare(key, weeks, columns)
+                column = self._declare(key, columns)
                 declared[column.name] = column
                 added += column.name not in self._columns
                 if added and self._cannot_add is not None:
@@ -376,7 +344,7 @@ class _Fitter:
         for column in declared.values():
             self._by_spelling.setdefault(column.spelling, []).append(column)
 
-    def _declare(self, key: LineKey, weeks: tuple[int, int], columns: Mapping[str, TableColumn]) -> TableColumn:
+    def _declare(self, key: LineKey, columns: Mapping[str, TableColumn]) -> TableColumn:
         """Return a new column for a key, or one that line protocol has not used yet."""
 
         def is_free(name: str) -> bool:
@@ -386,10 +354,12 @@ class _Fitter:
 
         kind = ClientType.DOUBLE if key.type is ClientType.INT64 and key.name in self._doubles else key.type
         name = key.name.lower()[:TABLE_NAME_CHARS_MAX]
-        if name in columns and is_free(name) and _has_provisional_type(columns[name]):
-            name = name if _accepts(columns[name], key) else add_suffix(name, kind.name)
+        if (prepared := self._prepared(key)) is not None and is_free(prepared.name):
+            name = prepared.name
         elif variants := self._variants(key):
-            name = add_suffix(variants[0].name, kind.name)
+            raise type_conflict(self._target, variants[0], key)
+        elif key.name.endswith(UNSIGNED_SUFFIX) and key.category is Category.FIELD and key.type is ClientType.STRING:
+            raise unsigned_overflow(self._target, key)
         elif name in columns and not self._has_role(columns[name], key):
             if not self._target.stores_apart:
                 text = f"'{name}' is a {columns[name].category.name} column, not a {key.category.name} column"
@@ -401,9 +371,9 @@ class _Fitter:
             raise case_conflict(key.name, columns[name].spelling or name)
         name = first_name(filter(is_free, numbered_names(name)), key.name)
         if (unused := columns.get(name)) is None:
-            return TableColumn(name, kind, key.category, spelling=key.name, typed_weeks=weeks)
-        if not _accepts(unused, key):
-            raise _type_conflict(self._lines.measurement, unused, key)
+            return TableColumn(name, kind, key.category, spelling=key.name)
+        if not accepts(unused, key):
+            raise type_conflict(self._target, unused, key)
         return structs.replace(unused, spelling=key.name, typed_weeks=())
 
 

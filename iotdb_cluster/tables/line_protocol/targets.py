@@ -36,6 +36,8 @@ class LineTarget(msgspec.Struct, frozen=True):
     shares_claim: bool = False  # see `Table.shares_claim`; also if the sender is about to claim the table in that way
     sender: Sender = ANY_SENDER
     renamed_labels: Mapping[str, TableColumn] = {}  # see `Table.renamed_labels`
+    may_widen: bool = False  # the sender may change the table's columns; a server before 0.10.0 never sets it
+    unwidened: Mapping[str, str] = {}  # the fields that could not be widened, each with the reason and a remedy
 
 
 def legacy_target(database: str, source: LineSource, precision: str) -> LineTarget:

@@ -253,8 +253,13 @@ def view_devices(
     tags: Mapping[str, Collection[str]],
     visible_from: int,
     granted: GrantedDevices | None = None,
+    *,
+    with_other_types: bool = False,
 ) -> Steps[DeviceList]:
-    """List the devices that have a field of the view. Matching leaves out the series that the user may not read."""
+    """List the devices that have a field of the view. Matching leaves out the series that the user may not read.
+
+    `with_other_types` keeps the series that no field can read for their type; see `view_types.require_readable`.
+    """
     granted = granted_in(view) if granted is None else granted
     tags = granted.narrow(view, tags)
     prefixes, depth = _prefixes(
@@ -264,10 +269,13 @@ def view_devices(
     selection: DeviceSelection = yield MatchSets((patterns,), view.reader if isinstance(view, RestrictedTable) else "")
     Reservation("the devices of a view", DEVICE_BYTES * len(selection) + 2 * sum(map(len, selection.devices)))
     wanted = {(field.source, kind.name) for field in view.fields for kind in source_types(field)}
+    sources = {field.source for field in view.fields} if with_other_types else set()
     numbers: dict[MatchedMeasurementSet, int] = {}
     renumbered = np.full(len(selection.sets), -1)
     for index, members in enumerate(interruptible(selection.sets)):
-        measurements = tuple(item for item in members.measurements if (item.name, item.declared_type) in wanted)
+        measurements = tuple(
+            item for item in members.measurements if item.name in sources or (item.name, item.declared_type) in wanted
+        )
         if measurements:
             oldest = max(visible_from, members.visible_from)
             view_set = structs.replace(members, measurements=measurements, matches=(), visible_from=oldest)

@@ -521,8 +521,11 @@ def test_a_rejected_point_keeps_its_line_breaks(
 
 def test_a_field_with_integers_and_floats_becomes_double(db: ImportDatabase) -> None:
     later = (T0 + 90 * DAY) * 10**6
-    db.load(write_lines("a.lp", f"m v=19i,n={2**53 + 1}i {NS}"), write_lines("b.lp", f"m v=19.5,n=0.5 {later}"))
-    assert db.select("v, n, n__double") == [(19, 2**53 + 1, None), (19.5, None, 0.5)]
+    files = write_lines("a.lp", f"m v=19i,n={2**53 + 1}i,k=3i {NS}"), write_lines("b.lp", f"m v=19.5 {later}")
+    db.load(*files)
+    db.load(write_lines("c.lp", f"m k=0.25 {later}"))
+    assert "would round stored integers" in db.load(write_lines("d.lp", f"m n=0.5 {later}"), code=1)
+    assert db.select("v, n, k") == [(19, 2**53 + 1, 3), (19.5, None, 0.25)]
 
 
 @pytest.mark.parametrize("chunk_bytes", [1, 1_000])

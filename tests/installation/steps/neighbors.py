@@ -51,7 +51,10 @@ async def misconfigure_device(installation: Installation, rng: Random) -> None:
     await _send(installation, "stray", parameters, [f'{line}=1,co2="n/a" {now}'], 204)
     changing = [f"rooms,unit=stray,key{number}=1 temp=1 {now}" for number in range(100)]
     await _send(installation, "stray", "db=pilot", changing, 400)
-    await _send(installation, "sound", "db=pilot", [f"rooms,unit=sound,floor=3 temp=2,co2=400 {now}"], 204)
+    sound = [f"rooms,unit=sound,floor=3 temp=2,co2=400 {now}"]
+    await _send(installation, "sound", "db=pilot", sound, 400)  # a second column would hide the value from queries
+    await edge.execute("ALTER TABLE pilot.rooms ADD COLUMN IF NOT EXISTS co2__double DOUBLE")
+    await _send(installation, "sound", "db=pilot", sound, 204)
 
     expected = {"time": now, "unit": "sound", "floor": "3", "temp": 2, "co2": None, "co2__double": 400}
     expected |= {f"key{number}": None for number in range(ADDED_TAGS_MAX)}

@@ -83,7 +83,7 @@ def test_influxdb_2_client_writes_points_and_receives_line_errors(server: Server
         with client.write_api(SYNCHRONOUS) as writer:
             writer.write(f"{port}/autogen", record=b"")
             writer.write(f"{port}/autogen", record=[point, "cpu,host=h2 n=8u"])
-            for line, status in (("cpu n=1.5", 422), ("cpu n=", 400)):
+            for line, status in (("cpu n=true", 422), ("cpu n=", 400)):
                 with pytest.raises(ApiException, match="line 1") as refused:
                     writer.write(port, record=line)
                 assert refused.value.status == status
@@ -190,7 +190,7 @@ def test_a_type_conflict_has_the_wording_of_influxdb(server: Server, number: int
     values = {"float": "1.5", "integer": "1i", "boolean": "true", "string": '"on"'}
     for stored, first in values.items():
         assert write(f"M{stored} Value={first}").status_code == 204
-        for written in values.keys() - {stored, "integer" if stored == "float" else stored}:
+        for written in values.keys() - ({"float", "integer"} if stored in ("float", "integer") else {stored}):
             body = write(f"M{stored} Value={values[written]}").json()
             message = body["data"][0]["error_message"] if "data" in body else body.get("error") or body["message"]
             subject = f'input field "Value" on measurement "M{stored}"'

@@ -24,8 +24,8 @@ TAGS = (
 )
 FIELDS = {
     "d": (
-        ["1.5", "-0", ".5", "5.", "1e3", "7i", "9007199254740993u"],
-        ["1_0", "nan", "+1", "1e999", "9" * 400, "", "-", "t"],
+        ["1.5", "-0", ".5", "5.", "1e3", "7i", "9007199254740994u"],
+        ["9007199254740993u", "1_0", "nan", "+1", "1e999", "9" * 400, "", "-", "t"],
     ),
     "i": (["1i", "-7i", "007u", f"{2**63 - 1}i"], [f"{2**63}i", f"-{2**63}i", "-1u", "+1i", "1_0i", "1", "i", "0x1i"]),
     "t": (["t", "FALSE", "True"], ["tRue", "1", '"t"']),
@@ -65,7 +65,7 @@ def outcome(trial: Trial, database: str, body: bytes) -> object:
     try:
         return trial.run(sql.service.handler.insert_lines(sql.session, database, body, 1))
     except CallerError as error:
-        return type(error), error.code, error.message
+        return type(error), error.code, error.message.replace(f" {database}.", " DATABASE.")
 
 
 @pytest.mark.slow

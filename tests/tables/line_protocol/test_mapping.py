@@ -115,9 +115,7 @@ def test_naming_default_retention_policy_keeps_existing_table(trial: Trial) -> N
         (["m s=1", "m,s=ok s=2"], [{"s": 1}, {"s__tag": "ok", "s": 2}]),
         (['m time=5i,Time="8:00"'], [{"time__field": 5, "time__field__2": "8:00"}]),
         (["m b=3", "m B=4", "m b__2=5,B=6"], [{"b": 3}, {"b__2": 4}, {"b__2__2": 5, "b__2": 6}]),
-        ([f"m v={2**64 - 1}u,w=1", "m v=7u"], [{"v__uint64": str(2**64 - 1), "w": 1}, {"v": 7}]),
         (["m v=1,v=2"], [{"v": 2}]),
-        (["m v=19i", "m v=19.5", 'm v="x"'], [{"v": 19}, {"v__double": 19.5}, {"v__string": "x"}]),
     ],
 )
 def test_clashing_keys_get_their_own_columns(trial: Trial, lines: list[str], rows: list[dict], together: bool) -> None:
@@ -125,14 +123,6 @@ def test_clashing_keys_get_their_own_columns(trial: Trial, lines: list[str], row
     for node in 1, 2:
         assert not any(send(trial, node, body) for body in (["\n".join(monthly)] if together else monthly))
     assert contents(trial) == {"m": rows}
-
-
-def test_field_type_change_is_rejected_in_first_week_or_for_sql_column(trial: Trial) -> None:
-    monday = 4 * DAY_NS
-    assert send(trial, 1, f"m v=1i 0\nm v=1.5 {monday - 10**6}\nm v=2.5 {monday}") == [2]
-    SqlSession(trial)("ALTER TABLE m ADD COLUMN w INT64")
-    assert send(trial, 1, f"m w=1.5 0\nm w=1i 0\nm w=1.5 {monday}") == [1, 3]
-    assert contents(trial) == {"m": [{"v": 1, "w": 1}, {"v__double": 2.5}]}
 
 
 def test_predefined_columns_store_the_numbers_that_fit(trial: Trial) -> None:

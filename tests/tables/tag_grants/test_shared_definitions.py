@@ -115,15 +115,23 @@ def test_a_field_that_can_have_its_own_column_does_not_overwrite_one_in_another_
     assert root("SELECT v, v__2 FROM rooms WHERE time = 5") == [(7, 230)]
 
 
-def test_one_senders_type_rejects_no_other_line(
+def test_one_senders_type_hides_no_value_of_another(
     trial: Trial, root: SqlSession, acme: SqlSession, bolt: SqlSession
 ) -> None:
     root(OWN_UNIT)
     root("GRANT CREATE ON rooms TO ROLE staff")
     assert trial.run(rejected_lines(acme, 'rooms,unit=acme co2="n/a" 5000000')) == []
     acme.insert("rooms", [UNIT, field("hum", ClientType.STRING)], [(5, "acme", "n/a")])
-    assert trial.run(rejected_lines(bolt, "rooms,unit=bolt v=7,co2=400,hum=40 6000000")) == []
-    assert root("SELECT v, co2__double, hum__double FROM rooms WHERE time = 6") == [(7, 400, 40)]
+    line = "rooms,unit=bolt v=7,co2=400,hum=40 6000000"
+    assert trial.run(rejected_lines(bolt, f"{line}\nrooms,unit=bolt v=8,n=1i 7000000")) == [1]
+    root("ALTER TABLE rooms DROP COLUMN co2")
+    root("ALTER TABLE rooms ADD COLUMN hum__double DOUBLE")
+    assert trial.run(rejected_lines(bolt, line)) == []
+    assert root("SELECT v, co2, hum__double FROM rooms WHERE time = 6") == [(7, 400, 40)]
+
+    # A limited sender widens only the columns that such senders have added.
+    assert trial.run(rejected_lines(root, "rooms,unit=acme starts=1i 8000000")) == []
+    assert trial.run(rejected_lines(acme, "rooms,unit=acme n=0.5 8000000\nrooms,unit=acme starts=0.5 9000000")) == [2]
     for sql, other in permutations((acme, bolt)):
         assert other.session.user in str(root("SHOW CREATE TABLE rooms"))
         assert other.session.user not in str(sql("SHOW CREATE TABLE rooms"))
