@@ -13,6 +13,7 @@ from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused, ServerConnection
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
+from iotdb_cluster.cli.import_export.files.options import TIME_FORMATS, DataFileError, Options, Suffix
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, RetriesExhausted
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -41,6 +42,13 @@ def _parse_types(arguments: tuple[str, ...]) -> dict[str, ClientType]:
         raise click.BadParameter(
             f"{error.args[0]} is not a type; use one of {type_names}", param_hint="--type"
         ) from None
+
+
+def _parse_suffixes(arguments: tuple[str, ...]) -> dict[str, Suffix]:
+    try:
+        return {name: Suffix(meaning) for name, meaning in _parse_assignments(arguments, "--suffix").items()}
+    except ValueError:
+        raise click.BadParameter("expected COLUMN=unit or COLUMN=hemisphere", param_hint="--suffix") from None
 
 
 def _print_lines(*lines: str) -> None:
@@ -77,9 +85,18 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--wide", is_flag=True, help="Do not detect tags or intervals: store every column as a series or field.")
 @click.option("--time", help="Time column, or several separated by commas, such as date,clock.")
 @click.option(
-    "--time-format", help="s, ms, us, ns, excel, day-first, month-first, year-first, or a pattern such as %d-%b-%Y."
+    "--time-format",
+    help="s, ms, us, ns, min, h, d, excel, day-first, month-first, year-first, or a pattern such as %d-%b-%Y.",
 )
 @click.option("--zone", help="Zone of times without an offset, such as Europe/Berlin (default: this machine's).")
+@click.option("--force-zone", is_flag=True, help="Use --zone even if the file states another zone.")
+@click.option("--shift-skipped-times", is_flag=True, help="Read 02:30 as 03:30 on the day when the clocks skip it.")
+@click.option(
+    "--midnight", type=click.Choice(["start", "end"]), help="Whether 00:00 starts or ends the day of its date."
+)
+@click.option(
+    "--suffix", "suffixes", multiple=True, metavar="COLUMN=unit|hemisphere", help="What the W of 70.5W means."
+)
 @click.option("--separator", help="Field separator: one character, tab or space.")
 @click.option("--decimal", type=click.Choice([".", ","]), help="Decimal separator.")
 @click.option("--encoding", help="Text encoding, such as cp1252 or utf-16 (default: UTF-8).")
@@ -118,6 +135,7 @@ def import_command(
     nulls: tuple[str, ...],
     types: tuple[str, ...],
     rename: tuple[str, ...],
+    suffixes: tuple[str, ...],
     state: Path | None,
     retry_seconds: float,
     host: str,
@@ -130,7 +148,6 @@ def import_command(
     """Import CSV, JSON, Parquet, .xlsx, TsFile or line protocol. FILE can be a folder, or - for standard input."""
     # slow to load
     from iotdb_cluster.cli.import_export.files.inputs import LINE_PROTOCOL_SUFFIXES
-    from iotdb_cluster.cli.import_export.files.options import TIME_FORMATS, DataFileError, Options
     from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
     from iotdb_cluster.cli.import_export.importer import import_files
 
@@ -162,6 +179,7 @@ def import_command(
             nulls=nulls,
             types=_parse_types(types),
             rename=_parse_assignments(rename, "--rename"),
+            suffixes=_parse_suffixes(suffixes),
             precision=precision,
             server=f"{host}:{port}",
             **other_options,
@@ -185,7 +203,6 @@ def import_path(
     connect: Callable[[], ServerConnection], path: str, precision: str, zone: str, print_lines: Callable[..., None]
 ) -> bool:
     """Run the shell's `import`, and return whether every value was stored."""
-    from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
     from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
     from iotdb_cluster.cli.import_export.importer import import_files
 

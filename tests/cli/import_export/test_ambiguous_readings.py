@@ -1,7 +1,6 @@
 """Import decides between the readings of dates, suffixes and repeated hours from the data, or asks."""
 
 import random
-import re
 from datetime import UTC, date, datetime, timedelta
 from itertools import product
 from zoneinfo import ZoneInfo
@@ -10,7 +9,7 @@ import pytest
 
 from iotdb_cluster.cli.import_export.files import date_orders, records
 from iotdb_cluster.cli.import_export.files.describe import describe_plan
-from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options, Suffix
 from iotdb_cluster.cli.import_export.files.plan import no_existing_series
 from iotdb_cluster.cli.import_export.files.planning import plan_file
 from iotdb_cluster.cli.import_export.files.sources import InputSource
@@ -48,30 +47,27 @@ def refusal(load, *contents, **options):
     "form",
     [*(form.replace(".", sign) for form, sign in product(ORDERS.values(), [*"./-", ""])), "%y-%b-%d", "%m.%d.%Y"],
 )
-def test_a_log_across_midnight_needs_an_option_only_in_an_unusual_order(load, form):
-    unusual = "year-first" if re.match("%y[-./]", form) else "month-first" if form.startswith("%m.") else None
+def test_a_short_log_with_a_doubtful_order_is_refused_with_the_option_that_reads_it(load, form):
+    order = {"%d": "day-first", "%m": "month-first", "%y": "year-first"}[form[:2]]
     rng = random.Random(form)
     for minutes, direction in ((1, 1), (15, -1), (360, 1)):
         midnight = datetime(rng.randint(2005, 2025), rng.randint(2, 12), rng.randint(2, 12), tzinfo=UTC)
         times = [midnight + timedelta(minutes=minutes * step) for step in range(-3, 9)][::direction]
         content = table(time.strftime(f"{form} %H:%M:%S") for time in times)
-        if unusual:
-            assert unusual in refusal(load, content).partition("--time-format")[2]
-        assert times_of(load(content, time_format=unusual)) == times
+        assert order in refusal(load, content).partition("--time-format")[2]
+        assert times_of(load(content, time_format=order)) == times
 
 
 @pytest.mark.parametrize(
     ("cells", "first"),
     [
-        ("11.06.24 10:00|11.06.24 10:15", "2024-06-11T10:00"),
-        ("25.06.24 10:00", "2024-06-25T10:00"),
-        ("01.01.24|01.02.24|01.03.24", "2024-01-01"),
+        ("11.06.2024 10:00|11.06.2024 10:15", "2024-06-11T10:00"),
+        ("01.01.2024|01.02.2024|01.03.2024", "2024-01-01"),
+        ("31.05.24 10:00", "2024-05-31T10:00"),
+        ("03.06.24|17.06.24|01.07.24", "2024-06-03"),
         ("05.01.2024|05.02.2024|05.03.2024", "2024-01-05"),
-        ("01.01.21|01.01.22|01.01.23", "2021-01-01"),
-        ("20.06.11|21.06.11|22.06.11", "2011-06-20"),
         ("06/13/24|06/14/24", "2024-06-13"),
         ("05/05/2024", "2024-05-05"),
-        ("24.06.28|24.06.29|24.06.30|24.07.01|24.07.02|24.07.03", "2024-06-28"),
         ("98/6/1|98/6/2", "1998-06-01"),
     ],
 )
@@ -108,6 +104,10 @@ def test_doubtful_dates_are_refused_with_an_option_that_works(load, cells, order
     ("cells", "order", "first"),
     [
         ("24.06.11 10:00|24.06.11 10:15", "year-first", "2024-06-11T10:00"),
+        ("11.06.24 10:00|11.06.24 10:15", "day-first", "2024-06-11T10:00"),
+        ("01.01.21|01.01.22|01.01.23", "day-first", "2021-01-01"),
+        ("20.06.11|21.06.11|22.06.11", "day-first", "2011-06-20"),
+        ("24.06.28|24.06.29|24.06.30|24.07.01|24.07.02|24.07.03", "year-first", "2024-06-28"),
         ("24.06.30 10:00", "year-first", "2024-06-30T10:00"),
         ("24/06/20|24/06/21|24/06/22", "year-first", "2024-06-20"),
         ("24.01.01|24.02.01|24.03.01", "year-first", "2024-01-01"),
@@ -115,10 +115,9 @@ def test_doubtful_dates_are_refused_with_an_option_that_works(load, cells, order
         ("06.11.2024|06.12.2024|07.01.2024", "month-first", "2024-06-11"),
     ],
 )
-def test_dates_that_may_be_unusual_get_a_warning_with_an_option_that_works(load, cells, order, first):
+def test_dates_that_may_be_unusual_are_refused_with_an_option_that_works(load, cells, order, first):
     content = table(cells.split("|"))
-    (warning,) = load(content).warnings
-    assert order in warning.partition("--time-format")[2]
+    assert order in refusal(load, content).partition("--time-format")[2]
     assert times_of(load(content, time_format=order))[0] == utc(first)
 
 
@@ -128,7 +127,7 @@ def test_a_header_or_another_column_gives_the_order(load):
 
 
 def test_an_impossible_date_is_rejected_and_does_not_change_the_order(load):
-    loaded = load(table(["20.02.24", "21.02.24", "31.02.24"]))
+    loaded = load(table(["20.02.24", "21.02.24", "31.02.24", "01.03.24"]))
     assert min(loaded.points["root.f.v"]) == utc("2024-02-20").timestamp() * 1000
     assert len(loaded.reasons) == 1
 
@@ -145,16 +144,16 @@ def test_a_packed_date_under_an_unknown_name_is_not_ignored(load):
 
 
 def test_files_of_one_command_do_not_get_different_orders_by_habit(load):
-    files = table(["24.06.20 23:45", "24.06.21 00:00"], "time (yy.mm.dd)"), table(["24.06.22 10:00"])
-    assert "use --time-format year-first" in refusal(load, *files)
+    files = table(["06.20.2024 23:45", "06.21.2024 00:00"]), table(["07.02.2024 10:00"])
+    assert "use --time-format month-first" in refusal(load, *files)
 
 
-def test_the_plan_shows_the_period_and_a_remaining_doubt(tmp_path):
+def test_the_plan_shows_the_period_and_the_order(tmp_path):
     path = tmp_path / "f.csv"
-    path.write_text(table(["21.06.24 10:00", "21.06.24 12:00", "21.06.24 09:00"]))
+    path.write_text(table(["11.06.2024 10:00", "11.06.2024 12:00", "11.06.2024 09:00"]))
     lines = describe_plan(plan_file(InputSource(path, "f.csv"), Options()), no_existing_series)
-    assert lines[1].endswith("2024-06-21T09:00:00Z to 2024-06-21T12:00:00Z")
-    assert re.match("  warning: .* day first.* --time-format year-first", lines[2])
+    assert lines[1].endswith("2024-06-11T09:00:00Z to 2024-06-11T12:00:00Z")
+    assert lines[2] == "  dates: 11.06.2024 is read with the day first"
 
 
 @pytest.mark.parametrize(
@@ -198,10 +197,10 @@ def column(header, cells):
 @pytest.mark.parametrize(
     ("header", "cells", "values"),
     [
-        ("latitude;gpsLon;heater", "33.4489S;070.6693W;70.5W", [[-33.4489], [-70.6693], [70.5]]),
+        ("latitude;gpsLon;power", "33.4489S;070.6693W;70.5W", [[-33.4489], [-70.6693], [70.5]]),
         ("LATITUDE N/S", "0,25 N|0,50 S", [[0.25, -0.5]]),
-        ("x", "70.5°W|1.5°E", [[-70.5, 1.5]]),
-        ("lng", "-70.5W|70.5 west", [[-70.5, -70.5]]),
+        ("lon", "70.5°W|1.5°E", [[-70.5, 1.5]]),
+        ("Longitude", "-70.5W|70.5 west", [[-70.5, -70.5]]),
         ("force;power", "3.5N;70.6693W", [[3.5], [70.6693]]),
         ("l1;l2;wait", "70.5W;80.5W;1.2345s", [[70.5], [80.5], [1.2345]]),
         ("room", "3N|3S", [["3N", "3S"]]),
@@ -221,12 +220,13 @@ def test_a_suffix_that_may_be_a_sign_needs_an_option(load, cell):
 
 
 @pytest.mark.parametrize("cell", ["70.6693W", "70.6693S"])
-def test_a_unit_that_may_be_a_hemisphere_gets_a_warning_with_options_that_work(load, cell):
+def test_a_unit_that_may_be_a_hemisphere_is_refused_with_options_that_work(load, cell):
     content = column("x", cell)
-    (warning,) = load(content).warnings
-    confirmed = load(content, types={"x": ClientType.DOUBLE})
-    assert (confirmed.values, confirmed.warnings) == ({"root.f.x": [70.6693]}, [])
-    (name,) = re.findall(r"--rename x=(\w+)", warning)
+    assert refusal(load, content).endswith("use --suffix x=unit or --suffix x=hemisphere")
+    assert load(content, suffixes={"x": Suffix.UNIT}).values == {"root.f.x": [70.6693]}
+    assert load(content, suffixes={"x": Suffix.HEMISPHERE}).values == {"root.f.x": [-70.6693]}
+    assert load(content, types={"x": ClientType.DOUBLE}).values == {"root.f.x": [70.6693]}
+    name = "latitude" if cell.endswith("S") else "longitude"
     assert load(content, rename={"x": name}).values == {f"root.f.{name}": [-70.6693]}
 
 

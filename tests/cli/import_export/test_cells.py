@@ -110,6 +110,27 @@ def test_workbook_text_cells_become_numbers_only_if_lossless(
     assert list(load(workbook(tmp_path / "f.xlsx", [["time", name], *rows])).values.values()) == [values]
 
 
+@pytest.mark.parametrize("word", ["NA", "na", "N/A", "NULL", "null", "nan", "None"])
+def test_a_word_for_no_value_is_text_among_strings_unless_an_option_names_it(load: Load, word: str) -> None:
+    content = f"time,name,v\n1,{word},{word}\n2,Li,0.5\n3,#N/A,1.5\n4,,2.5\n"
+    quoted = "\n".join(",".join(f'"{cell}"' for cell in line.split(",")) for line in content.split())
+    for text in (content, quoted):
+        assert load(text).points == {"root.f.name": {1: word, 2: "Li"}, "root.f.v": {2: 0.5, 3: 1.5, 4: 2.5}}
+        assert load(text, nulls=(word,)).points["root.f.name"] == {2: "Li"}
+
+
+def test_a_file_that_quotes_its_strings_shows_which_words_are_null(load: Load) -> None:
+    assert load('time,region\n1,NA\n2,"NA"\n3,"EU"\n').points == {"root.f.region": {2: "NA", 3: "EU"}}
+    assert load("Time,root.f.region\n1,null\n2,NA\n3,EU\n").points == {"root.f.region": {2: "NA", 3: "EU"}}
+
+
+def test_whole_numbers_that_are_flags_allow_bit_operations(iotdb: Run, tmp_path: Path) -> None:
+    path = tmp_path / "flags.csv"
+    path.write_text("time,qcFlags,mean_flag,count\n1,18,0.5,3\n2,2,1,4\n")
+    iotdb("import", "--database", "cells", "--table", "flags", path)
+    assert rows_of(iotdb, "SELECT qcflags & 16, mean_flag, count / 2 FROM flags") == [[16, 0.5, 1.5], [0, 1.0, 2.0]]
+
+
 def test_merged_cells_apply_to_all_their_rows(load: Load, iotdb: Run, tmp_path: Path) -> None:
     rows = [[datetime(2025, 3, 14, hour), hour, line] for hour, line in enumerate(["A", None, None, "B", None])]
     header: list[list[Any]] = [["Log"], ["time", "v", "line"], [None, "litres"]]

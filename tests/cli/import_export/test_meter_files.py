@@ -1,7 +1,7 @@
 """The layouts of meter exports: a column per interval, counted hours, intervals, and clocks without summer time."""
 
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
@@ -9,9 +9,7 @@ import openpyxl
 import pytest
 
 from iotdb_cluster.cli.import_export.files import records
-from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
-from iotdb_cluster.cli.import_export.files.planning import plan_file
-from iotdb_cluster.cli.import_export.files.sources import InputSource
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 from tests.cli.import_export.offline_import import ImportedData
 
 Load = Callable[..., ImportedData]
@@ -206,13 +204,36 @@ def test_offsets_and_shifts_are_not_intervals(load: Load) -> None:
     assert loaded.points == {"root.f.shift": {ms(f"2024-03-14T0{n}:00-05:00"): "06:00 - 14:00" for n in range(4, 8)}}
 
 
-def test_a_time_that_does_not_exist_is_explained(load: Load, tmp_path: Path) -> None:
-    explanation = "2016-03-27 02:00:00 does not exist in Europe/Madrid, .* use --zone \\+01:00$"
+def test_a_time_that_does_not_exist_is_refused_with_options_that_work(load: Load) -> None:
+    content = table(["time", "level"], *([f"2016-03-27 0{hour}:30:00", hour] for hour in (1, 2, 4)))
+    explanation = r"2016-03-27 02:30:00 does not exist in Europe/Madrid, .* --zone \+01:00 .* --shift-skipped-times"
     with pytest.raises(DataFileError, match=explanation):
-        load(table(["time", "level"], *([f"2016-03-27 0{hour}:00:00", hour] for hour in range(5))), **MADRID)
-    for hour, is_skipped in {1: False, 2: True, 3: False}.items():
-        (path := tmp_path / "f.csv").write_text(table(["time", "level"], [f"2016-03-27 0{hour}:30:00", 1]))
-        assert bool(plan_file(InputSource(path, "f.csv"), Options(**MADRID)).warnings) == is_skipped
+        load(content, **MADRID)
+    standard = load(content, zone=timezone(timedelta(hours=1))).points["root.f.level"]
+    assert standard == {ms(f"2016-03-27T0{hour}:30+01:00"): hour for hour in (1, 2, 4)}
+    shifted = load(content, shift_skipped_times=True, **MADRID).points["root.f.level"]
+    assert shifted == {ms(f"2016-03-27T0{hour}:30Z"): level for hour, level in enumerate((1, 2, 4))}
+
+
+@pytest.mark.parametrize(
+    ("header", "rows"),
+    [
+        ("time,v", [f"2016-03-27 0{hour}:00,1" for hour in range(5)]),
+        ("time,v", [f"2016-03-27 0{hour}:00,1" for hour in (0, 2, 4)]),
+        ("time,tz,v", ["2016-03-27 02:30,Europe/Madrid,1"]),
+        ("time,v", ["2016-03-26 12:00+01:00,1", "2016-03-27 02:30,1"]),
+    ],
+)
+def test_a_skipped_time_is_found_wherever_its_zone_comes_from(load: Load, header: str, rows: list[str]) -> None:
+    with pytest.raises(DataFileError, match=r"02:[03]0 does not exist"):
+        load("\n".join([header, *rows]), **MADRID)
+
+
+def test_times_with_an_offset_and_dates_alone_are_never_skipped(load: Load) -> None:
+    mixed = load("time,v\n2016-03-26 12:00,1\n2016-03-27 02:30+01:00,2\n", **MADRID)
+    assert mixed.points == {"root.f.v": {ms("2016-03-26T11:00Z"): 1, ms("2016-03-27T01:30Z"): 2}}
+    daily = load("date,v\n2018-11-04,1\n", zone=ZoneInfo("America/Sao_Paulo"))
+    assert daily.points == {"root.f.v": {ms("2018-11-04T01:00-02:00"): 1}}
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Weaker evidence about a file never overrides stronger evidence; it can only cause a warning or a question."""
+"""Weaker evidence about a file never overrides stronger evidence; it can only cause a question."""
 
 import shlex
 from datetime import UTC, date, datetime, timedelta
@@ -8,7 +8,8 @@ import pytest
 
 from iotdb_cluster.cli.import_export import import_command
 from iotdb_cluster.cli.import_export.files import date_orders, records
-from iotdb_cluster.cli.import_export.files.options import DataFileError
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Suffix
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.server.local_zone import MachineZone
 from tests.cli.import_export.import_database import write_lines
 
@@ -24,6 +25,12 @@ def _fixed_today(monkeypatch):
 
 def ms(text):
     return datetime.fromisoformat(text).replace(tzinfo=UTC).timestamp() * 1000
+
+
+def refusal(load, content, **options):
+    with pytest.raises(DataFileError) as error:
+        load(content, **options)
+    return str(error.value)
 
 
 def profile(header, form, days, minutes=60):
@@ -92,20 +99,20 @@ def test_conflicting_or_missing_evidence_is_a_question(load, header, form, days,
         ("%m/%d/%Y", "2025-10-03 2025-10-04"),
     ],
 )
-def test_a_guessed_order_has_a_warning(load, form, days):
+def test_a_doubtful_order_is_refused_with_an_option_that_works(load, form, days):
     content, points = profile("time", form, days)
-    loaded = load(content)
-    assert loaded.points == points
-    assert "--time-format" in loaded.warnings[0]
+    order = {"%d": "day-first", "%m": "month-first", "%y": "year-first"}[form[:2]]
+    assert order in refusal(load, content).partition("--time-format")[2]
+    assert load(content, time_format=order).points == points
 
 
 def test_yearly_readings_keep_the_usual_order(load):
-    content, points = profile("time", "%d.%m.%y", " ".join(f"{year}-10-15" for year in range(2019, 2026)), 1440)
+    content, points = profile("time", "%d.%m.%Y", " ".join(f"{year}-10-05" for year in range(2019, 2026)), 1440)
     assert load(content).points == points
 
 
 @pytest.mark.parametrize(
-    ("headers", "cells", "values", "warnings"),
+    ("headers", "cells", "values", "doubts"),
     [
         ("LNG pump;Roof E/W;Long string", "750W;3200W;410W", [750, 3200, 410], 0),
         ("LNG pump;Coordinator;wind;wind 2", "75W;1.2W;270°W;90.5°W", [75, 1.2, 270, 90.5], 0),
@@ -117,14 +124,33 @@ def test_yearly_readings_keep_the_usual_order(load):
         ("y;x", "33.4489S;70.6693W", [-33.4489, -70.6693], 2),
         ("lon raw;LON gateway;lat avg", "70.6693W;75W;0.25s", [-70.6693, 75, 0.25], 1),
         ("longitude", "7040.158W", [-7040.158], 1),
-        ("energy", "1,234 kWh", [1.234], 1),
-        ("a;b;c", "1.5;1,5;1,234", [1.5, 1.5, 1.234], 1),
+        ("lng", "70.5 west", [-70.5], 1),
     ],
 )
-def test_signs_and_decimal_separators(load, headers, cells, values, warnings):
-    loaded = load(f"time;{headers}\n2025-03-01;{cells}\n")
-    assert [value for (value,) in loaded.values.values()] == values
-    assert len(loaded.warnings) == warnings
+def test_each_doubtful_sign_needs_an_option(load, headers, cells, values, doubts):
+    content = f"time;{headers}\n2025-03-01;{cells}\n"
+    true_values, suffixes = dict(zip(headers.split(";"), values, strict=True)), {}
+    for _ in range(doubts):
+        header = shlex.split(refusal(load, content, suffixes=suffixes))[-1].removesuffix("=hemisphere")
+        suffixes[header] = Suffix.HEMISPHERE if true_values[header] < 0 else Suffix.UNIT
+    assert [value for (value,) in load(content, suffixes=suffixes).values.values()] == values
+
+
+@pytest.mark.parametrize(
+    ("headers", "cells", "with_comma", "with_point"),
+    [
+        ("energy", "7,250 kWh", [7.25], [7250]),
+        ("energy", "7.250 MWh", [7250], [7.25]),
+        ("longitude", "7,250W", [-7.25], None),
+        ("a;b;c", "1.5;1,5;7,250", [1.5, 1.5, 7.25], [1.5, 1.5, 7250]),
+    ],
+)
+def test_a_doubtful_decimal_separator_needs_an_option(load, headers, cells, with_comma, with_point):
+    content = f"time;{headers}\n2025-03-01;{cells}\n"
+    assert "use --decimal , or --decimal ." in refusal(load, content)
+    for decimal, values in {",": with_comma, ".": with_point}.items():
+        if values is not None:
+            assert [value for (value,) in load(content, decimal=decimal).values.values()] == values
 
 
 def test_a_late_value_rules_out_a_longitude(load, monkeypatch):
@@ -159,45 +185,61 @@ def test_a_timestamp_with_an_offset_is_preferred_to_a_local_one(load, offset):
     assert loaded.points["root.f.v"] == {ms("2025-10-26T01:30"): 2.5}
 
 
-def test_a_choice_between_clocks_with_unknown_names_has_a_warning(load):
-    loaded = load("Date,Run time,Clock time,v\n2025-03-01,00:10:00,08:00:00,1\n")
-    assert loaded.warnings[0].endswith("--time 'Date,Clock time'")
+def test_a_choice_between_clocks_with_unknown_names_needs_an_option(load):
+    content = "Date,Run time,Clock time,v\n2025-03-01,00:10:00,08:00:00,1\n"
+    assert refusal(load, content).endswith("use --time 'Date,Run time' or --time 'Date,Clock time'")
+    assert load(content, time=("Date", "Clock time")).points["root.f.v"] == {ms("2025-03-01T08:00"): 1}
 
 
-def test_a_header_with_the_day_after_the_year_has_a_warning(load):
-    content, points = profile("time (yyyy-dd-mm)", "%Y-%d-%m", MONTHLY)
-    loaded = load(content, time_format=shlex.split(load(content).warnings[0])[-1])
-    assert (loaded.points, loaded.warnings) == (points, [])
-
-
-@pytest.mark.parametrize("header", ["Time (min)", "Time [h]"])
-def test_a_time_unit_that_import_lacks_has_a_warning(load, header):
-    assert "convert them to seconds" in load(f"{header},v\n10,1\n").warnings[0]
-
-
-def test_numbers_under_a_qualified_name_are_a_clock_only_if_the_date_is_not_enough(load):
-    daily = load("Date,Log time,v\n2025-03-01,130,1\n2025-03-02,145,2\n")
-    assert daily.points["root.f.Log_time"] == {ms("2025-03-01"): 130, ms("2025-03-02"): 145}
-    assert daily.warnings[0].endswith("--time 'Date,Log time'")
-    frequent = load("Date,Log time,v\n2025-03-01,130,1\n2025-03-01,145,2\n")
-    assert frequent.points == {"root.f.v": {ms("2025-03-01T01:30"): 1, ms("2025-03-01T01:45"): 2}}
-
-
-@pytest.mark.parametrize(("zone", "warnings"), [("UTC", 1), ("CET", 0)])
-def test_a_zone_option_that_contradicts_the_header_has_a_warning(load, zone, warnings):
-    loaded = load(f"Time ({zone}),v\n2025-03-01 10:00,1\n", **BERLIN)
-    assert loaded.points == {"root.f.v": {ms("2025-03-01T09:00"): 1}}
-    assert len(loaded.warnings) == warnings
+@pytest.mark.parametrize(("form", "days"), [("%Y-%d-%m", MONTHLY), ("%Y/%d/%m", "2025-03-25")])
+def test_a_header_with_the_day_after_the_year_needs_an_option(load, form, days):
+    content, points = profile("time (yyyy-dd-mm)", form, days)
+    words = shlex.split(refusal(load, content))
+    assert load(content, time_format=words[words.index("--time-format") + 1]).points == points
+    content, points = profile("time (yyyy-dd-mm)", "%Y-%m-%d", days)
+    assert load(content, time_format="year-first").points == points
 
 
 @pytest.mark.parametrize(
-    ("header", "number", "time"),
-    [("Time (s)", 2000, 2e6), ("Time [ms]", 200_000_000, 2e8), ("Time [ms]", 1_710_000_000, 1.71e12)],
+    ("header", "unit", "unit_ms"),
+    [("Time (min)", "min", 60_000), ("Time [h]", "h", 3_600_000), ("Time (days)", "d", 864e5)],
 )
+def test_minutes_hours_and_days_are_converted(load, header, unit, unit_ms):
+    numbers = [-2, 0, 0.25, 7, 1500.1]
+    rows = "".join(f"{number},{row}\n" for row, number in enumerate(numbers))
+    points = {"root.f.v": {round(number * unit_ms): row for row, number in enumerate(numbers)}}
+    assert load(f"{header},v\n{rows}").points == load(f"time,v\n{rows}", time_format=unit).points == points
+
+
+def test_numbers_under_a_qualified_name_are_a_clock_or_a_value_only_by_an_option(load):
+    daily = "Date,Log time,v\n2025-03-01,130,1\n2025-03-02,145,2\n"
+    assert refusal(load, daily).endswith("use --time Date or --time 'Date,Log time'")
+    assert load(daily, time=("Date",)).points["root.f.Log_time"] == {ms("2025-03-01"): 130, ms("2025-03-02"): 145}
+    frequent = "Date,Log time,v\n2025-03-01,130,1\n2025-03-01,145,2\n"
+    assert refusal(load, frequent).endswith("use --time 'Date,Log time' or --time Date")
+    points = load(frequent, time=("Date", "Log time")).points
+    assert points == {"root.f.v": {ms("2025-03-01T01:30"): 1, ms("2025-03-01T01:45"): 2}}
+
+
+def test_a_zone_option_that_contradicts_the_header_must_be_forced(load):
+    content, in_berlin = "Time (UTC),v\n2025-03-01 10:00,1\n", {"root.f.v": {ms("2025-03-01T09:00"): 1}}
+    assert refusal(load, content, **BERLIN).endswith("omit --zone if the file is right, or add --force-zone")
+    assert load(content, force_zone=True, **BERLIN).points == in_berlin
+    assert load(content.replace("UTC", "CET"), **BERLIN).points == in_berlin
+    assert load(content.replace(":00", ":00+01:00"), **BERLIN).points == in_berlin
+
+
+@pytest.mark.parametrize(("header", "number", "time"), [("Time (s)", 2000, 2e6), ("Time [ms]", 200_000_000, 2e8)])
 def test_a_header_gives_the_unit_of_numbers_that_are_not_recent_unix_times(load, header, number, time):
-    loaded = load(f"{header},v\n{number},1\n")
-    assert loaded.points == {"root.f.v": {time: 1}}
-    assert "--time-format" in loaded.warnings[0]
+    assert load(f"{header},v\n{number},1\n").points == {"root.f.v": {time: 1}}
+
+
+@pytest.mark.parametrize(
+    ("header", "number", "advice"),
+    [("Time [ms]", 1_710_000_000, "ms or s"), ("Time (h)", 710_000_000, "h or s"), ("Time (d)", 45_000, "d or excel")],
+)
+def test_a_unit_that_the_numbers_contradict_needs_an_option(load, header, number, advice):
+    assert refusal(load, f"{header},v\n{number},1\n").endswith(f"use --time-format {advice}")
 
 
 @pytest.mark.parametrize(
@@ -232,7 +274,7 @@ def test_the_advice_for_a_time_column_per_signal_stores_each_at_its_own_times(lo
         loaded = load(content, time=columns, rename=dict(text.split("=") for text in renamed))
         assert (loaded.reasons, loaded.warnings) == ([], [])
         if not points:
-            assert command in load(content, time=columns).warnings[0]
+            assert command in refusal(load, content, time=columns)
         points |= loaded.points
     assert list(points.values()) == [{ms(f"2025-03-14T{clock}"): v for clock, v in each.items()} for each in signals]
 
@@ -267,11 +309,15 @@ def test_no_option_moves_a_signal_to_the_times_of_another_silently(load, header,
     content = "\n".join([header, *rows])
     own_column = level_time.split(",")[-1]
     for rename in {}, {own_column: ""}, {own_column: "other"}:
-        (warning,) = load(content, time=tuple(flow_time.split(",")), rename=rename).warnings
-        assert f"column Level Value is not stored at the times of column {own_column}" in warning
+        message = refusal(load, content, time=tuple(flow_time.split(",")), rename=rename)
+        assert message.startswith("each signal seems to have its own time column")
+    column, _, kind = shlex.split(message.partition("--type ")[2])[0].partition("=")
+    as_one = load(content, time=tuple(flow_time.split(",")), types={column: ClientType[kind]})
+    assert (column, as_one.reasons) == (own_column, [])
+    assert as_one.points["root.f.Level_Value"].keys() == as_one.points["root.f.Flow_Value"].keys()
 
     points = {}
-    for command in warning.partition("once for each, with ")[2].split("; then with "):
+    for command in message.partition("once for each, with ")[2].split("; then with "):
         time, *renamed = shlex.split(command)[1::2]
         loaded = load(content, time=tuple(time.split(",")), rename=dict(text.split("=") for text in renamed))
         assert (loaded.reasons, loaded.warnings) == ([], [])
@@ -283,18 +329,46 @@ def test_no_option_moves_a_signal_to_the_times_of_another_silently(load, header,
 
 
 @pytest.mark.parametrize("first_levels", [",", "{time},7"], ids=["empty", "equal"])
-def test_times_that_differ_only_late_in_the_file_have_a_warning(load, first_levels):
+def test_times_that_differ_only_late_in_the_file_are_refused(load, first_levels):
     rows = [f"{time},1,{first_levels.format(time=time)}" for time in range(1_741_942_000, 1_741_942_600)]
     content = "\n".join(["flow_time,flow,level_time,level", *rows, "1741943000,1,1741943005,8"])
-    assert "column level is not stored at the times" in load(content, time=("flow_time",)).warnings[0]
+    assert "its own time column" in refusal(load, content, time=("flow_time",))
 
 
-@pytest.mark.parametrize("header", ["start,end,a,b", "time,a,b,last_seen", "a,b,time,received_at"])
-def test_a_second_time_without_values_of_its_own_has_no_warning(load, header):
+@pytest.mark.parametrize(
+    "header", ["start,end,a,b", "time,a,b,last_seen", "a,b,time,received_at", "start,a,finish,b", "time,a,seen_at,b"]
+)
+def test_a_second_time_without_values_of_its_own_is_a_field(load, header):
     names = header.split(",")
     row = ",".join("1.25" if len(name) == 1 else f"2025-03-14 08:0{index}" for index, name in enumerate(names))
     for time in (name for name in names if len(name) > 1):
-        assert load(f"{header}\n{row}\n", time=(time,)).warnings == []
+        assert load(f"{header}\n{row}\n", time=(time,)).values["root.f.b"] == [1.25]
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        "Flow Time,Flow,Valve Time,Valve,turbine",
+        "Flow Time,wtg,Flow,Valve Time,Valve",
+        "Flow,Flow Time,Valve,unit_no,Valve Time",
+    ],
+)
+def test_the_advice_for_signals_keeps_the_device(load, header):
+    names = header.split(",")
+    (device,) = (name for name in names if name[0].islower())
+    rows = []
+    for number in (1, 2):
+        cells = {"Flow Time": "2025-03-14 08:00", "Valve Time": "2025-03-14 09:00", "unit_no": str(number)}
+        cells |= {"Flow": f"{number}.5", "Valve": f"{number}.25"}
+        rows.append(",".join(cells.get(name, f"T{number}") for name in names))
+    rows.append(rows[-1].replace("08:00", "08:10").replace("2025-03-14 09:00", "").replace("2.25", ""))
+    content, points = "\n".join([header, *rows]), {}
+    for command in refusal(load, content).partition("once for each, with ")[2].split("; then with "):
+        time, *renamed = shlex.split(command)[1::2]
+        loaded = load(content, time=(time,), rename=dict(text.split("=") for text in renamed), device_columns=(device,))
+        assert loaded.reasons == []
+        points |= loaded.values
+    assert list(points.values()) == [[1.5], [2.5, 2.5], [1.25], [2.25]]
 
 
 def test_signals_with_equal_times_need_no_option(load):
@@ -303,13 +377,35 @@ def test_signals_with_equal_times_need_no_option(load):
 
 
 @pytest.mark.parametrize(("direction", "offset", "days"), [(1, "", 3), (-1, "", 3), (1, "+01:00", 1)])
-@pytest.mark.parametrize(("hours", "warnings"), [((6, 12, 18, 0), 1), ((6, 12, 18, 24), 0), ((0, 6, 12, 18), 0)])
-def test_a_midnight_that_follows_its_day_has_a_warning(load, direction, offset, days, hours, warnings):
+@pytest.mark.parametrize("hours", [(6, 12, 18, 0), (6, 12, 18, 24), (0, 6, 12, 18)])
+def test_a_midnight_that_follows_its_day_needs_an_option(load, direction, offset, days, hours):
+    def points(midnight):
+        times = (ms(f"2025-03-1{day}") + ((hour or midnight) - 1) * 3_600_000 for day in range(days) for hour in hours)
+        return dict.fromkeys(["root.f.a.kwh", "root.f.b.kwh"], dict.fromkeys(times, 1))
+
     rows = [
         f"2025-03-1{day} {hour:02}:00{offset},{device},1\n" for day in range(days) for hour in hours for device in "ab"
     ]
-    loaded = load("time,device,kwh\n" + "".join(rows[::direction]), **BERLIN)
-    assert [warning.endswith("24:00") for warning in loaded.warnings] == [True] * warnings
+    content = "time,device,kwh\n" + "".join(rows[::direction])
+    if hours[-1] == 0:
+        assert "use --midnight end" in refusal(load, content, **BERLIN)
+    else:
+        assert load(content, **BERLIN).points == points(0)
+    assert load(content, midnight="start", **BERLIN).points == points(0)
+    assert load(content, midnight="end", **BERLIN).points == points(24)
+
+
+@pytest.mark.parametrize(
+    ("form", "pattern"), [("%F %R", None), ("%m/%d/%Y %I:%M %p", None), ("%d|%m|%Y %H:%M", "%d|%m|%Y %H:%M")]
+)
+def test_a_late_midnight_is_found_wherever_a_part_ends(load, monkeypatch, form, pattern):
+    times = [datetime(2025, 3, 30, hour) for hour in (*range(12, 24), 0)]
+    rows = [f"{time:{form}},{10 + row}\n" for row, time in enumerate(times)]
+    content, options = "time,v\n" + "".join(rows), {"time_format": pattern, "separator": ",", **BERLIN}
+    for part_rows in (11, 12, 13):
+        monkeypatch.setattr(records, "BLOCK_BYTES", part_rows * len(rows[0]) + 8)
+        assert "use --midnight end" in refusal(load, content, **options)
+    assert load(content, midnight="end", **options).points["root.f.v"][ms("2025-03-30T22:00")] == 22
 
 
 def test_a_doubt_about_the_zone_of_the_machine_stops_only_files_that_depend_on_it(db, monkeypatch):

@@ -282,7 +282,7 @@ def test_time_column_may_mix_dates_and_numeric_timestamps(tmp_path: Path) -> Non
 
 
 def test_decimal_columns_are_not_mistaken_for_time_of_day(tmp_path: Path) -> None:
-    series, _ = read(tmp_path, "date,open,rain,at\n17-Sep-03,29.76,0.00,00:00\n18-Sep-03,12.30,0.00,00:00\n")
+    series, _ = read(tmp_path, "date,open,rain,at\n17-Sep-2003,29.76,0.00,00:00\n18-Sep-2003,12.30,0.00,00:00\n")
     assert {name: list(values.values()) for name, values in series.items()} == {
         "root.f.open": [29.76, 12.3],
         "root.f.rain": [0.0, 0.0],

@@ -127,7 +127,7 @@ def test_export_prints_csv_jsonl_and_errors_in_expected_format(port: str, connec
 
 def test_import_dry_run_prints_plan_and_writes_nothing(port: str, connection: ServerConnection, tmp_path: Path) -> None:
     file = tmp_path / "boiler.csv"
-    file.write_text("date;temp (°C);état\n04.03.2021;20,5;ok\n14.07.2021;21;n/a\n")
+    file.write_text("date;temp (°C);état\n04.03.2021;20,5;ok\n14.07.2021;21;\n")
     code, output = run_process("import", port, "--dry-run", str(file))
     assert code == 0
     assert "time: date, read in Europe/Berlin" in output

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import shlex
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from iotdb_cluster.cli.import_export.files.column_roles import sample_cells
 from iotdb_cluster.cli.import_export.files.decisions import Decision, decide
 from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
 from iotdb_cluster.cli.import_export.files.headers import parse_header
-from iotdb_cluster.cli.import_export.files.options import DataFileError
-from iotdb_cluster.cli.import_export.files.signs import CompassColumn, Suffix, check_unit, choose_suffix, suffix_warning
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Suffix
+from iotdb_cluster.cli.import_export.files.signs import CompassColumn, check_suffix, check_unit, choose_suffix
 from iotdb_cluster.cli.import_export.files.survey import FileSurvey
 from iotdb_cluster.cli.import_export.files.values import CellFormat
 
@@ -19,13 +18,15 @@ from iotdb_cluster.cli.import_export.files.values import CellFormat
 class FormatChoices:
     """The cell formats that follow from a survey. `decimal` is set if an option or the file's format fixes it."""
 
-    def __init__(self, survey: FileSurvey, decimal: str | None, renamed: Mapping[int, str]) -> None:
+    def __init__(
+        self, survey: FileSurvey, decimal: str | None, renamed: Mapping[int, str], suffixes: Mapping[int, Suffix]
+    ) -> None:
         self._survey = survey
         self._layout = survey.table.layout
         self._decimal = decimal
         self._file_separators = {mark for evidence in survey.columns.values() for mark in _separators(evidence)}
         self._compass = {
-            index: CompassColumn(self._header(index), renamed.get(index, ""), evidence.compass)
+            index: CompassColumn(self._header(index), renamed.get(index, ""), evidence.compass, suffixes.get(index))
             for index, evidence in survey.columns.items()
             if evidence.compass.suffixes
         }
@@ -35,31 +36,22 @@ class FormatChoices:
     def formats(self) -> dict[int, CellFormat]:
         return {index: self._format(index, surveyed) for index, surveyed in self._survey.cell_formats.items()}
 
-    def check_decimals(self) -> None:
-        """Raise `DataFileError` if a decimal separator is ambiguous and no value of the file shows one."""
-        for index, evidence in () if self._file_separators else self._survey.columns.items():
-            cell_format = self._survey.cell_formats[index]
-            has_suffix = cell_format.unit or cell_format.has_hemispheres  # such columns only get a warning
-            if self._separator(evidence).is_open and not has_suffix:
+    def check_decimals(self, strings: Collection[int]) -> None:
+        """Raise `DataFileError` if the decimal separator of a column is ambiguous, unless it is among `strings`."""
+        for index, evidence in self._survey.columns.items():
+            if index not in strings and self._separator(evidence).is_open:
                 raise DataFileError(
                     f"{self._ambiguity(index)}, and no other value resolves the ambiguity: use --decimal , or "
                     "--decimal ."
                 )
 
-    def check_units(self, indexes: Collection[int]) -> None:
-        """Raise `DataFileError` if one of these columns would lose a suffix that is its sign."""
+    def check_signs(self, indexes: Collection[int], typed: Collection[int]) -> None:
+        """Raise `DataFileError` if the suffix of these numbers may be their sign. --type names those in `typed`."""
         for index in indexes:
-            if unit := self._survey.cell_formats[index].unit:
+            if (unit := self._survey.cell_formats[index].unit) and index not in typed:
                 check_unit(unit, self._header(index), sample_cells(self._layout, index))
-
-    def warnings(self, indexes: Collection[int], typed: Collection[int]) -> Iterator[str]:
-        """Yield the doubts about these columns of numbers, or "". Those in `typed` are named by --type."""
-        for index in indexes:
-            if (separator := self._separator(self._survey.columns[index])).is_open:
-                chosen, other = (f"--decimal {shlex.quote(mark)}" for mark in separator.remaining)
-                yield f"{self._ambiguity(index)}, and is read as with {chosen}; if that is wrong, use {other}"
             if index in self._compass:
-                yield suffix_warning(self._compass[index], self._suffixes[index], has_type=index in typed)
+                check_suffix(self._compass[index], self._suffixes[index], has_type=index in typed)
 
     def _header(self, index: int) -> str:
         return parse_header(self._layout.names[index]).text or str(index + 1)
@@ -74,11 +66,11 @@ class FormatChoices:
         return replace(surveyed, decimal=decimal, unit=unit, has_hemispheres=is_signed)
 
     def _separator(self, evidence: ColumnEvidence) -> Decision[str]:
-        # If the decision stays open, the first applies. Files have semicolons because their numbers have commas.
-        prefers_comma = evidence.ambiguous_comma and self._layout.dialect.separator == ";"
+        # If the columns of a file disagree, --decimal is for those that do not show their own separator.
+        has_own = len(self._file_separators) > 1 and len(_separators(evidence)) == 1 and not self._survey.table.decimal
         return decide(
-            ",." if prefers_comma else ".,",
-            option=[self._decimal] if self._decimal else (),
+            ".,",
+            option=[self._decimal] if self._decimal and not has_own else (),
             possible=_separators(evidence) or self._file_separators,
             usual=() if self._ambiguous_number(evidence) else ["."],
         )

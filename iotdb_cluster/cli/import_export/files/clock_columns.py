@@ -27,10 +27,10 @@ _ZONE_SOURCES = ("utc", "gmt", "local", "lcl")  # unlike `Log time`, `UTC time` 
 
 
 class TimeChoice(NamedTuple):
-    """The columns that make up the time, in order, and a warning if others may be meant."""
+    """The columns that make up the time, in order, and the error to report if others may be meant."""
 
     indexes: tuple[int, ...]
-    warning: str = ""
+    question: str = ""
 
 
 def with_clock(layout: FileLayout, shapes: Sequence[CellShape], date: tuple[int, ...], options: Options) -> TimeChoice:
@@ -65,10 +65,8 @@ def with_clock(layout: FileLayout, shapes: Sequence[CellShape], date: tuple[int,
     rivals = [(*date, index) for index in clocks if index != decision.reading]
     if decision.reading in doubtful:
         rivals.append(date)
-    elif decision.basis is Basis.OPTION:
+    elif decision.basis in (Basis.OPTION, Basis.STATEMENT):
         rivals = []
-    elif decision.basis is Basis.STATEMENT:  # but a clock in UTC would not depend on this machine's zone
-        rivals = [rival for rival in rivals if not options.zone_given and _UNIVERSAL.search(names[rival[-1]])]
     return _choice(layout, (*date, decision.reading), rivals)
 
 
@@ -89,8 +87,8 @@ def _wants_local_clock(options: Options) -> bool:
 def _choice(layout: FileLayout, indexes: tuple[int, ...], rivals: Sequence[tuple[int, ...]]) -> TimeChoice:
     if not rivals:
         return TimeChoice(indexes)
-    chosen, other = (time_option(layout, columns) for columns in (indexes, rivals[0]))
-    return TimeChoice(indexes, f"the time is read as with {chosen}; if that is wrong, use {other}")
+    choices = " or ".join(time_option(layout, columns) for columns in (indexes, *rivals))
+    return TimeChoice(indexes, f"it is unclear which columns make up the time of a row: use {choices}")
 
 
 def _has_clock_numbers(layout: FileLayout, shapes: Sequence[CellShape], date: Sequence[int], index: int) -> bool:

@@ -10,6 +10,12 @@ from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name
 DOTTED_CODES_MAX = 200  # a column with more distinct values holds readings
 DOTTED_CODE = r"^\d+(?:\.(?:0|[1-9]\d*))?$"  # two counters: unlike a reading, never 1.05 or negative
 _CODE_NAME = re.compile(r"(?i)(?:^|[\W_])(?:fw|firmware|ver|\w*version|revision|release|build|batch|lot|sku)\W*$")
+_FLAGS_NAME = re.compile(r"(?i)(?:flags?|bitmask|bitfield|[\W_]mask)\W*$")
+
+
+def is_flags_name(header: str) -> bool:
+    """Return whether a header says that its whole numbers are sets of bits, which never have a fraction."""
+    return _FLAGS_NAME.search(header) is not None
 
 
 def is_code_name(header: str) -> bool:

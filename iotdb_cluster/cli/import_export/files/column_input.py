@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
 from functools import cached_property
 from typing import Protocol, cast
 
@@ -213,13 +212,6 @@ class _ColumnInput(PlannedInput):
         headers = [column.header for column in self._plan.targets]
         labels = possible_label_targets(cell.batch, headers)
         return headers[target] if target in labels else ""
-
-    def time_problem(self, cell: InputCell) -> str:
-        reader = self._plan.time_reader
-        cells = self._text_cells(cell)
-        return reader.skipped_time(
-            replace(cells, columns=[column[cell.row : cell.row + 1] for column in cells.columns])
-        )
 
     def conflict_cause(self, first: InputCell, second: InputCell) -> str:
         cells = self._text_cells(first)

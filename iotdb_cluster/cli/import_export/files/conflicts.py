@@ -44,12 +44,11 @@ def explain_conflict(conflict: ValueConflict, count: int, options: Options) -> s
             cause = f"{cause}, use {options.tag_option} {shlex.quote(header)} if that column names the device"
         if options.database is None:
             cause += ", import them with different values of --device"
-    remedy = first.input.time_problem(first) or second.input.time_problem(second)
     return (
         f"{count:,} {'value' if count == 1 else 'values'} would be overwritten, so nothing was written: "
         f"{location} give {_series_name(first, conflict.first.target)} "
         f"different values at the same time, {format_utc_time(conflict.time, options.precision)}; "
-        f"{remedy or f'{cause}, or use --last-wins to keep only the last value'}"
+        f"{cause}, or use --last-wins to keep only the last value"
     )
 
 

@@ -110,8 +110,9 @@ def convert_part(
     present = used = np.ones(len(times), np.bool_)
     if not has_time.all():
         present = used = ~_blank_rows(cells.columns)
-        if plan.excluded:  # a row with only excluded values needs no time
-            used = ~_blank_rows([column for index, column in enumerate(cells.columns) if index not in plan.excluded])
+        if plan.excluded:  # a row with only tags and excluded values needs no time
+            unused = {*plan.excluded, *plan.tags.indexes}
+            used = ~_blank_rows([column for index, column in enumerate(cells.columns) if index not in unused])
     _refuse_times(plan, batch, times, has_time, used)
     tags = {}
     if plan.target_table is not None:

@@ -58,7 +58,7 @@ def decide(
 ) -> Decision[Reading]:
     """Narrow the readings by each kind of evidence in turn. Each argument has the readings that it supports, if any.
 
-    Evidence that supports none of the remaining readings changes nothing. The caller can only warn or ask about it.
+    Evidence that supports none of the remaining readings changes nothing. The caller can only ask about it.
     """
     candidates = remaining = tuple(dict.fromkeys(readings))
     decisive = None

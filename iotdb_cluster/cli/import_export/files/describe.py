@@ -86,7 +86,7 @@ def _describe_times(plan: ImportPlan) -> list[str]:
     columns = zip(reader.columns.indexes, reader.columns.names, strict=True)
     names = " and ".join(name or f"column {index + 1}" for index, name in columns)
     lines = [f"  time: {names}{zone}: {period if first <= last else 'no valid time'}"]
-    if (choice := reader.order_choice) is not None and choice.example and not choice.warning:
+    if (choice := reader.order_choice) is not None and choice.example:
         lines.append(f"  dates: {choice.example} is read with the {choice.order.name.lower()} first")
     if reader.counted_days:
         lines.append(f"  hours: counted from midnight on {', '.join(reader.counted_days)}, when the clocks change")

@@ -47,6 +47,9 @@ _TIME_UNITS = {
     "ms": "ms|(?i:msec|millis|milliseconds)",
     "us": "[uµμ]s|(?i:usec|micros|microseconds)",
     "ns": "ns|(?i:nsec|nanos|nanoseconds)",
+    "min": "(?i:mins?|minutes?)",
+    "h": "(?i:h|hrs?|hours?)",
+    "d": "(?i:d|days?)",
 }
 _TIME_TOKEN = re.compile(r"(?:^|[_.@])(?:time|timestamp|ts|epoch|unix|zeit)(?:$|[_.]|[mun]?s$)")
 _TIME_HINT = re.compile(

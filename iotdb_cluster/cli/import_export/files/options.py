@@ -27,6 +27,13 @@ class DateOrder(StrEnum):
     YEAR = "year-first"
 
 
+class Suffix(StrEnum):
+    """The meanings of a letter such as W after a number, as values of --suffix."""
+
+    UNIT = "unit"
+    HEMISPHERE = "hemisphere"
+
+
 @dataclass(frozen=True, slots=True)
 class Options:
     """The options of an import.
@@ -44,6 +51,10 @@ class Options:
     zone_name: str = "UTC"
     zone_given: bool = False
     zone_doubt: str = ""  # why the machine's zone cannot be relied on, if it is the zone
+    force_zone: bool = False  # the given zone applies even if the file states another
+    shift_skipped_times: bool = False  # accept local times that the clocks skip
+    midnight: str | None = None  # whether 00:00 is the "start" or the "end" of its date
+    suffixes: Mapping[str, Suffix] = field(default_factory=dict)  # by column
     separator: str | None = None
     decimal: str | None = None
     encoding: str | None = None
@@ -109,13 +120,14 @@ class Options:
             "last_wins": self.last_wins,
             "precision": self.precision,
         }
+        values |= {label: value for label, value in (("midnight", self.midnight), ("suffixes", self.suffixes)) if value}
         listed = ", ".join(f"{label}={value!r}" for label, value in values.items())
         destination = self.database, self.table, self.file_tags, self.sheet_tags
         suffix = repr((self.server, *destination)) if any(destination) else ""
         return f"(Options({listed}), {titles!r}){suffix}"
 
 
-TIME_FORMATS = ("s", "ms", "us", "ns", "excel", *DateOrder)
+TIME_FORMATS = ("s", "ms", "us", "ns", "min", "h", "d", "excel", *DateOrder)
 
 
 def assignment(column: object, value: str) -> str:

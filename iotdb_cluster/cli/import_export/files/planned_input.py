@@ -104,10 +104,6 @@ class PlannedInput(ABC):
         """Return the header of a value column if its values in a cell's batch may name a device; else ""."""
         return ""
 
-    def time_problem(self, _cell: InputCell, /) -> str:
-        """Return why the time of a row cannot be right, and the remedy; "" if it can."""
-        return ""
-
     def conflict_cause(self, _first: InputCell, _second: InputCell, /) -> str:
         """Return the likely reason why two values of this input have the same series and time, and the remedy."""
         return "correct the times or the tags"

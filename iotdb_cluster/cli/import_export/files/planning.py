@@ -48,9 +48,15 @@ from iotdb_cluster.cli.import_export.files.plan import (
 )
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
 from iotdb_cluster.cli.import_export.files.redundant_columns import redundancy_candidates
-from iotdb_cluster.cli.import_export.files.signal_times import check_signal_times, compared_time_columns, find_signals
+from iotdb_cluster.cli.import_export.files.signal_times import (
+    Signal,
+    are_stated_signals,
+    check_signal_times,
+    compared_time_columns,
+    find_signals,
+)
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, InputSource
-from iotdb_cluster.cli.import_export.files.stated_orders import DateComparison, unusual_order_warning
+from iotdb_cluster.cli.import_export.files.stated_orders import DateComparison
 from iotdb_cluster.cli.import_export.files.survey import FileSurvey
 from iotdb_cluster.cli.import_export.files.table_plan import (
     ColumnNames,
@@ -73,15 +79,15 @@ from iotdb_cluster.cli.import_export.files.time_rules import (
     infer_order,
     needs_zone,
     time_columns_of,
-    time_unit_warning,
 )
-from iotdb_cluster.cli.import_export.files.values import CellFormat
+from iotdb_cluster.cli.import_export.files.values import NO_VALUE, NULL_MARKS, CellFormat
 from iotdb_cluster.cli.import_export.files.zones import ZoneChoice, default_zone, find_zone_column
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema import ROOT, join_path, split_device
 from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, series_type
 
 KEPT_FILE_BYTES_MIN = 1 << 20  # a smaller file is parsed again
+_STRING_TYPES = (ClientType.TEXT, ClientType.STRING)
 _PASSES_MAX = 6  # a file is read again if its numbers or times have another format than its first part suggests
 
 
@@ -151,7 +157,6 @@ class _Planner:
     columns: dict[int, str] | None  # the names in the target table; None for the tree
     stored_types: dict[int, ClientType]  # the types of the columns that exist in the target table
     suspects: dict[int, str]  # the value columns that may be tags, each with the option that makes it one
-    time_warning: str  # set if other columns may be the time
     shared: ColumnNames
     part_file: PartFile | None = None
 
@@ -167,14 +172,15 @@ class _Planner:
             if header != "*"
         }
         if existing is None:
-            time_columns, time_warning = find_time_columns(layout, classify_columns(layout), options)
+            time_columns, time_question = find_time_columns(layout, classify_columns(layout), options)
         else:
-            time_columns, time_warning = find_table_time_columns(layout, renamed, existing, options)
+            time_columns, time_question = find_table_time_columns(layout, renamed, existing, options)
         if table.clock_column is not None:
             shapes = classify_columns(layout)
             dates = [index for index in time_columns if shapes[index] is not CellShape.TIME_OF_DAY]
             time_columns = (*dates, table.clock_column)
-            time_warning = ""
+        elif time_question and not _has_stated_signals(layout):
+            raise DataFileError(time_question)
         time = time_columns_of(table, time_columns, options)
         check_times(layout, time, {index for index, name in renamed.items() if not name}, options)
         unassigned = [
@@ -213,9 +219,7 @@ class _Planner:
             suspects = (
                 {} if existing else dict.fromkeys(possible_tags(table, values, tags, options), options.tag_option)
             )
-        return cls(
-            table, options, time, tags, tuple(values), renamed, types, columns, stored, suspects, time_warning, shared
-        )
+        return cls(table, options, time, tags, tuple(values), renamed, types, columns, stored, suspects, shared)
 
     @property
     def layout(self) -> FileLayout:
@@ -230,11 +234,17 @@ class _Planner:
         return classify_columns(self.layout)
 
     @cached_property
+    def _signals(self) -> list[Signal]:
+        if self.is_export or declared_categories(self.layout.names):
+            return []
+        return find_signals(self.layout, self._shapes, self.tags.indexes)
+
+    @cached_property
     def _other_times(self) -> dict[int, int]:
         """The columns that may be the time of only some values; see `compared_time_columns`."""
-        if self.is_export or declared_categories(self.layout.names):
-            return {}
-        return compared_time_columns(find_signals(self.layout, self._shapes), self.time.indexes)
+        compared = compared_time_columns(self._signals, self.time.indexes)
+        declared = [signal.time for signal in self._signals if signal.time[-1] in {*self.types, *self.stored_types}]
+        return {index: other for index, other in compared.items() if not any(index in time for time in declared)}
 
     @property
     def formulas(self) -> bool:
@@ -259,10 +269,12 @@ class _Planner:
         survey, time_reader = self._final_survey(progress)
         if (tag_question := self._tag_question(survey)) and self.columns is None:
             raise DataFileError(tag_question)
-        self._format_choices(survey).check_decimals()
+        strings = [index for index in self.values if self._declared_type(index) in _STRING_TYPES]
+        self._format_choices(survey).check_decimals(strings)
         prefix = device_prefix(source, self.options)
         targets = self._targets(survey, "" if self.tags.indexes else prefix)
-        warnings = self._check_readings(survey, time_reader, targets)
+        self._check_readings(survey, targets)
+        warnings = self._layout_warnings(survey)
         keys = self._summarize_keys(survey, targets)
         is_exported_table = self.columns is not None and bool(declared_categories(self.layout.names))
         if not (is_exported_table and self.tags.devices) and not any(
@@ -332,35 +344,33 @@ class _Planner:
         return survey, time_reader or self._time_reader(survey)
 
     def _format_choices(self, survey: FileSurvey) -> FormatChoices:
-        return FormatChoices(survey, self._decimal, self.renamed)
+        suffixes = {
+            resolve_column(text, self.layout.names, "--suffix"): kind for text, kind in self.options.suffixes.items()
+        }
+        return FormatChoices(survey, self._decimal, self.renamed, suffixes)
 
-    def _check_readings(
-        self, survey: FileSurvey, time_reader: TimeReader, targets: Sequence[ColumnTarget]
-    ) -> tuple[str, ...]:
-        """Return the warnings about how the file is read. Raise `DataFileError` for a doubt that needs an option."""
-        formats = self._format_choices(survey)
-        numeric = [
-            target.column_index for target in targets if target.data_type not in (ClientType.TEXT, ClientType.STRING)
-        ]
-        formats.check_units([index for index in numeric if index not in self.types])
+    def _check_readings(self, survey: FileSurvey, targets: Sequence[ColumnTarget]) -> None:
+        """Raise `DataFileError` for a doubt about the file's signs or times, which an option must settle."""
+        numeric = [target.column_index for target in targets if target.data_type not in _STRING_TYPES]
+        self._format_choices(survey).check_signs(numeric, self.types)
+        if differing := self._other_times.keys() - survey.equal_times.keys() - survey.redundant.keys():
+            stored = {target.column_index for target in targets}
+            check_signal_times(self.layout, self._shapes, self._signals, self.time.indexes, stored, differing)
+        if survey.skipped_time and not self.options.shift_skipped_times:
+            raise DataFileError(survey.skipped_time)
+        if midnight := survey.late_midnights.example:
+            raise DataFileError(
+                f"{midnight} is the start of its day, but the order of the rows puts it at the end: use --midnight end "
+                "to store each 00:00 at the next midnight, or --midnight start"
+            )
 
-        warnings = [self.layout.warning, time_reader.order_choice.warning if time_reader.order_choice else ""]
+    def _layout_warnings(self, survey: FileSurvey) -> tuple[str, ...]:
+        warnings = [self.layout.warning]
         if survey.first_filled_line is not None:
             warnings.append(
                 f"line {survey.first_filled_line} is the first with fewer fields than the table has columns; "
                 "the last cells of such rows are taken to be empty"
             )
-        if not self.options.time_format:
-            warnings.append(unusual_order_warning(self.layout, self.time.indexes))
-        warnings.append(time_unit_warning(survey, time_reader.rule, self.options))
-        if self.time.zone is None and (time_reader.is_local or survey.time_evidence.without_zone):
-            warnings.append(self._zone.warning)
-        if differing := self._other_times.keys() - survey.equal_times.keys() - survey.redundant.keys():
-            stored = {target.column_index for target in targets}
-            warnings.append(
-                check_signal_times(self.layout, self._shapes, self.time.indexes, stored, differing, self.options)
-            )
-        warnings += [self.time_warning, survey.skipped_time, survey.day_end, *formats.warnings(numeric, self.types)]
         return tuple(filter(None, warnings))
 
     def _new_survey(self, cell_formats: dict[int, CellFormat], time_reader: TimeReader | None) -> FileSurvey:
@@ -460,6 +470,13 @@ class _Planner:
             or any(not evidence.in_quotes and evidence.cells for evidence in survey.columns.values())
         )
 
+    def _unquoted_nulls(self, survey: FileSurvey, column_index: int) -> tuple[str, ...]:
+        """Return the cells that mean null among a column's strings. Where all strings have quotes, NA is not one."""
+        evidence = survey.columns[column_index]
+        if evidence.needless_quotes and evidence.in_quotes >= evidence.cells:
+            return NO_VALUE
+        return (*NULL_MARKS, "null") if self.is_export else NULL_MARKS
+
     def _infer_type(self, survey: FileSurvey, column_index: int, quotes_mark_strings: bool) -> ClientType | None:
         evidence, name = survey.columns[column_index], self.layout.names[column_index]
         if self.is_export and evidence.cells and evidence.forms:
@@ -498,7 +515,11 @@ class _Planner:
                 exact = measurement
             elif self.is_export and text.isidentifier():
                 measurement = exact
-            cell_format = replace(survey.cell_formats[column_index], quotes_mark_strings=quotes_mark_strings)
+            cell_format = replace(
+                survey.cell_formats[column_index],
+                quotes_mark_strings=quotes_mark_strings,
+                unquoted_nulls=self._unquoted_nulls(survey, column_index),
+            )
             is_declared = self._declared_type(column_index) is not None or self.tags.type is not None
             may_widen = not (is_declared or self.table.schema_classes or survey.columns[column_index].is_huge)
             targets.append(
@@ -542,6 +563,11 @@ class _Planner:
             low, high = int(survey.spans.low[number]), int(survey.spans.high[number])
             summaries[key] = KeySummary(low, high, tuple(data_types) or None, rounded.get(number, {}))
         return summaries
+
+
+def _has_stated_signals(layout: FileLayout) -> bool:
+    shapes = classify_columns(layout)
+    return are_stated_signals(layout, shapes, find_signals(layout, shapes, ()))
 
 
 def _type_of(classes: set[ValueClass]) -> ClientType | None:

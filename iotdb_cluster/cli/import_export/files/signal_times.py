@@ -15,13 +15,14 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
     sample_cells,
     time_option,
 )
-from iotdb_cluster.cli.import_export.files.decisions import decide
 from iotdb_cluster.cli.import_export.files.headers import is_time_of_day_header, mentions_time, suggests_time
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
-from iotdb_cluster.cli.import_export.files.options import DataFileError, Options, assignment
+from iotdb_cluster.cli.import_export.files.options import DataFileError, assignment
+from iotdb_cluster.cli.import_export.files.table_tags import may_name_device
 
 _ADVISED_SIGNALS_MAX = 4
 _TIME_WORDS = frozenset({"time", "timestamp", "date", "datetime", "ts", "at", "zeit", "datum"})
+_END_WORDS = frozenset({"end", "ended", "ending", "finish", "finished", "stop", "stopped", "until", "ende", "bis"})
 _Time: TypeAlias = tuple[int, ...]  # one column, or a date and a time of day
 
 
@@ -32,20 +33,39 @@ class Signal(NamedTuple):
     values: tuple[int, ...]
 
 
-def find_signals(layout: FileLayout, shapes: Sequence[CellShape]) -> list[Signal]:
-    """Return each of a file's several times that has values of its own, by their names or else their positions."""
+def find_signals(layout: FileLayout, shapes: Sequence[CellShape], tags: Collection[int]) -> list[Signal]:
+    """Return each of a file's several times that has values of its own, by their names or else their positions.
+
+    The end of an event is not such a time. The `tags`, and other columns that may name the device, belong to no signal.
+    """
     times = _find_times(layout, shapes)
+    time_columns = {index for time in times for index in time}
+    times = [time for time in times if _END_WORDS.isdisjoint(_words(layout, time))]
     if len(times) < 2:
         return []
-    time_columns = {index for time in times for index in time}
     values = [
         index
         for index in range(layout.width)
-        if index not in time_columns and (layout.names[index] or sample_cells(layout, index))
+        if index not in time_columns and index not in tags and (layout.names[index] or sample_cells(layout, index))
     ]
-    owners = _owners_by_position(times, values) | _owners_by_name(layout, times, values)
+    named = _owners_by_name(layout, times, values)
+    owners = _owners_by_position(times, values) | named
+    for index in values:
+        siblings = [other for other in owners if other != index and owners[other] == owners.get(index)]
+        is_label = index not in named and shapes[index] is CellShape.OTHER and _has_words(layout, index)
+        is_label = is_label and not all(_has_words(layout, other) for other in siblings)
+        if (
+            siblings
+            and layout.names.count(layout.names[index]) == 1
+            and (is_label or may_name_device(layout.names[index]))
+        ):
+            del owners[index]
     signals = (Signal(time, tuple(sorted(index for index in owners if owners[index] == time))) for time in times)
     return [signal for signal in signals if not time_columns.issuperset(signal.values)]
+
+
+def _has_words(layout: FileLayout, index: int) -> bool:
+    return any(re.match(r"[^\W\d]", cell) for cell in sample_cells(layout, index))
 
 
 def _find_times(layout: FileLayout, shapes: Sequence[CellShape]) -> list[_Time]:
@@ -150,35 +170,26 @@ def compared_time_columns(signals: Sequence[Signal], row_time: Sequence[int]) ->
 def check_signal_times(
     layout: FileLayout,
     shapes: Sequence[CellShape],
+    signals: Sequence[Signal],
     row_time: Sequence[int],
     stored: Collection[int],
     differing: Collection[int],
-    options: Options,
-) -> str:
-    """Return a warning if `stored` columns may get the times of another signal, or "".
+) -> None:
+    """Raise `DataFileError` if the headers say that `stored` columns would get the times of another signal.
 
-    `differing` has those of `compared_time_columns` that do not repeat the row's time. Raise `DataFileError` if the
-    headers say that values would be misplaced, and no option has chosen between the times.
+    `differing` has those of `compared_time_columns` that do not repeat the row's time. Where the headers do not pair
+    each time with its values, a further time is a field like any other.
     """
-    signals = find_signals(layout, shapes)
-    misplaced = [
-        (index, signal)
-        for signal in signals
-        if any(index in differing for index in signal.time)
-        for index in signal.values
-        if index in stored
-    ]
-    if not misplaced:
-        return ""
-    index, signal = misplaced[0]
-    value, own_time = (column_reference(layout, column) for column in (index, signal.time[-1]))
-    shares_time = decide(
-        (True, False),
-        option=[True] if options.time or signal.time[-1] not in stored else (),
-        stated=[False] if are_stated_signals(layout, shapes, signals) else (),
-        usual=[True],
-    )
-    advice = signal_advice(layout, signals, row_time)
-    if shares_time.reading:
-        return f"column {value} is not stored at the times of column {own_time}; if each signal has its own, {advice}"
-    raise DataFileError(f"each signal has its own time column: {advice}")
+    values = [index for signal in signals for index in signal.values]
+    named = _owners_by_name(layout, [signal.time for signal in signals], values) if len(signals) > 1 else {}
+    if len(set(named.values())) < 2 and not are_stated_signals(layout, shapes, signals):
+        return
+    for signal in signals:
+        if any(index in differing for index in signal.time) and any(index in stored for index in signal.values):
+            own_time = signal.time[-1]
+            kind = "TIMESTAMP" if has_full_times(layout, shapes, own_time) else "TEXT"
+            raise DataFileError(
+                f"each signal seems to have its own time column. If a row has only one time, use "
+                f"--type {assignment(column_reference(layout, own_time), kind)} to store the other as a value; "
+                f"otherwise {signal_advice(layout, signals, row_time)}"
+            )

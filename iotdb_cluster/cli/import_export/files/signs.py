@@ -5,20 +5,12 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
-from enum import Enum, auto
 from functools import cached_property
 from typing import NamedTuple
 
 from iotdb_cluster.cli.import_export.files.decisions import Basis, Decision, decide
 from iotdb_cluster.cli.import_export.files.evidence import CompassEvidence
-from iotdb_cluster.cli.import_export.files.options import DataFileError, assignment
-
-
-class Suffix(Enum):
-    """The meanings of a letter such as W after a number."""
-
-    UNIT = auto()
-    HEMISPHERE = auto()
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Suffix, assignment
 
 
 class _Axis(NamedTuple):
@@ -81,11 +73,12 @@ class _Name:
 
 @dataclass(frozen=True)
 class CompassColumn:
-    """A column whose numbers end in what may be points of the compass. `new_name` comes from --rename."""
+    """A column whose numbers end in what may be points of the compass. `new_name` and `option` are the user's."""
 
     header: str
     new_name: str
     cells: CompassEvidence
+    option: Suffix | None
 
     @cached_property
     def axis(self) -> _Axis:
@@ -106,7 +99,9 @@ class CompassColumn:
 
     @cached_property
     def requested_meaning(self) -> list[Suffix]:
-        """The meaning that --rename gives to the suffixes, if any."""
+        """The meaning that --suffix or --rename gives to the suffixes, if any."""
+        if self.option is not None:
+            return [self.option]
         name = _Name(self.new_name.rpartition(".")[2], self.axis)
         if name.is_coordinate or name.ends_with_abbreviation or (name.mentions_axis and not name.subject):
             return [] if self.cells.suffixes == {"s"} and not name.is_full else [Suffix.HEMISPHERE]
@@ -128,6 +123,8 @@ def choose_suffix(column: CompassColumn, columns: Collection[CompassColumn]) -> 
     partners = [other for other in columns if other.axis != column.axis and other.fits_axis]
     if column.cells.suffixes == {"s"}:  # seconds, unless the partner's letters are in lower case too
         partners = [other for other in partners if all(map(str.islower, other.cells.suffixes))]
+    elif not all(map(str.islower, column.cells.suffixes)):
+        partners = [other for other in partners if other.cells.suffixes != {"s"}]
     namesakes = [other for other in partners if other.name.subject == name.subject]
     has_named_partner = any(other.name.mentions_axis for other in namesakes)
     is_named_pair = column.fits_axis and name.mentions_axis and has_named_partner and not name.is_quantity
@@ -136,7 +133,7 @@ def choose_suffix(column: CompassColumn, columns: Collection[CompassColumn]) -> 
     is_bare_pair = bool(namesakes) and not name.subject  # x and y
     may_be_position = column.has_angles or name.ends_with_axis or is_bare_pair
     has_hint = is_bare_pair or name.ends_with_abbreviation or (name.mentions_axis and not name.subject)
-    has_hint = has_hint or ((bool(partners) or name.mentions_axis) and not may_be_position)  # enough for a warning
+    has_hint = has_hint or ((bool(partners) or name.mentions_axis) and not may_be_position)  # enough for a question
     resembles_position = (
         column.cells.decimals >= (1 if has_hint else _PRECISE_DECIMALS)
         or len(column.cells.letters) > 1
@@ -152,28 +149,23 @@ def choose_suffix(column: CompassColumn, columns: Collection[CompassColumn]) -> 
     )
 
 
-def suffix_warning(column: CompassColumn, decision: Decision[Suffix], *, has_type: bool) -> str:
-    """Return a warning if the sign of a column's numbers is in doubt, or "". `has_type` is set by --type."""
+def check_suffix(column: CompassColumn, decision: Decision[Suffix], *, has_type: bool) -> None:
+    """Raise `DataFileError` if the sign of a column's numbers is in doubt. `has_type` is set by --type."""
     example = column.cells.negative_example
     if not example or decision.basis is Basis.OPTION:
-        return ""
-    header = column.header
+        return
     if decision.reading is Suffix.HEMISPHERE:
-        reading = f"column {header}: {example} is read as a negative {column.axis.name}"
-        as_power, as_text = assignment(header, "power"), assignment(header, "TEXT")
-        advice = f"if that is wrong, use --rename {as_power} for watts, or --type {as_text}"
-        if Basis.VALUES in decision.overruled:
-            return f"{reading}, although not all values are degrees up to {column.axis.degrees_max}; {advice}"
-        return f"{reading}; {advice}" if decision.is_guess else ""
-    is_contested = decision.basis is Basis.PATTERN or Basis.PATTERN in decision.overruled
-    is_doubtful = is_contested and (decision.is_guess or (column.fits_axis and column.name.mentions_axis))
-    if has_type or not is_doubtful:
-        return ""
-    return (
-        f"column {header}: {example} is read as a positive number with a unit; "
-        f"use --type {assignment(header, 'DOUBLE')} to confirm that, "
-        f"or --rename {assignment(header, column.axis.name)} if it is a negative coordinate"
-    )
+        is_doubtful = decision.is_guess or Basis.VALUES in decision.overruled
+    else:
+        is_contested = decision.basis is Basis.PATTERN or Basis.PATTERN in decision.overruled
+        may_be_axis = decision.is_guess or (column.fits_axis and column.name.mentions_axis)
+        is_doubtful = is_contested and may_be_axis and not has_type
+    if is_doubtful:
+        choices = " or ".join(f"--suffix {assignment(column.header, meaning)}" for meaning in Suffix)
+        raise DataFileError(
+            f"column {column.header}: {example} may be a positive number with a unit, or a negative "
+            f"{column.axis.name}: use {choices}"
+        )
 
 
 def check_unit(unit: str, header: str, cells: Sequence[str]) -> None:

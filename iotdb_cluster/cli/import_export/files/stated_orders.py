@@ -40,14 +40,10 @@ _ANY_FORMAT = re.compile("|".join(f"(?P<{order.name}>{pattern})" for order, patt
 _YEAR_DAY_MONTH = re.compile("[-./]".join(f"(?:{long})" for long, _ in (_YEAR, _DAY, _MONTH)), re.IGNORECASE)
 
 
-def unusual_order_warning(layout: FileLayout, time: Sequence[int]) -> str:
-    """Return a warning if a header such as `yyyy-dd-mm` states an order that only a pattern can select, or ""."""
-    if stated := _YEAR_DAY_MONTH.search(" | ".join(layout.headers_of(time))):
-        return (
-            f"the dates are not read as {stated[0]}; if the header is right, "
-            "give a pattern such as --time-format '%Y-%d-%m %H:%M'"
-        )
-    return ""
+def stated_day_after_year(layout: FileLayout, time: Sequence[int]) -> str:
+    """Return the format in a header such as `yyyy-dd-mm`, whose order only a pattern can select, or ""."""
+    stated = _YEAR_DAY_MONTH.search(" | ".join(layout.headers_of(time)))
+    return stated[0] if stated else ""
 
 
 def orders_in_headers(layout: FileLayout, time: Sequence[int]) -> list[DateOrder]:

@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.cli.import_export.files.day_ends import day_end_warning
+from iotdb_cluster.cli.import_export.files.day_ends import LateMidnights
 from iotdb_cluster.cli.import_export.files.day_hours import DayHourEvidence
 from iotdb_cluster.cli.import_export.files.evidence import ColumnEvidence
 from iotdb_cluster.cli.import_export.files.headers import parse_header
@@ -88,7 +88,7 @@ class FileSurvey:
     time_evidence: TimeEvidence = field(default_factory=TimeEvidence)
     hour_evidence: DayHourEvidence = field(default_factory=DayHourEvidence)
     skipped_time: str = ""  # see `TimeReader.skipped_time`
-    day_end: str = ""  # see `day_end_warning`
+    late_midnights: LateMidnights = field(default_factory=LateMidnights)
     first_filled_line: int | None = None  # see `short_records`
     keys: dict[TagKey, int] = field(default_factory=dict)  # numbered in order of appearance
     spans: TimeSpans = field(default_factory=TimeSpans)
@@ -137,7 +137,7 @@ class FileSurvey:
                 self.tag_types.pop(index, None)
         times = self._add_times(part, cells, groups, key_numbers)
         if self.parsed is not None and times is not None and cells.rows is None and not cells.malformed:
-            self.parsed.keep(part.line, cells, times, self.time.all_indexes, numbers)
+            self.parsed.keep(part.line, cells, times, self.time.indexes, numbers)
         for index in self.suspects.keys() - self.varying.keys():
             self._check_suspect(index, cells)
         self.first_filled_line = self.first_filled_line or cells.first_filled_line
@@ -168,10 +168,13 @@ class FileSurvey:
             return None
         if self._positions:
             self.positions[part.line] = self._positions
-        times, valid, self._positions = self.time_reader.read(cells, groups, self._positions)
-        self.skipped_time = self.skipped_time or self.time_reader.skipped_time(cells, times)
-        if self.time_reader.is_local or not self.time_evidence.numbers:
-            self.day_end = self.day_end or day_end_warning(strings, times, valid, key_numbers, self.time_reader.rule)
+        reader = self.time_reader
+        parsed = reader.parse(cells)
+        if self.time_evidence.without_zone or reader.is_local:
+            self.skipped_time = self.skipped_time or reader.skipped_time(parsed)
+        times, valid, self._positions = reader.resolve(parsed, groups, self._positions)
+        if reader.options.midnight is None and (reader.is_local or not self.time_evidence.numbers):
+            self.late_midnights.add(strings, times, valid, key_numbers, reader.rule)
         if self.time.has_hours and self.time.zone is None:
             self.hour_evidence.add(self.time.day_hours(cells), self.time_reader.rule)
         if not valid.all():

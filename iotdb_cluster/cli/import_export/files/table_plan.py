@@ -9,6 +9,7 @@ from typing import TypeAlias
 
 from iotdb_cluster.cli.import_export.files.added_columns import exclusion_remedy
 from iotdb_cluster.cli.import_export.files.clock_columns import TimeChoice
+from iotdb_cluster.cli.import_export.files.codes import is_flags_name
 from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classify_columns, column_reference
 from iotdb_cluster.cli.import_export.files.headers import declared_categories, parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
@@ -232,7 +233,7 @@ def _value_columns(plans: Sequence[ImportPlan], split: Collection[str]) -> Itera
         data_type = common_type(data_types)
         if data_type in (ClientType.INT32, ClientType.INT64) and name not in exact:
             # Whole numbers so far say nothing about the next file, or about the collector that continues the history.
-            data_type = whole_number_type(is_identifier=is_identifier_name(name))
+            data_type = whole_number_type(is_identifier=is_identifier_name(name) or is_flags_name(name))
         yield (
             TableColumn(name, ClientType.STRING, Category.ATTRIBUTE)
             if name in attributes

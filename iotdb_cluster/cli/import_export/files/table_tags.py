@@ -31,13 +31,18 @@ STATES = frozenset({*TRUE, *FALSE, "ok", "running", "stopped", "idle", "fault", 
 _EMPTY = frozenset({*NO_NUMBER, *NO_VALUE})
 
 
-def _name(table: InputTable, index: int) -> str:
-    return normalize_header(re.sub(r"(?<=[a-z])(?=[A-Z])|\.", "_", table.layout.names[index])).strip("_")
+def _name(header: str) -> str:
+    return normalize_header(re.sub(r"(?<=[a-z])(?=[A-Z])|\.", "_", header)).strip("_")
+
+
+def may_name_device(header: str) -> bool:
+    """Return whether a header such as `turbine` or `plant_id` suits a column that identifies the device."""
+    return any(re.fullmatch(pattern, _name(header)) for pattern in (_DEVICE_ID, _POSSIBLE_ID, _EQUIPMENT))
 
 
 def _identifiers(table: InputTable, index: int) -> list[str]:
     """Return the sampled cells of a column if its name and contents may identify a device; otherwise none."""
-    name = _name(table, index)
+    name = _name(table.layout.names[index])
     is_id = bool(_DEVICE_ID.fullmatch(name) or (_POSSIBLE_ID.fullmatch(name) and not _EVENT_ID.fullmatch(name)))
     if not is_id and not re.fullmatch(_EQUIPMENT, name):
         return []
@@ -64,7 +69,7 @@ def detect_tags(table: InputTable, unassigned: Sequence[int], options: Options) 
     detected = set(tags.indexes) - {tags.type}
     for index in () if options.device_columns else unassigned:
         cells = _identifiers(table, index)
-        name = _name(table, index)
+        name = _name(table.layout.names[index])
         is_constant = len(set(cells)) == 1 and (len(cells) > 1 or name not in ("id", "uuid"))
         if is_constant or (cells and _DEVICE_ID.fullmatch(name)):
             detected.add(index)

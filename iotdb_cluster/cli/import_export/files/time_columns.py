@@ -30,6 +30,8 @@ from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.signal_times import are_stated_signals, find_signals, signal_advice
 from iotdb_cluster.tables.catalog import Category
 
+_ADVISED_TIMES_MAX = 3
+
 
 def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: Options) -> TimeChoice:
     """Return the columns that make up the time, in order. A column's name counts for more than its values."""
@@ -59,7 +61,7 @@ def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: 
     if len(date) > 1 or (date and is_time_header(names[date[0]])):
         return named_date
 
-    guessed, warning = _guess_time_columns(layout, shapes, named_date, options)
+    guessed, question = _guess_time_columns(layout, shapes, named_date, options)
     named_time = next((index for index in ranked if is_time_header(names[index]) and sample_cells(layout, index)), None)
     if named_time is not None and named_time not in guessed and shapes[named_time] is not CellShape.TIME_OF_DAY:
         if guessed and not date and not (len(guessed) > 2 and shapes[named_time] is CellShape.OTHER):
@@ -67,7 +69,7 @@ def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: 
                 f"both {names[named_time]} and {names[guessed[0]] or f'column {guessed[0] + 1}'} may be the time of "
                 f"the row: use {time_option(layout, [named_time])} or {time_option(layout, guessed)}"
             )
-        return TimeChoice(guessed or (named_time,), warning)
+        return TimeChoice(guessed or (named_time,), question)
 
     numbers = [index for index in ranked if shapes[index] is CellShape.NUMBER and allows_numeric_times(names[index])]
     unreadable = [
@@ -78,7 +80,7 @@ def find_time_columns(layout: FileLayout, shapes: Sequence[CellShape], options: 
     indexes = guessed or tuple(numbers[:1]) or tuple(date_parts(names)) or tuple(unreadable[:1])
     if not indexes:
         raise DataFileError(f"no time column was found among {', '.join(names)}: use --time NAME")
-    return TimeChoice(indexes, warning)
+    return TimeChoice(indexes, question)
 
 
 def _guess_time_columns(
@@ -88,10 +90,12 @@ def _guess_time_columns(
     names = layout.names
     full = [index for index in range(layout.width) if has_full_times(layout, shapes, index)]
     if len(full) > 1:
-        signals = find_signals(layout, shapes)
-        advice = f"select the time column, such as {time_option(layout, full[:1])}"
+        devices = [resolve_column(text, names, options.tag_option) for text in options.device_columns]
+        signals = find_signals(layout, shapes, devices)
+        choices = " or ".join(time_option(layout, [index]) for index in full[:_ADVISED_TIMES_MAX])
+        advice = f"select the time column, such as {choices}"
         if signals:
-            advice = f"select one for all values, or if each signal has its own, {signal_advice(layout, signals)}"
+            advice += f"; or if each signal has its own, {signal_advice(layout, signals)}"
         if are_stated_signals(layout, shapes, signals):
             advice = f"each signal has its own time column, so {signal_advice(layout, signals)}"
         raise DataFileError(f"{', '.join(names[index] for index in full)} all contain times: {advice}")

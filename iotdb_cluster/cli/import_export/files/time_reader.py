@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow.compute as pc
 
 from iotdb_cluster.cli.import_export.files.date_orders import OrderChoice
+from iotdb_cluster.cli.import_export.files.day_ends import have_offsets, move_midnights
 from iotdb_cluster.cli.import_export.files.day_hours import DayHours
 from iotdb_cluster.cli.import_export.files.headers import DAY_OF_YEAR, time_separators
 from iotdb_cluster.cli.import_export.files.options import Options
@@ -24,14 +25,16 @@ from iotdb_cluster.cli.import_export.files.repeated_hour import (
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagKey
 from iotdb_cluster.cli.import_export.files.time_words import TimeWords
 from iotdb_cluster.cli.import_export.files.times import TimeRule, parse_times
-from iotdb_cluster.cli.import_export.files.values import replace_with_null, trim_cells
+from iotdb_cluster.cli.import_export.files.values import replace_with_null, to_mask, trim_cells
 from iotdb_cluster.cli.import_export.files.zone_offsets import is_repeated_local_time, near_forward_change, offsets_at
 from iotdb_cluster.cli.import_export.files.zones import zone_of_cell
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX
 from iotdb_cluster.common.precision import PER_MS, PER_SECOND
+from iotdb_cluster.common.time_units import DAY_S
 from iotdb_cluster.common.zone_rules import region, region_names
 
+_HOUR_S = 3_600
 _PACKED_CLOCKS = {4: (r"^0*(\d\d)(\d\d)$", r"\1:\2"), 6: (r"^0*(\d\d)(\d\d)(\d\d(?:\.\d+)?)$", r"\1:\2:\3")}
 
 
@@ -100,6 +103,28 @@ class TimeColumns:
         return distinct.take(dates.indices)
 
 
+def _end_last_interval(seconds: Int64Array, is_skipped: BoolArray, zone: tzinfo) -> BoolArray:
+    """Find the instant of a change where a log writes it as 02:00 instead of 03:00, as in 01:45, 02:00, 03:15."""
+    skipped, others = np.unique(seconds[is_skipped]), seconds[~is_skipped]
+    changes = skipped[offsets_at(skipped - 1, zone) != offsets_at(skipped, zone)]
+    ends = [
+        change
+        for change in changes.tolist()
+        if change not in others
+        and all(((steps > 0) & (steps <= _HOUR_S)).any() for steps in (change - others, others - change))
+    ]
+    return np.isin(seconds, ends)
+
+
+class ParsedTimes(NamedTuple):
+    """Times in which a repeated hour is still its first occurrence. `zones` has the rows that are read in each zone."""
+
+    strings: Any
+    times: Int64Array
+    valid: BoolArray
+    zones: list[tuple[tzinfo, BoolArray]]
+
+
 class RowTimes(NamedTuple):
     """The parsed times of one part of a file. `positions` carries the `repeated_hour` state to the next part."""
 
@@ -127,10 +152,16 @@ class TimeReader:
     def read(self, cells: PartCells, groups: RowsByTags, previous_positions: RepeatedHourPositions) -> RowTimes:
         if cells.times is not None:
             return RowTimes(cells.times, np.ones(len(cells.times), np.bool_), {})
+        return self.resolve(self.parse(cells), groups, previous_positions)
+
+    def parse(self, cells: PartCells) -> ParsedTimes:
         strings = self.columns.strings(cells)
+        ends_days = self.options.midnight == "end"
         zones: list[tuple[tzinfo, BoolArray]] = []
         if self.columns.zone is None:
             times, valid = parse_times(strings, self.rule)
+            if ends_days:
+                move_midnights(strings, times, self.rule)
             is_counted = self._count_hours(cells, times)
             zones.append((self.rule.zone, valid & ~is_counted))
             valid = valid | is_counted
@@ -141,8 +172,17 @@ class TimeReader:
             for code in np.unique(codes[valid]).tolist():
                 zone = zone_of_cell(names.dictionary[code].as_py(), self.columns.zone_header, self.options)
                 rows = valid & (codes == code)
-                times[rows] = parse_times(strings.filter(rows), replace(self.rule, zone=zone))[0]
+                zone_strings, rule = strings.filter(rows), replace(self.rule, zone=zone)
+                zone_times = parse_times(zone_strings, rule)[0]
+                if ends_days:
+                    move_midnights(zone_strings, zone_times, rule)
+                times[rows] = zone_times
                 zones.append((zone, rows))
+        return ParsedTimes(strings, times, valid, zones)
+
+    def resolve(self, parsed: ParsedTimes, groups: RowsByTags, previous_positions: RepeatedHourPositions) -> RowTimes:
+        """Move, in place, the times that the order of the rows puts in the second occurrence of a repeated hour."""
+        _, times, valid, zones = parsed
         positions = dict(previous_positions)
         for zone, rows in zones:
             if self.is_local and zone.utcoffset(None) is None:
@@ -164,29 +204,34 @@ class TimeReader:
             return False
         return any(is_repeated_local_time(region(name), second) for name in region_names())
 
-    def skipped_time(self, cells: PartCells, times: Int64Array | None = None) -> str:
-        """Explain the first time that does not exist because the clocks go forward; "" if there is none.
-
-        With the parsed `times`, only the rows near such a change are parsed again.
-        """
-        zone, per_second = self.rule.zone, PER_SECOND[self.rule.precision]
-        if not self.is_local or self.columns.zone is not None or zone.utcoffset(None) is not None:
-            return ""
-        if times is not None:
-            rows = near_forward_change(times // per_second, zone)
+    def skipped_time(self, parsed: ParsedTimes) -> str:
+        """Explain the first time that does not exist because the clocks go forward; "" if there is none."""
+        per_second = PER_SECOND[self.rule.precision]
+        for zone, is_in_zone in parsed.zones:
+            if zone.utcoffset(None) is not None:
+                continue
+            rows = np.flatnonzero(is_in_zone)
+            rows = rows[near_forward_change(parsed.times[rows] // per_second, zone)]
             if not len(rows):
-                return ""
-            cells = replace(cells, columns=[column.take(rows) for column in cells.columns])
-        strings = self.columns.strings(cells)
-        times, valid = parse_times(strings, self.rule)
-        offsets = (parse_times(strings, replace(self.rule, zone=UTC))[0] - times) // per_second
-        valid &= ~self._count_hours(cells, times)
-        skipped = np.flatnonzero(valid & (offsets != offsets_at(np.where(valid, times // per_second, 0), zone)))
-        if not len(skipped):
-            return ""
-        hours, minutes = divmod(abs(int(offsets[skipped[0]])) // 60, 60)
-        fixed_zone = f"{'-' if offsets[skipped[0]] < 0 else '+'}{hours:02}:{minutes:02}"
-        return (
-            f"{plain_strings(strings)[skipped[0]].as_py()} does not exist in {zone}, where the clocks go forward at "
-            f"that time: if the source keeps standard time all year, use --zone {fixed_zone}"
-        )
+                continue
+            strings, rule = plain_strings(parsed.strings.take(rows)), replace(self.rule, zone=zone)
+            local, times = (parse_times(parsed.strings.take(rows), each)[0] for each in (replace(rule, zone=UTC), rule))
+            offsets = (local - times) // per_second
+            is_skipped = (offsets != offsets_at(times // per_second, zone)) & ~have_offsets(strings, rule)
+            # A date alone means the start of its day, even where the clocks skip midnight.
+            is_skipped &= (local % (DAY_S * per_second) != 0) | to_mask(pc.match_substring(strings, ":"))
+            is_skipped &= ~_end_last_interval(times // per_second, is_skipped, zone)
+            for row in np.flatnonzero(is_skipped)[:1].tolist():
+                return self._explain_skipped(strings[row].as_py(), zone, int(offsets[row]))
+        return ""
+
+    def _explain_skipped(self, time: str, zone: tzinfo, offset_s: int) -> str:
+        hours, minutes = divmod(abs(offset_s) // 60, 60)
+        remedy = "--shift-skipped-times to read such times with the offset from before the change"
+        if self.columns.zone is None:
+            fixed_zone = f"--zone {'-' if offset_s < 0 else '+'}{hours:02}:{minutes:02}"
+            is_stated = zone != self.options.zone
+            remedy = (
+                f"{fixed_zone}{' --force-zone' * is_stated} if the source keeps standard time all year, or {remedy}"
+            )
+        return f"{time} does not exist in {zone}, where the clocks go forward at that time: use {remedy}"

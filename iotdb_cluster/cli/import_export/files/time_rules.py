@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from datetime import UTC, tzinfo
@@ -21,7 +22,6 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
 )
 from iotdb_cluster.cli.import_export.files.date_orders import OrderChoice, choose_order
 from iotdb_cluster.cli.import_export.files.day_hours import HOUR_CELL
-from iotdb_cluster.cli.import_export.files.decisions import decide
 from iotdb_cluster.cli.import_export.files.headers import (
     allows_packed_dates,
     declared_categories,
@@ -33,11 +33,12 @@ from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, DateOrder, Options
 from iotdb_cluster.cli.import_export.files.packed_dates import PackedDate, packed_form
-from iotdb_cluster.cli.import_export.files.stated_orders import orders_in_headers
+from iotdb_cluster.cli.import_export.files.stated_orders import orders_in_headers, stated_day_after_year
 from iotdb_cluster.cli.import_export.files.survey import FileSurvey
 from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns
-from iotdb_cluster.cli.import_export.files.time_words import TimeWords, format_advice
+from iotdb_cluster.cli.import_export.files.time_words import TimeWords, day_after_year_pattern, format_advice
 from iotdb_cluster.cli.import_export.files.times import (
+    LONG_UNITS_S,
     RECENT_SECONDS,
     TimeEvidence,
     TimeRule,
@@ -48,8 +49,6 @@ from iotdb_cluster.cli.import_export.files.values import trim_cells
 from iotdb_cluster.common.precision import PER_SECOND
 
 _UNIX_TIME_MIN = 1e8  # 1973 in seconds
-_LONG_UNIT = re.compile(r"(?i)(?:^|[ _(\[])(?:mins?|minutes?|h|hrs?|hours?|d|days?)[)\]]?$")  # none is a --time-format
-_PER_SECOND = (1, *PER_SECOND.values())
 
 
 def time_columns_of(table: InputTable, indexes: tuple[int, ...], options: Options) -> TimeColumns:
@@ -135,10 +134,16 @@ def needs_zone(layout: FileLayout, time: TimeColumns) -> bool:
 
 def check_times(layout: FileLayout, time: TimeColumns, excluded: Collection[int], options: Options) -> None:
     """Raise `DataFileError` unless at least half of the sampled time cells parse with one of the candidate formats."""
-    used = [index for index in range(layout.width) if index in time.indexes or index not in excluded]
+    used = time.indexes if excluded else range(layout.width)  # the rows of excluded signals have no time
     rows = [row for row in layout.sample if any(row[index].strip() for index in used if index < len(row))]
     layout = replace(layout, sample=rows or layout.sample)
     strings = _sample(layout, time)
+    if not options.time_format and (stated := stated_day_after_year(layout, time.indexes)):
+        pattern = day_after_year_pattern(trim_cells(strings)[0].as_py() or "")
+        raise DataFileError(
+            f"column {' and '.join(time.names)}: the header has the day before the month ({stated}): use "
+            f"--time-format {shlex.quote(pattern)} if it is right, or --time-format {DateOrder.YEAR} if it is not"
+        )
     rules = (TimeRule(UTC, order=order, pattern=_pattern(time, options)) for order in DateOrder)
     if all(2 * int(parse_times(strings, rule)[1].sum()) < len(strings) for rule in rules):
         records = [row for row in layout.sample if len(row) >= layout.width]  # without the notes below a table
@@ -202,13 +207,7 @@ def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, stated: Sequ
 
     Integers in an exported file get another unit only if all of them are recent dates in that unit.
     """
-    is_recent = any(
-        RECENT_SECONDS[0] * ticks_per_second
-        <= evidence.smallest
-        <= evidence.largest
-        < RECENT_SECONDS[1] * ticks_per_second
-        for ticks_per_second in _PER_SECOND
-    )
+    is_recent = bool(recent_unit(evidence))
     if is_export and not evidence.fractions and not is_recent:
         return rule
     if evidence.compact == evidence.numbers:
@@ -220,13 +219,22 @@ def _number_rule(rule: TimeRule, evidence: TimeEvidence, name: str, stated: Sequ
     ):
         return replace(rule, number_unit="year")
     usual = _unit_by_magnitude(evidence)
-    # A header in whose unit none of these recent Unix times makes sense does not describe them.
-    unit = decide([usual] if is_recent else [usual, *stated], stated=stated, usual=[usual]).reading
     is_serial = evidence.smallest >= 20_000 and evidence.largest <= 80_000
+    units = list(stated) or [usual]
+    if is_recent or (usual and units[0] in LONG_UNITS_S):
+        units.append(usual)
+    if is_serial and "d" in units:
+        units.append("excel")
+    unit, *others = dict.fromkeys(units)
+    if others:
+        raise DataFileError(
+            f"column {name}: the header gives the unit {unit}, but {evidence.largest:.0f} may be a time in another: "
+            f"use --time-format {' or '.join([unit, *others])}"
+        )
     if unit == "" and (evidence.fractions or (is_serial and not is_export)):
         raise DataFileError(
-            f"column {name}: cannot infer the time unit of {evidence.largest:g}: use --time-format s, ms, us or ns"
-            + (", or excel (days since 1900)" if is_serial else "")
+            f"column {name}: cannot infer the time unit of {evidence.largest:g}: use --time-format s, ms, us, ns, "
+            "min, h or d" + (", or excel (days since 1900)" if is_serial else "")
         )
     if unit == rule.precision:
         unit = ""
@@ -244,20 +252,10 @@ def _unit_by_magnitude(evidence: TimeEvidence) -> str:
     return next((unit for size, unit in sizes if evidence.largest < size), "ns")
 
 
-def time_unit_warning(survey: FileSurvey, rule: TimeRule, options: Options) -> str:
-    """Return a warning if the header of numeric times and their magnitude suggest different units, or ""."""
-    if options.time_format or rule.compact or not survey.time_evidence.numbers:
-        return ""
-    headers = survey.table.layout.headers_of(survey.time.indexes)
-    unit = rule.number_unit or rule.precision
-    if any(_LONG_UNIT.search(header.strip()) for header in headers):
-        return (
-            f"the times are read as {unit}, not in the unit of their header; "
-            "if that is wrong, convert them to seconds and use --time-format s"
-        )
-    if not (stated := stated_time_units(headers)):
-        return ""
-    others = {*stated, _unit_by_magnitude(survey.time_evidence) or rule.precision} - {unit}
-    if not others:
-        return ""
-    return f"the times are read as {unit} since 1970; if that is wrong, use --time-format {' or '.join(sorted(others))}"
+def recent_unit(evidence: TimeEvidence) -> str:
+    """Return the unit in which all numeric times are Unix times of recent years, or "" if there is none."""
+    low, high = RECENT_SECONDS
+    units = {"s": 1, **PER_SECOND}.items()
+    return next(
+        (unit for unit, ticks in units if low * ticks <= evidence.smallest <= evidence.largest < high * ticks), ""
+    )

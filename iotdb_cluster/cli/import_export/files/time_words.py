@@ -92,6 +92,12 @@ def format_advice(cells: Any) -> str:
     return advice if word is None else f"{advice}, unless '{word[0]}' is a zone or means the afternoon"
 
 
+def day_after_year_pattern(cell: str) -> str:
+    """Return the pattern for a time such as 2024-30-06 23:15."""
+    patterns = (pattern for pattern in _patterns_of(cell) if re.search("(?i:%y).*%m.*%d", pattern))
+    return re.sub("%m(.*)%d", r"%d\1%m", next(patterns, "%Y-%m-%d %H:%M"))
+
+
 def _patterns_of(cell: str) -> Iterator[str]:
     """Yield the patterns that have a directive for each number of a cell, and a whole date."""
     template = cell.replace("%", "%%")

@@ -52,6 +52,7 @@ COMPACT_TIME = (
     r"^(?P<y>(?:19|20)\d{2})(?P<m>0[1-9]|1[0-2])(?P<d>0[1-9]|[12]\d|3[01])"
     r"(?:[T _-]?(?P<H>[01]\d|2[0-3])(?:(?P<M>[0-5]\d)(?P<S>[0-5]\d)?)?)?(?P<z>Z)?$"
 )
+LONG_UNITS_S = {"min": 60, "h": 3_600, "d": DAY_S}
 _COMPACT_RANGES = [(19 * 10**digits, 21 * 10**digits) for digits in (6, 8, 10, 12)]  # of its matches, as numbers
 _NUMBER = r"^-?\d+(?:\.\d*)?(?:[eE][+-]?\d{1,3})?$"
 _NUMBER_PARTS = r"^(?P<sign>-?)(?P<w>\d+)(?:\.(?P<f>\d*))?(?:[eE]\+?(?P<e>-?\d+))?$"
@@ -73,7 +74,7 @@ class TimeRule:
 
     zone: tzinfo
     precision: str = "ms"
-    number_unit: str = ""  # s, ms, us, ns, excel or year; "" means the server's precision
+    number_unit: str = ""  # s, ms, us, ns, min, h, d, excel or year; "" means the server's precision
     compact: bool = False  # 20210304 is a date
     order: DateOrder = DateOrder.DAY
     pattern: str = ""  # a strptime pattern
@@ -297,6 +298,12 @@ def _parse_numbers(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
     unit, target_per_second = rule.number_unit or rule.precision, PER_SECOND[rule.precision]
     if unit == "year":
         return _from_calendar_fields(_extract_groups(cells, r"^(?P<y>\d{4})(?:\.0*)?(?P<z>)$"), rule)
+    if unit in LONG_UNITS_S:
+        ticks = LONG_UNITS_S[unit] * target_per_second
+        numbers = pc.cast(cells, pa.float64()).to_numpy(zero_copy_only=False)
+        valid = np.abs(numbers) < INT64_MAX // ticks
+        fractions, whole = np.modf(np.where(valid, numbers, 0))
+        return whole.astype(np.int64) * ticks + np.round(fractions * ticks).astype(np.int64), valid
     integers = try_cast(cells, pa.int64())
     if integers is not None and unit != "excel":
         return _convert_unit(np.array(integers), unit, rule.precision)

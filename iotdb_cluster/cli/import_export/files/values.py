@@ -15,11 +15,10 @@ from iotdb_cluster.cli.import_export.files.records import QUOTE_MARK, contiguous
 from iotdb_cluster.common.columns import BoolArray, Column, TextColumn
 from iotdb_cluster.common.value_types import DataType
 
-# These mean null in every column, unless they are quoted in a column of strings.
-NO_VALUE = (
-    *("#N/A", "#NA", "#DIV/0!", "#VALUE!", "#REF!", "#NAME?", "#NUM!", "#NULL!", "<NA>", "\\N"),
-    *("N/A", "n/a", "NA", "na", "n.a.", "N.A.", "NULL", "null", "Null", "NaN", "nan", "NAN", "-nan"),
-)
+# These are no words, so they mean null even in a column of strings, unless they are quoted there.
+NULL_MARKS = ("#N/A", "#NA", "#DIV/0!", "#VALUE!", "#REF!", "#NAME?", "#NUM!", "#NULL!", "<NA>", "\\N")
+# These mean null in a column of any type other than strings. Among strings, NA may be a region or a name.
+NO_VALUE = (*NULL_MARKS, "N/A", "n/a", "NA", "na", "n.a.", "N.A.", "NULL", "null", "Null", "NaN", "nan", "NAN", "-nan")
 # These also mean null in a column of numbers or booleans.
 NO_NUMBER = (
     *("", "-", "--", "---", "----", "–", "—", "?", ".", "#", "None", "none", "NONE", "nil", "missing", "Missing"),
@@ -68,6 +67,7 @@ class CellFormat:
     nulls: tuple[str, ...] = ()  # additional words that mean null
     nan_is_value: bool = False  # NaN is a value, as in exported files
     quotes_mark_strings: bool = True  # a quoted cell is a string, even if it is empty
+    unquoted_nulls: tuple[str, ...] = NULL_MARKS  # these mean null among strings, unless they are quoted
     formulas: bool = False  # strings may have the escape of `formulas`
     has_hemispheres: bool = False  # a point of the compass follows each number; south and west are negative
 
@@ -242,13 +242,13 @@ def _parse_booleans(cleaned: Any) -> tuple[Column, BoolArray | None]:
 
 
 def clean_strings(cells: Any, cell_format: CellFormat) -> Any:
-    """Return the strings to store. Quoted cells are kept verbatim; others are trimmed, and null words become null."""
+    """Return the strings to store. Quoted cells are kept verbatim; others are trimmed, and may mean null."""
     in_quotes = quoted_mask(cells)
     trimmed = _unescaped(pc.utf8_trim(cells, characters=_BLANKS), cell_format)
-    strings = replace_with_null(trimmed, (*NO_VALUE, "", *cell_format.nulls))
+    strings = replace_with_null(trimmed, (*cell_format.unquoted_nulls, "", *cell_format.nulls))
     if in_quotes is not None:
         # A file that quotes every field also quotes its empty values. An export never writes words for them.
-        empty = () if cell_format.quotes_mark_strings else ("",) if cell_format.nan_is_value else (*NO_VALUE, "")
+        empty = () if cell_format.quotes_mark_strings else ("",) if cell_format.nan_is_value else (*NULL_MARKS, "")
         verbatim = _unescaped(plain_strings(cells), cell_format)
         strings = pc.if_else(in_quotes, replace_with_null(verbatim, (*empty, *cell_format.nulls)), strings)
     return strings

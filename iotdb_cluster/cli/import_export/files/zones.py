@@ -9,7 +9,6 @@ from functools import lru_cache
 from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
-from iotdb_cluster.cli.import_export.files.decisions import Basis, decide
 from iotdb_cluster.cli.import_export.files.headers import normalize_header, parse_header
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
@@ -150,14 +149,13 @@ class ZoneChoice(NamedTuple):
 
     zone: tzinfo
     description: str
-    warning: str = ""
 
 
 def default_zone(layout: FileLayout, time: Sequence[int], options: Options, *, is_needed: bool) -> ZoneChoice:
     """Choose the zone of times without an offset.
 
-    If the file has such times (`is_needed`), an unclear statement above the table raises `DataFileError`, and so
-    does a doubt about the machine's zone.
+    If the file has such times (`is_needed`), raise `DataFileError` for an unclear statement above the table, a
+    statement that contradicts --zone, or a doubt about the machine's zone.
     """
     fallback = ZoneChoice(options.zone, options.zone_name)
     try:
@@ -170,11 +168,16 @@ def default_zone(layout: FileLayout, time: Sequence[int], options: Options, *, i
         raise DataFileError(
             f"the times have no offset, and {options.zone_doubt}: use --zone, such as --zone Europe/Berlin"
         )
-    decision = decide([fallback, *stated], option=[fallback] if options.zone_given else (), stated=stated)
-    if Basis.STATEMENT in decision.overruled and not _may_mean(stated[0].zone, options.zone):
-        warning = f"--zone {options.zone_name} overrides {stated[0].description}; if the file is right, omit --zone"
-        return fallback._replace(warning=warning)
-    return decision.reading
+    if not stated:
+        return fallback
+    if not options.zone_given:
+        return stated[0]
+    if is_needed and not options.force_zone and not _may_mean(stated[0].zone, options.zone):
+        raise DataFileError(
+            f"--zone {options.zone_name} contradicts the zone {stated[0].description}: omit --zone if the file is "
+            "right, or add --force-zone"
+        )
+    return fallback
 
 
 def _may_mean(stated: tzinfo, given: tzinfo) -> bool:
