@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import struct
+from collections.abc import Sequence
 from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
@@ -155,14 +156,15 @@ class RestoreCorrection(EntryBody[None], frozen=True):
     remaining_from: Time | None
 
 
-def encode_row_step(block: Block) -> str:
+def encode_row_step(blocks: Sequence[Block]) -> str:
+    """Encode the rows of a step. Since level 12, a second block can have the values that its query has seen."""
     parts: list[Any] = []
-    encode_blocks([block], parts)
+    encode_blocks(blocks, parts)
     return base64.b64encode(zstandard.compress(b"".join(parts), _ZSTD_LEVEL)).decode()
 
 
 def decode_row_step(encoded: str) -> list[Block]:
-    """Return the rows of a step that `encode_row_step` produced. Raises CorruptData."""
+    """Return the blocks of a step that `encode_row_step` produced. Raises CorruptData."""
     try:
         return decode_blocks(zstandard.decompress(base64.b64decode(encoded)), 0, strict=False)
     except (ValueError, zstandard.ZstdError) as error:

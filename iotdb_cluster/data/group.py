@@ -616,6 +616,8 @@ class DataGroup:
         if change.undo and (reader := self.store.reader_before(shard_id, (header.slot_epoch, index))) is not None:
             key = CopyKey(change.undo, header.database_id, change.number, change.step, header.shard_key)
             self.undo_queue.add(key, RowsBefore(reader, blocks, change.deletes))
+        if not blocks:  # all its cells were written after its query
+            return
         change_rows(self.store, header, index, blocks, deletes=change.deletes)
         if change.deletes:
             self.last_deletions[header.database_id] = index

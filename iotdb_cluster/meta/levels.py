@@ -54,6 +54,9 @@ class Features(NamedTuple):
     backup_histories: bool  # a cluster records each snapshot in advance, and so recognizes those of its copies
     grantors: bool  # passed-on grants have a grantor, and receivers are granted
     paused_screens: bool  # a restore pauses the links of screens
+    conditional_corrections: bool  # a correction leaves the cells that were written after it has read them
+    creation_grace: bool  # a TTL that is given at creation has a grace period
+    confirmed_edges: bool  # a site accepts another edge only after a statement at the center
 
 
 FEATURE_LEVELS: Final = {
@@ -76,6 +79,9 @@ FEATURE_LEVELS: Final = {
     "backup_histories": 12,
     "grantors": 12,
     "paused_screens": 12,
+    "conditional_corrections": 12,
+    "creation_grace": 12,
+    "confirmed_edges": 12,
 }
 
 

@@ -56,7 +56,7 @@ def test_no_prefix_of_a_correction_is_readable() -> None:
     block, _ = draw_block(Draws(1), "ab", (2,))
     parts: list[bytes] = []
     encode_change(change := RowChange(*[1] * len(RowChange._fields)), [block], parts)
-    payload, step = b"head" + b"".join(parts), encode_row_step(block)
+    payload, step = b"head" + b"".join(parts), encode_row_step([block])
     assert decode_change(payload, 4, strict=True)[0] == change
     assert [len(each) for each in decode_row_step(step)] == [len(block)]
     for length in range(len(payload)):

@@ -39,6 +39,7 @@ from iotdb_cluster.cluster.replicas import (
 from iotdb_cluster.cluster.serving import (
     CensusServing,
     ComparedInserts,
+    ConditionalChanges,
     LinkChangeServing,
     PointServing,
     SchemaServing,
@@ -92,7 +93,9 @@ class Maintenance:
             node.settings, node.memory.memtables, node.id, gossip.free_bytes, partial(stores_view, node)
         )
         self.compaction = Compaction(node, checkpointer, lambda: disk.free_bytes)
-        ComparedInserts(node, WriteServing(node, admission))
+        writes = WriteServing(node, admission)
+        ComparedInserts(node, writes)
+        ConditionalChanges(node, writes)
         replicas.connect(self.sender, receiver, admission, ForcedRecovery(node, checkpointer.checkpoint))
         replicas.on_close(
             lambda group_id: self.points.end_group(group_id, "its data moved to other nodes"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.serving.census import CensusServing
 from iotdb_cluster.cluster.serving.compared_inserts import ComparedInserts
+from iotdb_cluster.cluster.serving.conditional_changes import ConditionalChanges
 from iotdb_cluster.cluster.serving.link_changes import LinkChangeServing
 from iotdb_cluster.cluster.serving.points import PointServing
 from iotdb_cluster.cluster.serving.schema import SchemaServing
@@ -13,6 +14,7 @@ from iotdb_cluster.cluster.serving.writes import WriteServing
 __all__ = [
     "CensusServing",
     "ComparedInserts",
+    "ConditionalChanges",
     "LinkChangeServing",
     "PointServing",
     "SchemaServing",

@@ -18,7 +18,7 @@ from typing import TypeAlias
 import numpy as np
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
-from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica, wait_until_applied
+from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica
 from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline, PeerMethod
@@ -52,7 +52,6 @@ GAP_MS = 600_000  # a longer period without rows is worth a separate read
 INLINE_ROWS_MAX = 5_000  # more are checked on a worker thread even if all of them are new
 LOCKS_MAX = 256  # held or awaited in one shard; coordinators retry further inserts after a pause
 NAMES_PER_TURN = 20_000  # device names that a lock compares before other tasks may run
-CATCH_UP_MS_MAX = 1_000  # a deposed leader may never apply the end of its log
 
 
 class _DeviceLocks:
@@ -100,7 +99,7 @@ class ComparedInserts:
         others = nullcontext() if method is INSERT_COMPARED else self._writes.hold_proposals(group)
         async with self._locks.hold((header.database_id, header.shard_key), devices), others:
             term = group.raw.term
-            await self._catch_up(group, deadline)
+            await self._writes.catch_up(group, deadline)
             if (refusal := await self._writes.check_entry(group, payload, deadline)) is not None:
                 raise refusal
             collisions, accepted = await self._compare(group, header, blocks, payload, method)
@@ -113,13 +112,6 @@ class ComparedInserts:
             if error is not None:
                 raise error
         return collisions
-
-    async def _catch_up(self, group: RaftGroup, deadline: Deadline) -> None:
-        """Apply every entry that precedes the insert, including those of earlier leaders and of abandoned calls."""
-        try:
-            await wait_until_applied(self._node.driver, group, group.raw.last_index, deadline.within(CATCH_UP_MS_MAX))
-        except CallerError as error:
-            raise NotReady(error.message) if group.leads else group.not_leader() from None
 
     async def _compare(
         self, group: RaftGroup, header: EntryHeader, blocks: list[Block], payload: bytes, method: _Method

@@ -8,7 +8,14 @@ from contextlib import asynccontextmanager
 from typing import Any, TypeVar
 
 from iotdb_cluster.cluster.multiraft import ApplyOutcome, RaftGroup
-from iotdb_cluster.cluster.replicas import AdmissionControl, DataMachine, NodeContext, barrier_at_leader, leader_replica
+from iotdb_cluster.cluster.replicas import (
+    AdmissionControl,
+    DataMachine,
+    NodeContext,
+    barrier_at_leader,
+    leader_replica,
+    wait_until_applied,
+)
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, BlocksByShard, Deadline, Outcomes, failure_of, messages
 from iotdb_cluster.cluster.transport.messages import RemoteFailure
 from iotdb_cluster.common.errors import CallerError, NotLeader, OutcomeUnknown, Status
@@ -33,6 +40,7 @@ from iotdb_cluster.runtime.turns import next_turn
 T = TypeVar("T")
 RETIRED_POLL_MS = 200  # interval of the check that the schema slot is still here, while waiting for a delete
 RETIRING_POLL_MS = 10  # interval of the check whether a delete of series has ended
+CATCH_UP_MS_MAX = 1_000  # a deposed leader may never apply the end of its log
 GATHER_ROUNDS = 4  # the next insert arrives only after passing through the client and its coordinator's round
 ROUND_BYTES_MAX = MIB  # limit for the inserts that wait for a common round; a larger call does not wait
 
@@ -81,6 +89,13 @@ class WriteServing:
             finally:
                 self._held_group = None
                 self._released.set()
+
+    async def catch_up(self, group: RaftGroup, deadline: Deadline) -> None:
+        """Wait until the whole log is applied, including the entries of earlier leaders and of abandoned calls."""
+        try:
+            await wait_until_applied(self._node.driver, group, group.raw.last_index, deadline.within(CATCH_UP_MS_MAX))
+        except CallerError as error:
+            raise NotReady(error.message) if group.leads else group.not_leader() from None
 
     async def propose(self, body: memoryview, deadline: Deadline) -> Any:
         """Propose one log entry, and return its result once it is applied."""

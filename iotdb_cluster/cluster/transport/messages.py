@@ -907,6 +907,10 @@ DIGEST_PAGE = PeerMethod("digest page", ReadDigestPage, DigestPage, read=True)
 INSERT_COMPARED = PeerMethod("insert compared", memoryview, list[int])
 # The same request, which is stored only in empty cells. Response: the rows in which a cell has another value. Level 10.
 FILL_CELLS = PeerMethod("fill cells", memoryview, list[int])
+# Like `PROPOSE` and `PROPOSE_TOGETHER`, for CHANGE_ROWS entries with pairs of blocks: rows of a correction's step,
+# and the values that its query has seen. Cells that have changed since then stay as they are. Level 12.
+CHANGE_UNCHANGED = PeerMethod("change unchanged", memoryview, NoneType)
+CHANGE_UNCHANGED_TOGETHER = PeerMethod("change unchanged together", memoryview, list[tuple[None, RemoteFailure | None]])
 
 
 # --- which shards and devices have points -----------------------------------------------------------------------------

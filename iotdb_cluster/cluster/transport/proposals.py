@@ -117,8 +117,8 @@ class ProposedEntry:
     """An entry to propose. `payload(request_id)` returns its bytes under that request id.
 
     An insert has `open_shard`, which opens closed shards, and the `blocks` from which it is built. A `divisible` entry
-    is refused instead of waiting for a shard, so that the other writes in it can proceed. A different `method` is
-    allowed only for `propose_once`, without `blocks`.
+    is refused instead of waiting for a shard, so that the other writes in it can proceed. An entry without
+    `blocks` can have a different `method`. Unless it is proposed alone, it then needs a matching `joint_method`.
     """
 
     payload: Callable[[RequestId], bytes]
@@ -126,6 +126,7 @@ class ProposedEntry:
     blocks: BlocksByShard | None = None
     divisible: bool = False
     method: PeerMethod[memoryview, Any] = PROPOSE
+    joint_method: PeerMethod[memoryview, Any] = PROPOSE_TOGETHER
 
 
 class Proposals:
@@ -204,7 +205,7 @@ class Proposals:
             return [_NOT_SENT], False
         doubt = _Doubt()
         body = GROUP_PREFIX.pack(group) + pack(None, payloads)
-        response = await self._call_leader(PROPOSE_TOGETHER, group, body, doubt, deadline)
+        response = await self._call_leader(entries[0].joint_method, group, body, doubt, deadline)
         return [value if failure is None else error_of(failure) for value, failure in response], doubt.is_set
 
     async def _call_leader(

@@ -127,6 +127,8 @@ class CorrectionStatements:
         columns = await reads.count_columns(correction, context)
         key = await node.world.workers.run(lambda: correction.key, pool=Pool.SHORT)
         granted, readable = self._authorize(call, correction, columns)
+        if node.meta.state.features.conditional_corrections:
+            correction = await node.world.workers.run(correction.made_conditional, pool=Pool.SHORT)
         correction = replace(correction, table=restricted(correction.table, readable), granted=granted)
         authorize = partial(self._confirm_grants, call, correction, columns)
         text = correction.clauses[:STATEMENT_SHOWN_CHARS_MAX]

@@ -9,7 +9,7 @@ from functools import partial
 import numpy as np
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.blocks import Block, Devices, Tablet
+from iotdb_cluster.common.blocks import Block, Devices, Shape, Tablet, client_shape
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
@@ -31,6 +31,7 @@ from iotdb_cluster.tables.granted_devices import ALL_DEVICES
 from iotdb_cluster.tables.layout import devices_of_tags
 from iotdb_cluster.tables.rows import stored_shape
 from iotdb_cluster.tables.writes.assignments import assigned_values
+from iotdb_cluster.cluster.serving.changed_cells import abbreviated
 from iotdb_cluster.tables.writes.corrections import RowCorrection, TimeSample, select_from
 
 STEP_ROWS_MAX = 32_768
@@ -111,7 +112,7 @@ class CorrectionReads:
         result = await self._start(correction.table, correction.query, low, high, confirms=True)
         try:
             kinds = [ClientType[name] for name in result.header.type_names or ()]
-            if len(kinds) != 1 + len(correction.table.tags) + len(correction.assignments):
+            if len(kinds) != 1 + len(correction.table.tags) + len(correction.assignments) + len(correction.seen_fields):
                 raise semantic_error("the new value of a column must be a single expression")
             while (batch := await result.fetch(STEP_ROWS_MAX)) is not None:
                 arguments = computed, correction, kinds, batch, bytes_max
@@ -129,9 +130,10 @@ def _add_rows(
         return
     times, tags = np.asarray(batch.columns[0].values), batch.columns[1:first]
     fields = [column for column, _ in correction.assignments]
+    targets = [*fields, *correction.seen_fields]
     values = [
         assigned_values(column, kind, target, "the expression")
-        for column, kind, target in zip(batch.columns[first:], kinds[first:], fields, strict=True)
+        for column, kind, target in zip(batch.columns[first:], kinds[first:], targets, strict=True)
     ]
     computed.times.add(times)
     computed.overflows = computed.size > bytes_max
@@ -141,10 +143,22 @@ def _add_rows(
     names = devices_of_tags(table.storage_path, [tag[examples] for tag in tags], len(examples)).names
     devices = Devices(names, None if len(names) == 1 else groups.astype(np.int32))
     marker = Column(DataType.BOOLEAN, np.ones(len(times), np.bool_))
-    for block in divide_step(Tablet(devices, stored_shape(fields), times, [*values, marker])):
-        computed.steps.append(encode_row_step(block))
+    blocks = [Tablet(devices, stored_shape(fields), times, [*values[: len(fields)], marker])]
+    if correction.seen_fields:
+        seen = list(map(abbreviated, values[len(fields) :]))
+        seen.insert(len(correction.tested), marker)
+        blocks.append(Tablet(devices, _seen_shape(correction), times, seen))
+    for step in divide_step(blocks):
+        computed.steps.append(encode_row_step(step))
         computed.size += len(computed.steps[-1])
     computed.rows += len(times)
+
+
+def _seen_shape(correction: RowCorrection) -> Shape:
+    tested, replaced = stored_shape(correction.tested), stored_shape(correction.replaced)
+    return client_shape(
+        tested.measurements + replaced.measurements[:-1], tested.client_types + replaced.client_types[:-1]
+    )
 
 
 def _granted_rows(correction: RowCorrection, batch: RowBatch) -> RowBatch:
@@ -154,13 +168,13 @@ def _granted_rows(correction: RowCorrection, batch: RowBatch) -> RowBatch:
     return batch if outside is None else batch[np.flatnonzero(~outside)]
 
 
-def divide_step(block: Block) -> Iterator[Block]:
-    """Divide rows into blocks that each fit in one step."""
-    size, count = encoded_bytes(block), len(block)
-    if count > 1 and (size > STEP_BYTES_MAX or len(block.devices.names) > STEP_DEVICES_MAX):
-        yield from divide_step(take_rows(block, slice(0, count // 2)))
-        yield from divide_step(take_rows(block, slice(count // 2, count)))
+def divide_step(blocks: Sequence[Block]) -> Iterator[Sequence[Block]]:
+    """Divide blocks with the same rows into pieces that each fit in one step."""
+    size, count = sum(map(encoded_bytes, blocks)), len(blocks[0])
+    if count > 1 and (size > STEP_BYTES_MAX or len(blocks[0].devices.names) > STEP_DEVICES_MAX):
+        for half in (slice(0, count // 2), slice(count // 2, count)):
+            yield from divide_step([take_rows(block, half) for block in blocks])
     elif size > ROW_BYTES_MAX:
         raise semantic_error(f"the new values of a row take more than {ROW_BYTES_MAX // MIB} MiB: use INSERT")
     else:
-        yield block
+        yield blocks

@@ -60,8 +60,10 @@ class StatementDriver:
         """Apply the next step of a correction to its shards, and return the entry that records this."""
         node, change = self._node, correction.next_change()
         blocks = await node.world.workers.run(decode_row_step, correction.steps[0], pool=Pool.SHORT)
+        # Comparing the values that the query has seen can take as long as that query.
+        timeout_ms = PROPOSAL_TIMEOUT_MS + node.settings.query_timeout_ms * (len(blocks) > 1)
         try:
-            shard_keys = await self._change_rows(change, blocks, node.deadline(PROPOSAL_TIMEOUT_MS))
+            shard_keys = await self._change_rows(change, blocks, node.deadline(timeout_ms))
         except CallerError as error:
             if self._last_failure != error.code.name:
                 logger.warning("a correction of database %d will be retried: %s", self._database_id, error.message)

@@ -184,9 +184,9 @@ class TableRowStore:
         """Apply tablets as corrections, which name each row. They are iterated on a worker."""
         node, services = self._node, self._services
         storage = self._storage(mapping)
-        blocks = (block for tablet in tablets for block in divide_step(tablet))
+        steps = (step for tablet in tablets for step in divide_step([tablet]))
         source = CorrectionSource("site", "the deletes of a site", deletes, "Z", node.world.clock.wall_ms())
-        while (part := await node.world.workers.run(_next_part, blocks, pool=Pool.SHORT)).steps:
+        while (part := await node.world.workers.run(_next_part, steps, pool=Pool.SHORT)).steps:
             self._require_writable()
             async with self._queue.turn(storage, None) as number:
                 if number is None:  # the table has never had a row
@@ -212,10 +212,10 @@ def _attribute_values(mapping: TableMapping, rows: LinkRows, removes: bool) -> A
     return values
 
 
-def _next_part(blocks: Iterator[Block]) -> ComputedRows:
-    """Encode as many of the remaining blocks as one correction should have."""
+def _next_part(steps: Iterator[Sequence[Block]]) -> ComputedRows:
+    """Encode as many of the remaining steps as one correction should have."""
     part = ComputedRows()
-    while part.size < PART_BYTES and (block := next(blocks, None)) is not None:
-        part.steps.append(encode_row_step(block))
+    while part.size < PART_BYTES and (step := next(steps, None)) is not None:
+        part.steps.append(encode_row_step(step))
         part.size += len(part.steps[-1])
     return part

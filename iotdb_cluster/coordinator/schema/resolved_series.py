@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
+from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import ClientType
@@ -54,6 +55,7 @@ class WriteOptions(NamedTuple):
     cached_types: bool = False  # the rows' types are from the series cache, so they fail if it no longer has them
     shared: bool = False  # the rows are from several calls, so they fail with `RetrySeparately` instead of waiting
     change: RowChange | None = None  # the rows are this step of a correction
+    seen: Block | None = None  # the values that the query of that step has seen, if it depends on them
     ignores_ttl: bool = False  # rows that a TTL hides are stored too
     formats_text: bool = False  # the client chose the types, so TEXT and STRING series take the text of any value
     fills: bool = False  # values are stored only in cells that have none

@@ -11,6 +11,12 @@ import numpy as np
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, RetryStep, step_after
+from iotdb_cluster.cluster.transport.messages import (
+    CHANGE_UNCHANGED,
+    CHANGE_UNCHANGED_TOGETHER,
+    PROPOSE,
+    PROPOSE_TOGETHER,
+)
 from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status, check
@@ -62,7 +68,7 @@ from iotdb_cluster.coordinator.write.shared_entries import (
 from iotdb_cluster.coordinator.write.ttl import expired_rows
 from iotdb_cluster.data.correction_entries import RowChange
 from iotdb_cluster.data.entries import EntryHeader, encode_row_change
-from iotdb_cluster.data.splitting import Batch, BlockPiece, batch_of, nulls_in
+from iotdb_cluster.data.splitting import Batch, BlockPiece, batch_of, nulls_in, take_rows
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import future_time_error, most_severe
 from iotdb_cluster.runtime.offload import run_by_cost
@@ -84,8 +90,13 @@ class ChangeEntries:
         self._node = node
         self._open_shard = open_shard
 
-    async def write(self, located: LocatedParts, change: RowChange, deadline: Deadline) -> PartOutcomes:
-        """Write the parts, with one call per data group. Return each part with its error or None."""
+    async def write(
+        self, located: LocatedParts, change: RowChange, seen: Block | None, deadline: Deadline
+    ) -> PartOutcomes:
+        """Write the parts, with one call per data group. Return each part with its error or None.
+
+        With `seen`, the leaders leave out the cells that no longer have those values.
+        """
         shards = {part.partition for part, _ in located}
         check(len(shards) == len(located), "a step of a correction has several parts for one shard")
         by_owner: dict[int, list[tuple[WritePart, SlotLocation]]] = {}
@@ -95,7 +106,12 @@ class ChangeEntries:
 
         async def write_to(owner: int, parts: LocatedParts) -> None:
             entries = [
-                ProposedEntry(partial(_payload, part, location, change), partial(self._open_shard, part, deadline))
+                ProposedEntry(
+                    partial(_payload, part, location, change, seen),
+                    partial(self._open_shard, part, deadline),
+                    method=PROPOSE if seen is None else CHANGE_UNCHANGED,
+                    joint_method=PROPOSE_TOGETHER if seen is None else CHANGE_UNCHANGED_TOGETHER,
+                )
                 for part, location in parts
             ]
             results = await self._node.proposals.propose_together(lambda: owner, entries, deadline)
@@ -106,11 +122,20 @@ class ChangeEntries:
         return outcomes
 
 
-def _payload(part: WritePart, location: SlotLocation, change: RowChange, request: RequestId) -> bytes:
+def _payload(
+    part: WritePart, location: SlotLocation, change: RowChange, seen: Block | None, request: RequestId
+) -> bytes:
     header = EntryHeader(
         request, part.database.id, location.slot, location.epoch, part.epoch, part.partition, part.generation
     )
-    return encode_row_change(header, change, [piece.block for piece in part.batch])
+    if seen is None:
+        return encode_row_change(header, change, [piece.block for piece in part.batch])
+    blocks = [
+        block
+        for piece in part.batch
+        for block in (piece.block, seen if piece.rows is None else take_rows(seen, piece.rows))
+    ]
+    return encode_row_change(header, change, blocks)
 
 
 class TypesNotCached(StaleSchema):
@@ -204,11 +229,13 @@ class BlockWriter:
     async def change_rows(self, change: RowChange, blocks: Sequence[Block], deadline: Deadline) -> set[int]:
         """Apply a step of a correction, except to rows that have expired, and return the keys of its shards.
 
-        After a CallerError, repeat the call.
+        The step has a block of rows, and possibly one with the values that its query has seen. After a CallerError,
+        repeat the call.
         """
-        options, now_ms = WriteOptions(CURRENT_DIALECT, change=change), self._node.world.clock.wall_ms()
+        options = WriteOptions(CURRENT_DIALECT, change=change, seen=blocks[1] if len(blocks) > 1 else None)
+        now_ms = self._node.world.clock.wall_ms()
         shard_keys: set[int] = set()
-        failures = await self._insert(batch_of(blocks), now_ms, deadline, options, StartPolicy.NOW, shard_keys)
+        failures = await self._insert(batch_of(blocks[:1]), now_ms, deadline, options, StartPolicy.NOW, shard_keys)
         if errors := _unless_expired(failures):
             raise errors[0]
         return shard_keys
@@ -457,7 +484,7 @@ class BlockWriter:
             error = StaleSchema("data loss was accepted during the write: try again")
             return [(part, error) for part in parts]
         if options.change is not None:
-            return [*outcomes, *await self._changes.write(located, options.change, deadline)]
+            return [*outcomes, *await self._changes.write(located, options.change, options.seen, deadline)]
         if options.compared or options.fills:
             return [*outcomes, *await self.compared.write(located, options, deadline)]
         by_owner: dict[int, list[tuple[WritePart, SlotLocation]]] = {}

@@ -6,8 +6,8 @@ A correction is an UPDATE of fields, or a DELETE whose condition is not a set of
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
 from hashlib import sha256
 from itertools import pairwise
 
@@ -32,12 +32,32 @@ class RowCorrection:
     """The new values of some fields, as SQL, for the rows that meet a condition. Without any, the rows are deleted.
 
     Only rows of the `granted` devices change, although subqueries read all devices to which `table` is restricted.
+
+    A row stays as it is if one of its `tested` fields changes between the query and the write, and so does a single
+    cell of the `replaced` fields.
     """
 
     table: Table
     assignments: tuple[tuple[TableColumn, str], ...]
     where: str | None
     granted: GrantedDevices = ALL_DEVICES
+    tested: tuple[TableColumn, ...] = ()
+    replaced: tuple[TableColumn, ...] = ()
+
+    def made_conditional(self) -> RowCorrection:
+        """Return the correction with the fields that must not have changed when its rows are written.
+
+        One that reads no field needs none: it has the same effect as if it had run after the concurrent inserts.
+        """
+        if not _named_fields(self.table, self.expressions):
+            return self
+        tested = _named_fields(self.table, [self.where or ""])
+        replaced = tuple(field for field, _ in self.assignments if field not in tested)
+        return replace(self, tested=tested, replaced=replaced)
+
+    @property
+    def seen_fields(self) -> tuple[TableColumn, ...]:
+        return self.tested + self.replaced
 
     @property
     def deletes(self) -> bool:
@@ -67,22 +87,34 @@ class RowCorrection:
 
     @property
     def query(self) -> str:
-        """The query that returns the time, the tags and the new values of each selected row."""
+        """The query that returns the time, the tags, the new values and the `seen_fields` of each selected row."""
         table = self.table
         columns = [quote_name(column.name) for column in (table.time, *table.tags)]
         for number, (field, text) in enumerate(self.assignments):
             is_date = field.type in _WRITTEN_AS_STRINGS and _STRING.fullmatch(text)
             value = f"CAST({text} AS {field.type.name})" if is_date else f"({text})"
             columns.append(f'{value} AS "new value {number + 1}"')
+        columns += [f'{quote_name(field.name)} AS "old value {field.id}"' for field in self.seen_fields]
         return select_from(table, ", ".join(columns), self.where)
 
 
-def is_independent(expression: str, columns: Collection[str]) -> bool:
-    """Return whether an expression is certain to depend only on its row, and there on none of these columns."""
+def _named_fields(table: Table, expressions: Iterable[str]) -> tuple[TableColumn, ...]:
+    tokens = {token for text in expressions for token in _tokens(text)}
+    return tuple(field for field in table.fields if not tokens.isdisjoint(_spellings([field.name])))
+
+
+def _spellings(columns: Collection[str]) -> set[str]:
+    """Return the tokens, in lower case, that can denote one of these columns."""
     names = {spelling.lower() for name in columns for spelling in (name, quote_name(name), f'"{name}"', f"`{name}`")}
     # In quotes, "Battery" can denote battery__2.
     stems = [name[: suffix.start()] for name in columns for suffix in _SUFFIX.finditer(name)]
     names.update(spelling for stem in stems for spelling in (quote_name(stem), f'"{stem}"', f"`{stem}`"))
+    return names
+
+
+def is_independent(expression: str, columns: Collection[str]) -> bool:
+    """Return whether an expression is certain to depend only on its row, and there on none of these columns."""
+    names = _spellings(columns)
     for token, following in pairwise([*_tokens(expression), ""]):
         is_call = following == "(" and (token[-1].isalnum() or token[-1] in '_"`') and token not in _BEFORE_OPERAND
         starts_query = token == "select" or (token == "(" and following in ("table", "from", "with"))

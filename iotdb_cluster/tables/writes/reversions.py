@@ -34,8 +34,8 @@ def reverted_cells(reader: SnapshotReader, written: Tablet, earlier: Tablet) -> 
     markers, *stored = stored_fields(reader, written, [_MARKER_KEY, *(keys[number] for number in fields)])
     by_rows: dict[bytes, list[int]] = {}
     for number, current in zip(fields, stored, strict=True):
-        is_due = markers.mask() & _are_same(current, written.columns[number])
-        is_due &= ~_are_same(current, earlier.columns[number])
+        is_due = markers.mask() & are_same(current, written.columns[number])
+        is_due &= ~are_same(current, earlier.columns[number])
         if is_due.any():
             by_rows.setdefault(is_due.tobytes(), []).append(number)
     blocks: list[Block] = []
@@ -47,7 +47,8 @@ def reverted_cells(reader: SnapshotReader, written: Tablet, earlier: Tablet) -> 
     return blocks
 
 
-def _are_same(left: Column, right: Column) -> BoolArray:
+def are_same(left: Column, right: Column) -> BoolArray:
+    """Return the rows in which two columns have identical values, or are both null."""
     from iotdb_cluster.tables.arrays import are_identical  # loads Arrow, which other writes do not need
 
     return np.where(left.mask() & right.mask(), are_identical(left, right), left.mask() == right.mask())

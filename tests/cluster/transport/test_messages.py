@@ -91,6 +91,8 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("trace batches", '{"key":"ab","age_ms":1.5}', receipts.TraceBatches("ab", 1.5)),
     ("insert compared", b"entry", b"entry"),
     ("fill cells", b"entry", b"entry"),
+    ("change unchanged", b"entry", b"entry"),
+    ("change unchanged together", b"entries", b"entries"),
     ("shard survey", '{"group":3,"storage_group":7}', m.DatabaseRequest(3, 7)),
     ("shard devices", '{"group":3,"storage_group":7,"shard":9}', m.ShardRequest(3, 7, 9)),
     ("digest page", '{"group":3,"storage_group":7,"shard":9,"after":"d"}', m.ReadDigestPage(3, 7, 9, "d")),
@@ -361,6 +363,12 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     ("live hashes", b"hashes", b"hashes"),
     ("live devices", '{"lines":["d"],"more":false,"has_enough":false}', m.DevicePage(["d"], False)),
     ("propose", "null", None),
+    ("change unchanged", "null", None),
+    (
+        "change unchanged together",
+        '[[null,null],[null,{"class":"caller","code":413,"message":"full"}]]',
+        [(None, None), (None, m.RemoteFailure("caller", 413, "full"))],
+    ),
     ("propose", '{"epoch":2,"series":[4,[300,"there"]]}', {"series": [4, [300, "there"]], "epoch": 2}),
     (
         "propose together",

@@ -404,8 +404,8 @@ def test_a_delayed_step_does_not_undo_later_writes(trial: Trial, sql: SqlSession
     sql("INSERT INTO m(time, k, t) SELECT time, k, 7 FROM m")
     sql("INSERT INTO m(time, k, t) VALUES (0, 'a', 7)")
     expected = stored(sql)
-    for (entries, located, change, _), _ in write.call_args_list:
-        outcomes = trial.run(entries.write(located, change, trial.nodes[1].context.deadline(5_000)))
+    for (entries, located, change, seen, _), _ in write.call_args_list:
+        outcomes = trial.run(entries.write(located, change, seen, trial.nodes[1].context.deadline(5_000)))
         assert [error for _, error in outcomes] == [None] * len(located)
     assert stored(sql) == expected
 

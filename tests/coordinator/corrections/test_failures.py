@@ -27,7 +27,7 @@ PROPOSE = SchemaCatalog.propose_at_schema_slot
 
 @pytest.fixture(scope="module")
 def trial() -> Iterator[Trial]:
-    with small_steps(), patch.object(execution, "PART_BYTES", 200), Trial(1, nodes=1, replication=1) as cluster:
+    with small_steps(), patch.object(execution, "PART_BYTES", 300), Trial(1, nodes=1, replication=1) as cluster:
         yield cluster
 
 
@@ -116,10 +116,10 @@ def test_steps_and_entries_are_divided_only_beyond_their_limits(sql: SqlSession)
         return [call.args[2].steps for call in propose.call_args_list if isinstance(call.args[2], StageRows)]
 
     def step_rows(**limits: int) -> list[int]:
-        return [sum(map(len, decode_row_step(step))) for steps in staged(**limits) for step in steps]
+        return [len(decode_row_step(step)[0]) for steps in staged(**limits) for step in steps]
 
     ((whole,),) = staged()
-    size = encoded_bytes(*decode_row_step(whole))
+    size = sum(map(encoded_bytes, decode_row_step(whole)))
     assert step_rows(STEP_BYTES_MAX=size, ROW_BYTES_MAX=size, STEP_DEVICES_MAX=ROWS) == [ROWS]
     assert step_rows(STEP_BYTES_MAX=size - 1) == step_rows(STEP_DEVICES_MAX=ROWS - 1) == [6, 7]
     entries = staged(STEP_BYTES_MAX=1)

@@ -144,6 +144,6 @@ def test_rows_are_halved_until_each_step_is_within_both_limits(spare_bytes: int,
     values = Column.of(DataType.INT64, list(range(8)))
     rows = Tablet(devices, client_shape(("v",), (ClientType.INT64,)), np.arange(8), [values])
     with patch.multiple(reads, STEP_BYTES_MAX=encoded_bytes(rows) + spare_bytes, STEP_DEVICES_MAX=devices_max):
-        steps = list(reads.divide_step(rows))
+        steps = [step for (step,) in reads.divide_step([rows])]
     length = 1 if devices_max == 1 else 8 if (spare_bytes, devices_max) == (0, 8) else 4
     assert [step.times.tolist() for step in steps] == np.arange(8).reshape(-1, length).tolist()
