@@ -163,7 +163,7 @@ class Site(msgspec.Struct, frozen=True):
     """A center's record of one edge, whose rows have the site's name in the column `tag`.
 
     * `user` is None once that account has been dropped.
-    * `identity` is that of the edge's link, and `former_identities` those that it has replaced.
+    * `identity` is that of the edge's link, or empty while any edge may connect. `former_identities` are earlier ones.
     * `history` changes whenever the center may have lost rows that it had acknowledged.
     """
 
@@ -182,6 +182,10 @@ class Site(msgspec.Struct, frozen=True):
     tables: tuple[SiteTable, ...] = ()
     bindings: dict[str, ColumnBindings] | UnsetType = UNSET  # by table name, also for refused tables
     versions: TableVersions | UnsetType = UNSET
+
+    def awaits_approval(self, identity: str, previous: Connection | None) -> bool:
+        """Return whether an edge that has never been connected would displace another one."""
+        return previous is None and self.identity != "" and identity not in (self.identity, *self.former_identities)
 
     def bindings_of(self, table: str) -> ColumnBindings | None:
         return (self.bindings or {}).get(table)

@@ -306,7 +306,7 @@ class TreeStatements:
             )
         await self._changes.create_database(statement.path, deadline)
         if statement.ttl is not None:
-            await self._changes.set_first_ttl(statement.path, statement.ttl, deadline)
+            await self._changes.set_ttl(statement.path, statement.ttl, deadline)
 
     async def _delete_databases(
         self, statement: st.DeleteStorageGroups, undo: UndoableStatement, deadline: Deadline

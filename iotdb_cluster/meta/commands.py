@@ -618,6 +618,12 @@ class AcceptConnection(_Command, tag="accept_connection"):
     token: str
 
 
+class AcceptNewEdge(_Command, tag="accept_new_edge"):
+    """Let an unknown edge take over a site, unless its present edge connects first. Since level 12."""
+
+    name: str
+
+
 class RecordSiteSource(_Command, tag="record_site_source"):
     """Record the source of a site's table. Another source, or one that is new and `has_rows`, is a break at `now`."""
 
@@ -1081,6 +1087,7 @@ SiteCommand: TypeAlias = (
     CreateSite
     | DropSite
     | DecideDeletes
+    | AcceptNewEdge
     | AcceptConnection
     | RecordSiteSource
     | BindSiteColumns

@@ -10,6 +10,7 @@ from iotdb_cluster.common.limits import TTL_RULES_MAX
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.continuous import ContinuousQueries
+from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.meta.records import DatabaseRecord
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
@@ -235,6 +236,8 @@ class GraceState(Protocol):
     ttl_rules: TtlRules
     undo: UndoLog
 
+    @property
+    def features(self) -> Features: ...
     def database(self, identifier: int) -> DatabaseRecord | None: ...
     def databases(self, *, hidden: bool = False) -> list[DatabaseRecord]: ...
     def table_storage(self, path: str) -> DatabaseRecord | None: ...
@@ -266,9 +269,11 @@ def _changed_databases(state: GraceState, command: commands.Command) -> list[Dat
 
 @contextmanager
 def holding_shortened_ttls(state: GraceState, index: int, command: commands.Command) -> Iterator[None]:
-    """Start a grace period for each database whose TTLs the enclosed command shortens. A restore sets TTLs, too."""
+    """Start a grace period for each database whose TTLs the enclosed command shortens, or that it creates with one."""
     before = {database.id: state.ttl_policy(database) for database in _changed_databases(state, command)}
     yield
+    if state.features.creation_grace and (created := state.database(index)) is not None:  # its id is this index
+        before[created.id] = TtlPolicy(created.path)
     for database_id, policy in before.items():
         if (database := state.database(database_id)) is not None:
             after = state.ttl_policy(database)

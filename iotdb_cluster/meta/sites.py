@@ -12,6 +12,7 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.link_records import ColumnBindings, Connection, Site, SiteTable
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.meta.named_records import NamedRecords
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.changes import CreateDatabase
@@ -77,7 +78,9 @@ class Sites(NamedRecords[Site]):
                 bindings = site.bindings_of(name) or ColumnBindings(table.id)
                 self._store_bindings(site, name, replace(bindings, renames=bindings.renames + 1))
 
-    def apply(self, command: commands.SiteCommand, auth: AuthState, catalog: TableCatalog) -> int | None:
+    def apply(
+        self, command: commands.SiteCommand, auth: AuthState, catalog: TableCatalog, features: Features
+    ) -> int | None:
         """Apply a command to a site. Return whether an edge's request is accepted, or how many deletes were decided."""
         match command:
             case commands.CreateSite():
@@ -86,8 +89,12 @@ class Sites(NamedRecords[Site]):
                 self._drop(name, if_exists)
             case commands.DecideDeletes():
                 return self._decide(command)
-            case commands.AcceptConnection():
-                return self._accept(command)
+            case commands.AcceptNewEdge(name):
+                retired = _former_identities(self.named(name), "")
+                self._store(replace(self.named(name), identity="", former_identities=retired))
+            case commands.AcceptConnection(name, identity, previous):
+                is_held = features.confirmed_edges and self.named(name).awaits_approval(identity, previous)
+                return not is_held and self._accept(command)
             case _:
                 # The remaining commands come from an edge's requests. The token is checked here, in log order, because
                 # another connection may have been accepted since the request arrived.
@@ -159,12 +166,11 @@ class Sites(NamedRecords[Site]):
         if not (is_new_edge or lacks_rows or previous == current):
             return False
         number = 1 + max(connection.number for connection in (Connection(0, ""), current, previous) if connection)
-        former = tuple(identity for identity in known if identity and identity != command.identity)
         self._store(
             replace(
                 site,
                 identity=command.identity,
-                former_identities=former[:FORMER_IDENTITIES_MAX],
+                former_identities=_former_identities(site, command.identity),
                 connection=Connection(number, command.token),
                 history=command.token if lacks_rows else site.history,
             )
@@ -210,6 +216,11 @@ class Sites(NamedRecords[Site]):
             accepted = replace(table, approved=table.held, held=0, held_until=INT64_MIN)
             self._store_table(self.named(command.name), accepted if command.accept else _with_break(table, command.now))
         return sum(table.held for table in held)
+
+
+def _former_identities(site: Site, current: str) -> tuple[str, ...]:
+    known = (site.identity, *site.former_identities)
+    return tuple(identity for identity in known if identity not in ("", current))[:FORMER_IDENTITIES_MAX]
 
 
 def _with_break(table: SiteTable, now: int) -> SiteTable:

@@ -679,7 +679,7 @@ class MetaState:
             raise incomplete_restore_error()
         if isinstance(command, commands.LinkCommand):
             return self.links.apply(index, command, self.tables)
-        return self.sites.apply(command, self.auth, self.tables)
+        return self.sites.apply(command, self.auth, self.tables, self.features)
 
     def _change_accounts(self, command: commands.AccountCommand) -> None:
         auth = self.auth

@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.storage import Store
@@ -65,8 +66,10 @@ class PendingExpiry:
         return [item for item in pending if item.database.id in affected]
 
     def _may_have_points(self, store: Store, database_id: int, before: int) -> bool:
+        # A large memtable does not know its first time. Its rows count once they are flushed.
         return any(
-            store.oldest_unflushed(shard) is not None or any(info.first_time < before for info in store.files_of(shard))
+            INT64_MIN < store.unflushed_floor(shard) < before
+            or any(info.first_time < before for info in store.files_of(shard))
             for shard in store.shards_up_to(database_id, (before - 1) // self._node.partition_interval)
         )
 

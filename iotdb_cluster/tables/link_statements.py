@@ -102,6 +102,10 @@ class DecideDeletes(LinkChange, frozen=True):
     accept: bool
 
 
+class AcceptNewEdge(LinkChange, frozen=True):
+    name: str
+
+
 class DropSite(LinkChange, frozen=True):
     name: str
     if_exists: bool

@@ -232,6 +232,7 @@ def test_restored_table_does_not_return_to_a_name_that_it_has_lost(renamed: Link
 def test_newer_link_takes_no_names_from_the_backup(renamed: LinkedClusters) -> None:
     backup = renamed.run(renamed.edge.back_up())
     renamed.edge("DROP LINK center")
+    renamed.accept_new_edge()
     renamed.link()
     renamed.flush()
     restore_table(renamed, renamed.edge, backup)

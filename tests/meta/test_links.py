@@ -117,6 +117,9 @@ def test_rolled_back_or_cloned_edge_is_refused_until_it_is_resumed_as_a_new_one(
     assert link_of(clone).pause is None
     apply(clone, commands.RetireIdentity(link_of(clone).id, "c", "behind"))
     assert (link_of(clone).pause, link_of(clone).identity) == ("behind", "")
+    assert not connect(clone, state, "d")
+    apply(state, commands.AcceptNewEdge("north"))
+    assert not apply(state, commands.AcceptConnection("north", "a", None, "a"))  # a former identity stays refused
     assert connect(clone, state, "d")
     site = state.sites.named("north")
     assert (site.identity, site.former_identities, site.history) == ("d", ("a",), "a")

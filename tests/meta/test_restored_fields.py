@@ -170,6 +170,7 @@ LINK = Link("center", "plant", ("pumps",), "https://center", "gw", "secret", LIN
 SITE_COMMANDS = (
     commands.CreateSite(Site("north", "anna", "plant", created_ms=4), False),
     commands.AcceptConnection("north", "first edge", None, "a"),
+    commands.AcceptNewEdge("north"),
     commands.AcceptConnection("north", "second edge", None, "b"),
     commands.RecordSiteSource("north", "b", "pumps", "origin", True, 50),
     commands.BindSiteColumns("north", "b", "pumps", ColumnBindings(1, "edge/1", 1, (("a", 2),), (("b", 3),), 1)),

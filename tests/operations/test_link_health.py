@@ -79,6 +79,7 @@ def test_a_table_that_takes_the_name_of_a_sent_one_gets_a_warning(pair: LinkedCl
     assert "sends 'meters' under its first name, 'meters_new'" in warning
     assert warning in pair.edge.message
     pair.edge("DROP LINK center")
+    pair.accept_new_edge()
     pair.link()
     pair.edge("INSERT INTO meters VALUES (now(), 'c', 4)")
     pair.flush()

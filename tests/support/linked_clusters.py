@@ -98,6 +98,10 @@ class LinkedClusters:
         suffix = f" WITH ({options})" if options else ""
         (edge or self.edge)(f"CREATE LINK center FOR {scope} TO 'https://center.test' {login}{suffix}")
 
+    def accept_new_edge(self, site: str = "north") -> None:
+        """Let the next link with a new identity take over a site."""
+        self.center(f"ALTER SITE {site} ACCEPT NEW EDGE")
+
     def flush(self) -> None:
         self.edge("FLUSH LINK center")
 

@@ -15,6 +15,7 @@ from iotdb_cluster.common.errors import CallerError, Status, incomplete_restore_
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.link_records import Site, SiteReport, TableVersions
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.settling import SiteWrites
 from iotdb_cluster.coordinator.links.site_completeness import (
@@ -50,6 +51,13 @@ _UNKNOWN_EDGE = (
     "the center has since had a connection of this site that this edge does not know: this edge was rolled back, "
     "copied or replaced"
 )
+
+
+def _new_edge_text(site: Site) -> str:
+    return (
+        f"the site '{site.name}' has had another edge or link. If this one replaces it, run ALTER SITE "
+        f"{sql_name(site.name)} ACCEPT NEW EDGE at the center. Otherwise, give this edge its own user and site"
+    )
 
 
 @dataclass(slots=True)
@@ -188,6 +196,8 @@ class SiteReceiver:
             return Refusal(Reason.INCOMPATIBLE, f"{text}: use a center with the same or a finer precision")
         command = commands.AcceptConnection(site.name, hello.identity, hello.previous, hello.token)
         if not await node.meta.propose(command, node.write_deadline()):
+            if node.meta.state.sites.named(site.name).awaits_approval(hello.identity, hello.previous):
+                return Refusal(Reason.INCOMPATIBLE, _new_edge_text(site))
             logger.warning("site %s: refused a connection of a rolled back, copied or replaced edge", site.name)
             return Refusal(Reason.UNKNOWN_EDGE, _UNKNOWN_EDGE)
         connection = self._connected(site.name, hello.token)().connection

@@ -77,6 +77,8 @@ class LinkStatements:
     async def _change(self, call: StatementCall, statement: st.LinkChange, context: ParseContext) -> Completion | None:
         node = self._node
         deadline = node.write_deadline()
+        if isinstance(statement, st.AcceptNewEdge) and not node.meta.state.features.confirmed_edges:
+            return Completion("Until all nodes of this center are upgraded, its sites accept any new edge.")
         try:
             value = await node.meta.propose(self._command(call, statement, context), deadline)
         except CallerError as error:
@@ -84,6 +86,10 @@ class LinkStatements:
                 raise semantic_error(error.message) from None
             raise
         await node.meta.settle(deadline)
+        if isinstance(statement, st.AcceptNewEdge):
+            return Completion(
+                "The next edge that logs in takes over the site. To connect it now, run FLUSH LINK there."
+            )
         if not isinstance(statement, st.DecideDeletes):
             return None
         if statement.accept:
@@ -118,6 +124,8 @@ class LinkStatements:
                 return commands.CreateSite(structs.replace(site, created_ms=context.now_ms), if_not_exists)
             case st.DecideDeletes(name, accept):
                 return commands.DecideDeletes(name, accept, context.now)
+            case st.AcceptNewEdge(name):
+                return commands.AcceptNewEdge(name)
             case st.DropSite(name, if_exists):
                 return commands.DropSite(name, if_exists)
         raise UnhandledStatement(type(statement).__name__)

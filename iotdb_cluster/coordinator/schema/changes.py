@@ -152,13 +152,6 @@ class SchemaChanges:
             await self._node.meta.propose(commands.SetTtl(path, stored), deadline)
         await self._node.meta.settle(deadline)  # from now on no node proposes expiries based on the former TTL
 
-    async def set_first_ttl(self, path: str, ttl_ms: int, deadline: Deadline) -> None:
-        """Set the TTL of a database that was just created. It has no rows to hide, so there is no grace period."""
-        await self.set_ttl(path, ttl_ms, deadline)
-        meta, clock_ms = self._node.meta, self._node.clock.wall_ms()
-        if (database := meta.state.database_of(path)) is not None and database.id in meta.state.grace.holds:
-            await meta.propose(commands.EndGrace(clock_ms, [database.id]), deadline)
-
     async def set_path_ttl(self, path: str, ttl_ms: int | None, deadline: Deadline) -> None:
         """Set the TTL of a database, a device or everything below a path. With None, points never expire."""
         if path == "root":  # neither a device nor a database

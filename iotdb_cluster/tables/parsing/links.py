@@ -209,6 +209,9 @@ class SiteRules:
     def reject_deletes(self, name: Token) -> st.DecideDeletes:
         return st.DecideDeletes(fold_name(name), accept=False)
 
+    def accept_new_edge(self, name: Token) -> st.AcceptNewEdge:
+        return st.AcceptNewEdge(fold_name(name))
+
     def drop_site(self, if_exists: bool, name: Token) -> st.DropSite:
         return st.DropSite(fold_name(name), if_exists)
 

@@ -34,6 +34,7 @@ class Plant(Trial):
         self.sql("CREATE TABLE m (kw DOUBLE) WITH (TTL=30d)")
         self.sql(f"INSERT INTO m VALUES {self.values()}")
         self.sql("FLUSH")
+        self.send_command(1, "erase-expired")  # as if the table were older than the grace period
         self.simulation.run_until(2_000)
 
     def now(self) -> int:
@@ -99,6 +100,42 @@ def test_mistyped_ttl_is_reported_and_can_be_corrected(plant: Plant) -> None:
     assert plant.state().grace.holds == {}
 
 
+@pytest.mark.parametrize(
+    ("tables", "creation", "target", "correction"),
+    [
+        (True, ["CREATE TABLE t (x DOUBLE) WITH (TTL=900)"], "t", "ALTER TABLE t SET PROPERTIES TTL=900d"),
+        (
+            True,
+            ["CREATE DATABASE b WITH (TTL=900)", "CREATE TABLE b.t (x DOUBLE)"],
+            "b.t",
+            "ALTER TABLE b.t SET PROPERTIES TTL=900d",
+        ),
+        (False, ["CREATE DATABASE root.b WITH TTL=900"], "root.b.d", "SET TTL TO root.b.** 900d"),
+    ],
+)
+@pytest.mark.parametrize("is_corrected_in_time", [True, False])
+def test_a_ttl_that_is_given_at_creation_has_a_grace_period(
+    tables: bool, creation: list[str], target: str, correction: str, is_corrected_in_time: bool
+) -> None:
+    with Plant(ttl_grace_ms=100_000) as plant:
+        sql = plant.sql if tables else plant.tree
+        for statement in (*creation, f"INSERT INTO {target}(time, x) VALUES (now(), 1)", "FLUSH"):
+            sql(statement)
+        plant.wait(60_000)
+        (problem,) = plant.problems()
+        assert "hides rows of" in problem
+        plant.wait(0 if is_corrected_in_time else 100_000)
+        sql(correction)
+        assert len(sql(f"SELECT x FROM {target}")) == is_corrected_in_time
+
+
+def test_a_new_table_whose_ttl_hides_nothing_is_no_problem(plant: Plant) -> None:
+    plant.sql("CREATE TABLE t (x DOUBLE) WITH (TTL=1h)")
+    plant.sql("INSERT INTO t VALUES (now(), 1)")
+    plant.wait(60_000)
+    assert plant.problems() == []
+
+
 def test_correction_that_is_still_too_short_is_reported_with_the_remaining_time() -> None:
     with Plant(ttl_grace_ms=100_000) as plant:
         plant.sql("ALTER TABLE m SET PROPERTIES TTL=30")
@@ -143,6 +180,7 @@ def test_command_erases_only_what_it_names(plant: Plant) -> None:
 def test_ordinary_expiry_continues_while_a_change_is_pending(plant: Plant) -> None:
     plant.sql("CREATE TABLE brief (kw DOUBLE) WITH (TTL=10s)")
     plant.tree("CREATE DATABASE root.brief WITH TTL=10s")
+    plant.send_command(1, "erase-expired")
     plant.sql(f"INSERT INTO brief VALUES ({plant.now()}, 1)")
     plant.tree(f"INSERT INTO root.brief.a (time, kw) VALUES ({plant.now()}, 1)")
     plant.sql("ALTER TABLE brief SET PROPERTIES TTL=1")
@@ -222,6 +260,7 @@ def test_ttls_accept_durations(plant: Plant) -> None:
 @pytest.mark.parametrize("restarts", [False, True], ids=["step", "start"])
 def test_clock_that_is_years_ahead_erases_and_freezes_nothing(plant: Plant, restarts: bool) -> None:
     plant.sql(DAILY.replace(" AS SELECT", " WITH (TTL=2y) AS SELECT"))
+    plant.send_command(1, "erase-expired")
     assert refreshed(plant.sql, "v") == plant.days()
     plant.sql("FLUSH")
     advance_clocks(plant, YEARS_5)
@@ -293,6 +332,7 @@ def test_node_with_a_wrong_clock_gives_the_answers_of_the_cluster() -> None:
             assert refreshed(sql, "v") == [*plant.days(), (plant.today, written)]
             plant.crash_and_restart(wrong, 100)
             plant.until_serving()
+        plant.wait(3_000)  # until the other nodes have heard from it
         offsets = [row["clock_offset_ms"] for row in plant.send_command(wrong % 3 + 1, "checkup")["nodes"]]
         assert offsets[wrong - 1] == pytest.approx(YEARS_5, abs=1_000)
         assert plant.state().grace.steps == []

@@ -121,6 +121,7 @@ EXPECTED = [
     Expected("DROP LINK missing", ADMINISTRATOR, RESTORE, "DropLink", AUDIT_FIRST),
     Expected("CREATE SITE s USER missing INTO DATABASE plant", ADMINISTRATOR, RESTORE, "CreateSite", AUDIT_FIRST),
     Expected("ALTER SITE missing ACCEPT DELETES", ADMINISTRATOR, RESTORE, "DecideDeletes", AUDIT_FIRST),
+    Expected("ALTER SITE missing ACCEPT NEW EDGE", ADMINISTRATOR, RESTORE, "AcceptNewEdge", AUDIT_FIRST),
     Expected("DROP SITE missing", ADMINISTRATOR, RESTORE, "DropSite", AUDIT_FIRST),
     Expected("FLUSH LINK missing", "MAINTAIN"),
     Expected("VERIFY LINK missing", "MAINTAIN"),

@@ -31,8 +31,8 @@ REFUSED = 701
 
 @pytest.fixture(scope="module")
 def trial() -> Iterator[Trial]:
-    # A resend must outlast the lease of a crashed coordinator, which starts again with a new leader.
-    with small_steps(), Trial(1, write_timeout_ms=2 * STATEMENT_LEASE_MS) as cluster:
+    # A resend must outlast the lease of a crashed coordinator, which starts again with each new leader.
+    with small_steps(), Trial(1, write_timeout_ms=3 * STATEMENT_LEASE_MS) as cluster:
         yield cluster
 
 

@@ -13,6 +13,7 @@ from iotdb_cluster.links.messages import (
     Refusal,
     Repair,
 )
+from iotdb_cluster.meta import commands
 from tests.coordinator.links.memory_link import MemoryLink
 
 
@@ -71,6 +72,7 @@ def test_a_row_that_fits_no_slice_stops_its_table(current: MemoryLink, monkeypat
 @pytest.mark.parametrize("precision", ["ms", "us"])
 @pytest.mark.parametrize("has_later_break", [False, True])
 def test_outdated_values_overwrite_only_if_they_are_written_again(current: MemoryLink, has_later_break: bool) -> None:
+    current.center.apply(commands.AcceptNewEdge("north"))
     current.edge.state.links.break_histories()
     current.assert_equal()
     key = current.table().id

@@ -84,6 +84,7 @@ def test_an_empty_replacement_erases_nothing(pair: LinkedClusters) -> None:
     pair.run(pair.edge.wipe())
     pair.edge("CREATE DATABASE plant")
     create_meters(pair.edge)
+    pair.accept_new_edge()
     pair.link()
     pair.flush()
     insert(pair.edge, [3, 20, now := pair.now_ms + HOUR_MS], 2.0)
@@ -106,6 +107,7 @@ def test_a_restored_edge_stays_paused_and_then_reverts_nothing(pair: LinkedClust
     assert link_status(pair.edge)["state"] == "PAUSED"
     assert len(pair.wan.requests) == sent
     pair.edge(f"ALTER LINK center PASSWORD '{PASSWORD}'")
+    pair.accept_new_edge()
     pair.edge("ALTER LINK center RESUME")
     pair.edge("DELETE FROM meters WHERE time >= 9")
     pair.flush()
@@ -352,6 +354,7 @@ def test_a_rolled_back_edge_pauses_and_resumes_with_a_break(pair: LinkedClusters
     pair.wait(5_000)
     assert link_status(pair.edge)["state"] == "PAUSED"
     assert "rolled back" in link_status(pair.edge)["error"]
+    pair.accept_new_edge()
     pair.edge("ALTER LINK center RESUME")
     pair.flush()
     assert len(center_rows(pair)) == 22
@@ -359,11 +362,13 @@ def test_a_rolled_back_edge_pauses_and_resumes_with_a_break(pair: LinkedClusters
 
 def test_a_resumed_edge_compares_what_its_trackers_had_released(pair: LinkedClusters) -> None:
     pair.center("DELETE FROM meters WHERE time = 3")
+    pair.accept_new_edge()
     pair.link(edge=pair.add_edge(11))
     pair.wait(2_000)
     insert(pair.edge, [DAY_MS])
     pair.wait(5_000)
     assert link_status(pair.edge)["state"] == "PAUSED"
+    pair.accept_new_edge()
     pair.edge("ALTER LINK center RESUME")
     assert_equal(pair, 22)
 
@@ -371,6 +376,7 @@ def test_a_resumed_edge_compares_what_its_trackers_had_released(pair: LinkedClus
 def test_a_replaced_edge_that_is_still_running_pauses(pair: LinkedClusters) -> None:
     replacement = pair.add_edge(11)
     create_meters(replacement)
+    pair.accept_new_edge()
     pair.link(edge=replacement)
     replacement("FLUSH LINK center")
     insert(pair.edge, [10])
@@ -428,16 +434,48 @@ def test_a_site_changes_only_its_own_rows(pair: LinkedClusters) -> None:
     assert_equal(pair, 20)
 
 
-def test_the_rows_of_an_edge_with_the_wrong_account_can_be_removed(pair: LinkedClusters) -> None:
+@pytest.mark.parametrize("restores_center", [False, True])
+def test_an_edge_with_the_account_of_another_sends_nothing(pair: LinkedClusters, restores_center: bool) -> None:
     south = pair.add_edge(11)
     create_meters(south)
     insert(south, range(5, 15), 2.0)
+    if restores_center:  # it then has no connection
+        pair.edge("ALTER LINK center PAUSE")
+        pair.run(pair.center.restore(pair.run(pair.center.back_up())))
+    pair.link(edge=south)
+    with pytest.raises(CallerError, match="ALTER SITE north ACCEPT NEW EDGE"):
+        south("FLUSH LINK center")
+    assert {link["state"] for link in south.records("SHOW LINKS")} == {"FAILING"}
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    assert_equal(pair, 20)
+
+
+def test_the_approval_of_a_new_edge_lapses_if_the_present_one_connects(pair: LinkedClusters) -> None:
+    pair.edge("ALTER LINK center PAUSE")
+    pair.wait(1_000)
+    pair.accept_new_edge()
+    pair.edge("ALTER LINK center RESUME")
+    pair.flush()
+    south = pair.add_edge(11)
+    create_meters(south)
+    pair.link(edge=south)
+    with pytest.raises(CallerError, match="has had another edge"):
+        south("FLUSH LINK center")
+
+
+def test_the_rows_of_an_edge_that_was_accepted_by_mistake_can_be_removed(pair: LinkedClusters) -> None:
+    south = pair.add_edge(11)
+    create_meters(south)
+    insert(south, range(5, 15), 2.0)
+    pair.accept_new_edge()
     pair.link(edge=south)
     south("FLUSH LINK center")
     assert len(center_rows(pair)) == 30
     assert "copied or replaced" in flush_error(pair)
     south("DROP LINK center")
     pair.center("DELETE FROM meters WHERE site = 'north'")
+    pair.accept_new_edge()
     pair.edge("ALTER LINK center RESUME")
     verify(pair)
     assert_equal(pair, 20)
@@ -528,6 +566,7 @@ def test_the_edge_says_that_the_center_has_dropped_the_database(pair: LinkedClus
 
 
 def test_a_later_version_is_answered_with_this_one_and_garbage_is_refused(pair: LinkedClusters) -> None:
+    pair.accept_new_edge()
     hello = msgspec.msgpack.encode([1, 7, "new edge", None, "token", "ms", False, "a later field"])
     assert respond(pair, b"\x01" + hello).version == messages.VERSION
     for body in (b"", b"\x07" + hello, b"\x01\xc1", b"\x01" + b"\x91" * 100_000):

@@ -26,6 +26,7 @@ def pair() -> Iterator[LinkedClusters]:
 def relink(pair: LinkedClusters, *statements: str) -> None:
     for statement in ("DROP LINK center", *statements):
         pair.edge(statement)
+    pair.accept_new_edge()
     pair.link()
     pair.flush()
 
@@ -108,6 +109,7 @@ def test_a_restored_edge_overwrites_only_the_values_that_it_writes(pair: LinkedC
     pair.flush()
     pair.run(pair.edge.restore(backup))
     pair.edge(f"ALTER LINK center PASSWORD '{PASSWORD}'")
+    pair.accept_new_edge()
     pair.edge("ALTER LINK center RESUME")
     pair.flush()
     pair.edge("ALTER LINK center PAUSE")

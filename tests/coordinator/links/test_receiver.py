@@ -71,6 +71,7 @@ def test_a_site_that_a_restore_has_yet_to_install_is_told_to_wait(
 def test_an_unavailable_center_acknowledges_nothing(link: MemoryLink, append: Append, cause: str) -> None:
     center = link.center
     replacement = commands.AcceptConnection("north", "other", None, "other")
+    center.apply(commands.AcceptNewEdge("north"))
     match cause:
         case "barrier":
             center.barrier = Mock(side_effect=NOT_READY)

@@ -33,6 +33,7 @@ def rename(cluster: ScriptedCluster, *renames: str) -> None:
 
 def create_link_again(pair: LinkedClusters) -> None:
     pair.edge("DROP LINK center")
+    pair.accept_new_edge()
     pair.link()
 
 
@@ -138,6 +139,7 @@ def test_the_tags_of_another_edge_are_matched_by_name(pair: LinkedClusters) -> N
     pair.edge = pair.add_edge(11)
     pair.edge("CREATE TABLE m (id TAG, hall TAG, kw DOUBLE)")
     fill(pair.edge, "hall, id, kw")
+    pair.accept_new_edge()
     pair.link()
     assert_stops(pair, "have the tag 'meter', but the edge sends 'id'")
     rename(pair.edge, "id TO meter")

@@ -95,6 +95,8 @@ def go_back_to(installation: Installation, backup: Backup) -> None:
 async def finish_recovery(installation: Installation, *tables: str) -> None:
     """Wait until the center has noticed the break of some tables, by default of all."""
     await installation.edge.nodetool("erase-expired")  # a restored TTL has a new grace period
+    if not tables:
+        await installation.center.execute("ALTER SITE depot ACCEPT NEW EDGE")
     await installation.edge.execute("FLUSH LINK up")
     copies = installation.at_center.copies
     for name in tables or copies:
