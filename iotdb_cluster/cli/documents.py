@@ -9,6 +9,7 @@ import sys
 import textwrap
 from pathlib import Path
 
+from iotdb_cluster.cli.lexical_module import lexical_module
 from iotdb_cluster.cluster.config.keys import CLUSTER_FILE, ENGINE_FILE, KEYS, ConfigKey
 from iotdb_cluster.query.functions.reference import reference_page
 from iotdb_cluster.table_sql.bind.table_dialect import TABLE_DIALECT
@@ -30,10 +31,11 @@ def _configuration_page() -> str:
         "Generated from `iotdb_cluster/cluster/config/keys.py` by `python -m iotdb_cluster.tools.documents`.",
         "",
         *textwrap.wrap(
-            "A node reads two property files from `conf/` (or the directory given with `-c`) at startup. The syntax "
-            "is `key=value`; `#` starts a comment, and a backslash escapes a character or continues a line. The last "
-            "assignment of a key applies, and command-line options override both files. An unknown key is logged "
-            "together with the closest known key. One that looks like a [security](security.md) key stops the start, "
+            "A node reads two property files in UTF-8 from `conf/` (or the directory given with `-c`) at startup. "
+            "The syntax is `key=value`; `#` starts a comment, and a backslash escapes a character or continues a line. "
+            "The last assignment of a key applies, and command-line options override both files. "
+            "An unknown key is logged together with the closest known key. "
+            "One that looks like a [security](security.md) key stops the start, "
             "and fails a reload. *Common* keys must have the same value on all nodes: the first startup compares them "
             "and reports each difference.",
             118,
@@ -101,6 +103,7 @@ def generated_files() -> dict[Path, str]:
         ROOT / "docs" / "postgres-functions.md": postgres_reference_page(
             POSTGRES_DIALECT.functions, lambda kind: postgres_type(kind).sql_name
         ),
+        ROOT / "iotdb_cluster/server/http/console/static/query/lexical_rules.js": lexical_module(),
         ROOT / "conf" / CLUSTER_FILE: _sample_properties(CLUSTER_FILE),
         ROOT / "conf" / ENGINE_FILE: _sample_properties(ENGINE_FILE),
     }

@@ -10,7 +10,6 @@ from iotdb_cluster.common.errors import CallerError
 _NEW_WORDING = {
     "(add-node.sh --replace ": "(iotdb add --replace ",
     "; nodetool migration shows ": "; iotdb nodetool migration shows ",
-    "CAST, and drop the old one": "CAST, and drop the old one. Run such a script with iotdb sql --stop-on-error",
 }
 
 

@@ -15,6 +15,7 @@ from typing import Any, ClassVar
 from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
+from iotdb_cluster.common.lexical_rules import BACKQUOTED, ESCAPING_DOUBLE_QUOTED, ESCAPING_SINGLE_QUOTED, TREE, closed
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.sql.source import ParseSource, syntax_error
 from iotdb_cluster.sql.times import DATE
@@ -76,7 +77,7 @@ _ANY = (
     r"|(?P<real>[0-9]++\.(?:[0-9]++(?:[eE][+-]?[0-9]++)?)?|\.[0-9]++(?:[eE][+-]?[0-9]++)?"
     rf"|[0-9]++[eE][+-]?[0-9]++(?!{_NAME}))"
     rf"|(?P<word>{_NAME}++)|(?P<star>\*\*?)|(?P<symbol>[,.()\[\];+/%-]|==?|>=?|<[=>]?|!=?|&&?|\|\|?)"
-    r"|(?P<string>'(?>''|[^'])*+'|\"(?>\"\"|[^\"])*+\")|(?P<quoted>`(?>``|[^`])++`)|(?P<other>.)"
+    rf"|(?P<string>{closed(TREE.strings)})|(?P<quoted>{BACKQUOTED.filled})|(?P<other>.)"
 )
 _TOKEN = re.compile(rf"{_BLANK}(?:{_ANY})", re.DOTALL)
 # Within a path, a dot followed by digits is not a number: root.mill.2nd_floor.
@@ -85,10 +86,10 @@ _AFTER_DOT = re.compile(rf"{_BLANK}(?:(?P<node>{_NAME}++)|{_ANY})", re.DOTALL)
 _WORD = re.compile(rf"{_NAME}++")
 _STARS = re.compile(rf"{_BLANK}(\*\*?)")
 _NEXT = re.compile(rf"{_BLANK}({_NAME}++|.|\Z)", re.DOTALL)
-_DOUBLE_QUOTED = re.compile(r'"(?>\\.|[^"\\])++"')
+_DOUBLE_QUOTED = re.compile(ESCAPING_DOUBLE_QUOTED.filled)
 _WITH_SIGNS = re.compile(rf"{_NAME}++(?>[-+/%]++{_NAME}*+)++\*?")
 _WITH_BRACKETS = re.compile(rf"{_NAME}*+\[{_NAME}*+\]{_NAME}*+")
-_ESCAPED = re.compile(r"'(?>\\.|[^'\\])*+'(?!')", re.DOTALL)
+_ESCAPED = re.compile(f"{ESCAPING_SINGLE_QUOTED.closed}(?!')")
 # A SELECT whose quotes are balanced if a backslash escapes the next character of a string.
 _SELECT_WITH_ESCAPES = re.compile(
     rf"\s*+(?i:select)(?>[^'\"\\]++|{_ESCAPED.pattern}|{_DOUBLE_QUOTED.pattern})*+", re.DOTALL

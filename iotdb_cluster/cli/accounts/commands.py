@@ -43,7 +43,7 @@ def _list_options(command: _Command) -> _Command:
     for add in (
         _formula_option,
         click.option("--dry-run", is_flag=True, help="Print the names in LIST, and change nothing."),
-        click.option("--encoding", help="The encoding of LIST, if it is not detected."),
+        click.option("--encoding", help="The encoding of LIST, if it is not UTF-8."),
         click.option("--no-header", is_flag=True, help="The first line of LIST is a device too."),
         click.option("--column", metavar="HEADER", help="The column of LIST that has the names."),
         click.option("-o", "--output", type=_FILE, required=True, help="The CSV file to which secrets are added."),

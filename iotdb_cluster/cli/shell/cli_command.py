@@ -24,9 +24,10 @@ from iotdb_cluster.server.local_zone import machine_zone
 
 USAGE = """usage: {name} [-c] [-ca <file>] [-disableISO8601] [-e <execute>] [-f <file>]
        [-format <format>] [-h <host>] [-help] [-maxPRC <maxPrintRowCount>] [-p <port>] [-pw <password>]
-       [--no-formula-escape] [--stop-on-error] [-tls] [-u <username>]
+       [--no-formula-escape] [--continue-on-error] [-tls] [-u <username>]
  -c                           Compact Thrift protocol instead of binary
  -ca <file>                   Use TLS and trust this certificate authority (PEM)
+ --continue-on-error          Run the remaining statements after one that fails
  -disableISO8601              Display timestamp in number(optional)
  -e <execute>                 Execute statements and exit; must be the last option
  -f <file>                    Execute the statements of a file and exit
@@ -37,7 +38,7 @@ USAGE = """usage: {name} [-c] [-ca <file>] [-disableISO8601] [-e <execute>] [-f 
  --no-formula-escape          Write =1+1 in CSV without a leading apostrophe
  -p <port>                    Port (optional, default 55560)
  -pw <password>               Password (optional, default root; prompts if no value follows)
- --stop-on-error              Run no statement after one that fails
+ --stop-on-error              Run no statement after one that fails (default)
  -tls                         Use TLS and trust the system's certificate authorities
  -u <username>                User name (optional, default root)"""
 HINT = "For more information, please check the following hint."
@@ -64,7 +65,7 @@ class ShellArguments:
     tls: ssl.SSLContext | None = None
     style: str = "table"
     formula_escape: bool = True
-    stops_on_error: bool = False
+    continues_on_error: bool = False
     help: bool = False
 
 
@@ -83,11 +84,12 @@ def parse_arguments(argv: Sequence[str]) -> ShellArguments:
         if option == "-e":
             parsed.text = _unquote(" ".join(rest)) or None
             break
-        if option in ("-help", "-disableISO8601", "-c", "-tls", "-stop-on-error", "-no-formula-escape"):
+        if option in ("-continue-on-error", "-stop-on-error"):
+            parsed.continues_on_error = option == "-continue-on-error"
+        elif option in ("-help", "-disableISO8601", "-c", "-tls", "-no-formula-escape"):
             parsed.help |= option == "-help"
             parsed.numbers |= option == "-disableISO8601"
             parsed.compact |= option == "-c"
-            parsed.stops_on_error |= option == "-stop-on-error"
             parsed.formula_escape &= option != "-no-formula-escape"
             if option == "-tls" and parsed.tls is None:
                 parsed.tls = create_context(ssl.Purpose.SERVER_AUTH, "")
@@ -194,7 +196,7 @@ def _run(arguments: ShellArguments, lines: Sequence[str] | None) -> int:
                 *TITLE, f"IoTDB cluster shell, version {shell.version}", "", f"{PROMPT}login successfully"
             )
         scripts = [] if lines is None else [lines]
-        return run_shell(shell, *scripts, stops_on_error=arguments.stops_on_error)
+        return run_shell(shell, *scripts, continues_on_error=arguments.continues_on_error)
     finally:
         shell.close()
 

@@ -11,13 +11,14 @@ from pathlib import Path
 from prompt_toolkit.history import FileHistory, InMemoryHistory
 
 from iotdb_cluster.cli.private_files import make_private
-from iotdb_cluster.common.password_masking import SECRET_PREFIX, without_passwords
+from iotdb_cluster.common.lexical_rules import TABLE, TREE, opening
+from iotdb_cluster.common.password_masking import SECRET_PREFIX, is_plain_data_statement, without_passwords
 
+_STRING_OPENING = opening(TABLE.strings + TREE.strings)
 _SECRET = re.compile(
-    rf"password|{SECRET_PREFIX}|\b(?:create|alter)\s+user\b|\b(?:link|receiver)\b.*['\"]|://\S*@",
+    rf"password|{SECRET_PREFIX}|\b(?:create|alter)\s+user\b|\b(?:link|receiver)\b.*{_STRING_OPENING}|://\S*@",
     re.IGNORECASE | re.DOTALL,
 )
-_DATA_STATEMENT = re.compile(r"\s*(?:select|with|explain|show|insert|update|delete)\b[^;\r\n]*[;\s]*", re.IGNORECASE)
 
 
 def may_be_saved(text: str, has_succeeded: bool) -> bool:
@@ -25,9 +26,9 @@ def may_be_saved(text: str, has_succeeded: bool) -> bool:
 
     No pattern finds every mistyped password, so failed input qualifies only as one line that reads or writes data.
     """
-    if _SECRET.search(text) or (re.search("['\"]", text) and without_passwords(text, len(text)) != text):
+    if _SECRET.search(text) or (re.search(_STRING_OPENING, text) and without_passwords(text, len(text)) != text):
         return False
-    return has_succeeded or _DATA_STATEMENT.fullmatch(text) is not None
+    return has_succeeded or is_plain_data_statement(text)
 
 
 class ShellHistory(InMemoryHistory):

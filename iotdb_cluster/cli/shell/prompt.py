@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import select
 import sys
 from collections.abc import Iterable
 from functools import cache
@@ -12,15 +13,18 @@ from prompt_toolkit.auto_suggest import AutoSuggestFromHistory
 from prompt_toolkit.completion import CompleteEvent, Completer, Completion
 from prompt_toolkit.document import Document
 from prompt_toolkit.filters import Condition
+from prompt_toolkit.input.typeahead import get_typeahead
 from prompt_toolkit.key_binding import KeyBindings
 from prompt_toolkit.key_binding.key_processor import KeyPressEvent
+from prompt_toolkit.keys import Keys
 from prompt_toolkit.output import create_output
 from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
 from iotdb_cluster.cli.shell.history import ShellHistory
+from iotdb_cluster.cli.shell.script import ScriptRun, may_have_more
 from iotdb_cluster.cli.shell.shell import LOCAL_COMMANDS, PROMPT, Quit, Shell, completions
-from iotdb_cluster.cli.shell.splitter import is_incomplete, lacks_semicolon, split_lines, split_statements
+from iotdb_cluster.cli.shell.splitter import is_incomplete, lacks_semicolon, read_statements, split_lines
 from iotdb_cluster.common.terminal import unfiltered
 from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
 from iotdb_cluster.dialects import Dialect
@@ -35,6 +39,7 @@ READ READ_DATA READ_SCHEMA WRITE WRITE_DATA WRITE_SCHEMA MAINTAIN MANAGE_DATABAS
 
 CONTINUATION_PROMPT = "     > "
 SEMICOLON_HINT = "end with ; to run, Ctrl-C to discard"
+PASTE_PAUSE_S = 0.2  # the longest pause between the parts of a paste
 _PATH = re.compile(r"root(?:\.[^\s.,;()='\"]*)*\Z", re.IGNORECASE)
 _WORD = re.compile(r"[A-Za-z_]+\Z")
 
@@ -91,7 +96,7 @@ def complete_word(before: str, dialect: Dialect) -> Iterable[Completion]:
 
 
 def _awaits_semicolon(shell: Shell, text: str) -> bool:
-    return shell.needs_semicolons and lacks_semicolon(text, shell.dialect, tables=shell.uses_tables)
+    return lacks_semicolon(text, shell.dialect, tables=shell.uses_tables)
 
 
 def _key_bindings(session: PromptSession[str], shell: Shell) -> KeyBindings:
@@ -142,14 +147,34 @@ def _read(session: PromptSession[str], shell: Shell) -> str:
     return text
 
 
-def run_interactive(shell: Shell, stops_on_error: bool) -> None:
+def _discard_typed_ahead(session: PromptSession[str]) -> bool:
+    """Drop the input that is waiting, and return whether it had any text.
+
+    A terminal that does not mark a paste delivers it line by line, and a long one in several parts.
+    """
+    terminal = session.input
+    keys = get_typeahead(terminal)
+    with terminal.raw_mode():
+        while select.select([terminal.fileno()], [], [], PASTE_PAUSE_S if keys else 0)[0] and not terminal.closed:
+            keys += terminal.read_keys()
+    return any(key.data.strip() for key in keys if key.key != Keys.CPRResponse)
+
+
+def run_interactive(shell: Shell, continues_on_error: bool) -> None:
     """Read and run statements until `quit`, `exit` or the end of the input. Ctrl-C at the prompt discards the line.
 
-    Ctrl-C during a statement discards those that were entered together with it.
-    With `stops_on_error`, a failure does too.
+    A failure discards the input that was entered before the user could see it, unless `continues_on_error` is set.
     """
     history = ShellHistory()
     session = _session(shell, history)
+    has_discarded = False
+
+    def on_failure() -> None:
+        nonlocal has_discarded
+        has_discarded |= _discard_typed_ahead(session)
+
+    if not continues_on_error:
+        shell.on_failure = on_failure
     while True:
         try:
             text = _read(session, shell)
@@ -157,16 +182,14 @@ def run_interactive(shell: Shell, stops_on_error: bool) -> None:
             continue
         except EOFError:
             return
-        statements = split_statements(
-            split_lines(text), shell.dialect, tables=shell.uses_tables, needs_semicolons=shell.needs_semicolons
-        )
-        has_succeeded = True
+        statements = read_statements(split_lines(text), shell.dialect, tables=shell.uses_tables, needs_semicolons=True)
+        run = ScriptRun(shell, continues_on_error)
         try:
-            for statement in statements:
-                has_succeeded &= shell.run(statement) and not shell.was_interrupted
-                if (not has_succeeded and stops_on_error) or shell.was_interrupted:
-                    break
+            run.execute(statements)
         except Quit:
-            history.save(text, has_succeeded and next(statements, None) is None)
+            history.save(text, not run.has_failed and not may_have_more(statements))
             return
-        history.save(text, has_succeeded)
+        history.save(text, not run.has_failed)
+        if has_discarded:
+            print("The input that was typed or pasted after the failed statement was not run.", file=sys.stderr)
+            has_discarded = False

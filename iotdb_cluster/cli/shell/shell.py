@@ -22,9 +22,7 @@ from iotdb_cluster.cli.client.connection import (
 from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.import_command import import_path
 from iotdb_cluster.cli.shell.formatting import format_page, repaginate
-from iotdb_cluster.cli.shell.guard import DestructionGuard
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
-from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.warning_text import WarningText, labeled, split_warnings
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.zones import zone_info
@@ -81,7 +79,7 @@ class Shell:
         """
         self.dialect = dialect
         self._fallback = DialectFallback() if fallback else None
-        self._guard = DestructionGuard(dialect)
+        self.on_failure: Callable[[], None] = lambda: None  # called before an error is printed
         self.was_interrupted = False  # Ctrl-C was pressed during the latest statement
         self._connect = connect
         self._out = out
@@ -122,11 +120,6 @@ class Shell:
     def uses_tables(self) -> bool:
         """Whether statements run in a table session."""
         return self._tables or (self._fallback is not None and self._fallback.uses_tables)
-
-    @property
-    def needs_semicolons(self) -> bool:
-        """Whether a typed DELETE or UPDATE waits for its `;`. As in 0.12's shell, one for `iotdb cli` does not."""
-        return self._fallback is None or self.uses_tables
 
     @property
     def connection(self) -> ServerConnection:
@@ -170,6 +163,7 @@ class Shell:
 
     def _fail(self, text: str) -> bool:
         """Print an error and return False, the result of a failed statement."""
+        self.on_failure()
         self._errors.write(text + "\n")
         self._errors.flush()
         return False
@@ -186,9 +180,7 @@ class Shell:
             rest = normalized[len(command) :]
             if normalized.lower().startswith(command) and (not rest or not (rest[0].isalnum() or rest[0] == "_")):
                 return self._run_reporting_errors(lambda action=action, rest=rest: action(rest.strip()))  # type: ignore[misc]
-        if (reason := self._guard.refusal(statement)) is not None:
-            return self._fail(f"Msg: The statement was not run: {reason}.")
-        return self._run_reporting_errors(lambda: self._execute_and_record(statement))
+        return self._run_reporting_errors(lambda: self._execute_noting_interrupts(statement))
 
     def _run_reporting_errors(self, action: Callable[[], bool]) -> bool:
         try:
@@ -204,16 +196,9 @@ class Shell:
             self._on_connection_lost("interrupted")
         return False
 
-    def _execute_and_record(self, statement: str) -> bool:
-        try:
-            with self._noting_interrupts(self.connection):
-                has_succeeded = self._execute(statement)
-        except BaseException as error:  # after a lost connection or Ctrl-C, a USE has not taken effect either
-            syntax_error = self.dialect.status.code(CallerError(Status.SQL_PARSE_ERROR, ""))
-            self._guard.record_failure(statement, isinstance(error, RequestRefused) and error.code == syntax_error)
-            raise
-        self._guard.record_success(statement)
-        return has_succeeded
+    def _execute_noting_interrupts(self, statement: str) -> bool:
+        with self._noting_interrupts(self.connection):
+            return self._execute(statement)
 
     @contextmanager
     def _noting_interrupts(self, connection: ServerConnection) -> Iterator[None]:
@@ -378,7 +363,12 @@ class Shell:
         if not Path(path).exists():
             return self._fail("File not found!")
         zone = self.connection.zone()
-        return import_path(lambda: self._connect(DEFAULT_DIALECT), path, self._precision, zone, self.print_lines)
+        has_succeeded = import_path(
+            lambda: self._connect(DEFAULT_DIALECT), path, self._precision, zone, self.print_lines
+        )
+        if not has_succeeded:
+            self.on_failure()
+        return has_succeeded
 
 
 def completions(connection: ServerConnection, text: str) -> list[str]:

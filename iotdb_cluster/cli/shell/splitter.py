@@ -15,8 +15,12 @@ from iotdb_cluster.cli.shell import statement_forms as forms
 from iotdb_cluster.cli.shell.scanner import LogicalLine, logical_lines
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 
-_LINE_END = re.compile(r"\r\n|\r|\n")
+_LINE_END = re.compile(r"\r?\n")
 _LOOKAHEAD_WORDS_MAX = 6  # enough to recognize a condition, even with one word on each line
+
+
+class NestedComment(Exception):
+    """A script comments out text that has a comment, although comments do not nest."""
 
 
 class _Reader:
@@ -48,7 +52,7 @@ class _Reader:
 
 
 @dataclass(frozen=True, slots=True)
-class _Statement:
+class ScriptStatement:
     """The logical lines of a statement."""
 
     lines: list[LogicalLine]
@@ -58,31 +62,37 @@ class _Statement:
         return " ".join(line.code for line in self.lines)
 
     @property
+    def line_number(self) -> int:
+        return self.lines[0].number
+
+    @property
     def text(self) -> str:
         return (self.lines[0].text + "".join(line.gap + line.text for line in self.lines[1:])).strip()
 
 
-def _statements(lines: Iterator[LogicalLine], needs_semicolons: bool, is_pipe: bool = False) -> Iterator[_Statement]:
+def _statements(
+    lines: Iterator[LogicalLine], needs_semicolons: bool, is_pipe: bool = False
+) -> Iterator[ScriptStatement]:
     reader = _Reader(lines)
-    pending = _Statement([])
+    pending = ScriptStatement([])
     is_after_empty_line = False
     for line in reader:
         may_end = pending.lines and not (needs_semicolons and forms.is_delete_or_update(pending.code))
         if may_end and _ends_before(pending, line, reader, is_after_empty_line, is_pipe):
             yield pending
-            pending = _Statement([])
+            pending = ScriptStatement([])
         is_after_empty_line = not line.code
         if line.code or (line.has_semicolon and pending.lines):
             pending.lines.append(line)
             if line.has_semicolon:
                 yield pending
-                pending = _Statement([])
+                pending = ScriptStatement([])
     if pending.lines:
         yield pending
 
 
 def _ends_before(
-    statement: _Statement, line: LogicalLine, reader: _Reader, is_after_empty_line: bool, is_pipe: bool
+    statement: ScriptStatement, line: LogicalLine, reader: _Reader, is_after_empty_line: bool, is_pipe: bool
 ) -> bool:
     if line.code.startswith(","):  # checked first, because an INSERT may have thousands of such lines
         return False
@@ -98,25 +108,46 @@ def _ends_before(
 
 
 def split_lines(text: str) -> list[str]:
-    """Split at line ends only; `str.splitlines` also splits at characters that a string literal may contain."""
+    """Split at LF and CRLF only; `str.splitlines` also splits at characters that a string literal may contain."""
     return _LINE_END.split(text)
 
 
-def split_statements(
+def _refusing_nested_comments(lines: Iterator[LogicalLine]) -> Iterator[LogicalLine]:
+    """Raise NestedComment before any statement in the second half of `/* a; /* b */ c; */` is yielded."""
+    for line in lines:
+        if line.follows_inner_comment:
+            rest = [line, *lines]
+            if stray := next((later for later in rest if "*/" in later.code), None):
+                raise NestedComment(
+                    f"the statement in line {stray.number} has a */ outside a comment. Comments do not nest: "
+                    "remove the inner one, or begin each line with --"
+                )
+            yield from rest
+        else:
+            yield line
+
+
+def read_statements(
     lines: Iterable[str],
     dialect: Dialect = DEFAULT_DIALECT,
     *,
     tables: bool = False,
     needs_semicolons: bool = False,
     is_pipe: bool = False,
-) -> Iterator[str]:
-    """Yield the non-blank statements of a text, each as soon as its end is known.
+) -> Iterator[ScriptStatement]:
+    """Yield the non-blank statements of a text, each as soon as its end is known. Raises NestedComment.
 
     `tables` tells whether the text begins in a table session. With `needs_semicolons`, a DELETE or UPDATE does not end
     before another statement. The writer of a pipe may wait for a result, so there an empty line ends a harmless one.
     """
-    statements = _statements(logical_lines(lines, dialect, tables), needs_semicolons, is_pipe)
-    return (statement.text for statement in statements)
+    return _statements(_refusing_nested_comments(logical_lines(lines, dialect, tables)), needs_semicolons, is_pipe)
+
+
+def split_statements(
+    lines: Iterable[str], dialect: Dialect = DEFAULT_DIALECT, *, tables: bool = False, is_pipe: bool = False
+) -> Iterator[str]:
+    """Yield the text of each statement that `read_statements` finds."""
+    return (statement.text for statement in read_statements(lines, dialect, tables=tables, is_pipe=is_pipe))
 
 
 def join_scripts(scripts: Sequence[Sequence[str]], dialect: Dialect, tables: bool) -> list[list[str]]:
@@ -132,7 +163,7 @@ def join_scripts(scripts: Sequence[Sequence[str]], dialect: Dialect, tables: boo
     return joined
 
 
-def _open_statement(text: str, dialect: Dialect, tables: bool, needs_semicolons: bool) -> _Statement | None:
+def _open_statement(text: str, dialect: Dialect, tables: bool, needs_semicolons: bool) -> ScriptStatement | None:
     """Return the last statement of a text, unless it has a `;`."""
     statements = list(_statements(logical_lines(split_lines(text), dialect, tables), needs_semicolons))
     return statements[-1] if statements and not statements[-1].lines[-1].has_semicolon else None

@@ -63,7 +63,11 @@ _PROMPT_FOR_PASSWORD = "\0"  # cannot be part of a command line
     type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
     help="Run the statements of a file (- for standard input), then those of -e, and exit.",
 )
-@click.option("--stop-on-error", "stops_on_error", is_flag=True, help="Run no statement after one that fails.")
+@click.option(
+    "--continue-on-error/--stop-on-error",
+    "continues_on_error",
+    help="Whether to go on after a failure (default: stop).",
+)
 @click.option(
     "--format", "style", type=click.Choice(FORMATS), default="table", show_default=True, help="Output format."
 )
@@ -85,7 +89,7 @@ def sql(
     database: str | None,
     inline_sql: tuple[str, ...],
     file: Path | None,
-    stops_on_error: bool,
+    continues_on_error: bool,
     style: str,
     formula_escape: bool,
     zone: str | None,
@@ -95,7 +99,7 @@ def sql(
 ) -> int:
     """Open the SQL shell, or run statements from -e, -f or a pipe.
 
-    Results go to standard output and errors to standard error. The exit code is 1 if the login or any statement failed.
+    Results go to standard output and errors to standard error. The first failure ends a script, with exit code 1.
     """
     tables = tables or database is not None
     if tables and not DIALECTS_BY_NAME[dialect].ts_blocks:
@@ -130,7 +134,7 @@ def sql(
             shell.print_lines(
                 f"Connected to {address} as {user}, SQL dialect: {dialect}. Type help for help, quit to leave."
             )
-        return exit_code_of(lambda: run_shell(shell, *scripts, stops_on_error=stops_on_error))
+        return exit_code_of(lambda: run_shell(shell, *scripts, continues_on_error=continues_on_error))
 
 
 def _scripts(file: Path | None, inline_sql: Sequence[str]) -> list[list[str]]:
@@ -139,6 +143,6 @@ def _scripts(file: Path | None, inline_sql: Sequence[str]) -> list[list[str]]:
     if file is None:
         return scripts
     try:
-        return [split_lines(sys.stdin.read()) if str(file) == "-" else read_lines(file), *scripts]
-    except (OSError, UnicodeDecodeError) as error:
+        return [read_lines(file), *scripts]
+    except OSError as error:
         raise CommandFailed(f"cannot read the statements: {error}") from None

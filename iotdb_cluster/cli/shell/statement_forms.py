@@ -86,9 +86,10 @@ FROM WHERE AND OR NOT VALUES GROUP ORDER LIMIT OFFSET SLIMIT SOFFSET FILL ALIGN 
 ATTRIBUTES USING BY AS IN LIKE REGEXP PRIVILEGES INTO LEVEL DATATYPE ENCODING COMPRESSOR COMPRESSION
 HAVING ALIGNED UPSERT CASE WHEN THEN ELSE END BETWEEN IS NULLS ASC DESC QUALIFY ILIKE OVER FILTER COMMENT
 JOIN INNER LEFT RIGHT FULL CROSS ASOF UNION INTERSECT EXCEPT WINDOW FOR USER PASSWORD UNTIL NOTIFY SINCE URL MUTE RETIRE
-) ( , . = + - * / % [ ] < > |
+ROOT ) ( , . = + - * / % [ ] < > | ' " ?
 """
 _CLAUSE_WORDS = frozenset(_WORDS.split())
+_BEFORE_NAME = frozenset(("TABLE", "DATABASE", "VIEW", "COLUMN", "USER", "ROLE", "EXISTS", "IS", "OF"))
 _MISTYPED_CLAUSE = re.compile(rf"\w+ (?:BY\b|WHERE\b|{_CONDITION})")
 
 
@@ -122,6 +123,11 @@ def begins_transaction(code: str) -> bool:
     if resembles(first, "START"):
         return resembles(second, "TRANSACTION")
     return re.match(r"(?:BEGIN|START)_?(?:TRAN|WORK)|SET AUTOCOMMIT ?= ?(?:0|OFF|FALSE)", code) is not None
+
+
+def begins_with_verb(code: str) -> bool:
+    """Return whether a line begins with a word that usually begins a statement."""
+    return _VERB.match(code) is not None or _OPENING.match(code) is not None
 
 
 def has_opening(code: str) -> bool:
@@ -196,7 +202,7 @@ def is_safe_to_cut(code: str, line: str) -> bool:
 
     That holds if it destroys nothing, whatever else it should have had. A mistyped line then fails by itself.
     """
-    if first_word(line) in _CLAUSE_WORDS:
+    if first_word(line) in _CLAUSE_WORDS or line[:1].isdigit() or code.rpartition(" ")[2] in _BEFORE_NAME:
         return False
     if _QUERY.match(code):
         return _VERB.match(line) is not None or _MISTYPED_CLAUSE.match(line) is None

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import posixpath
 import re
 from collections.abc import Callable, Mapping
@@ -18,6 +17,7 @@ from iotdb_cluster.cluster.config.unknown_keys import describe_unknown_key
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host, parse_host_ports
 from iotdb_cluster.common.limits import MIB, PROCESSES_MAX
 from iotdb_cluster.common.shard_keys import BUCKETS_MAX
+from iotdb_cluster.common.text_files import UndecodableText, decode_text
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.rpc.zones import canonical_zone
@@ -39,10 +39,6 @@ _BEHAVIOR_KINDS = {
 }
 _NOT_INHERITED = {"admin_password", "influx_enabled", "mqtt_enabled", "postgres_enabled"}
 SEGMENT_BYTES_MAX = 256 * MIB
-_BYTE_ORDER_MARKS = {  # UTF-32 comes first: its little-endian mark begins with that of UTF-16
-    "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
-    "UTF-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
-}
 _LABEL = re.compile(r"[A-Za-z0-9._:-]{0,253}")  # any host name or IP address fits
 _LINE_END = re.compile(r"\r\n|\r|\n")  # str.splitlines also splits at characters that a comment may contain
 
@@ -61,27 +57,11 @@ class PropertyFile:
 
     @classmethod
     def decode(cls, name: str, path: str, data: bytes) -> PropertyFile:
-        """Decode a file as editors save it: Unicode with or without a byte order mark, or Latin-1.
-
-        Raises BadConfiguration if the content contradicts its byte order mark.
-        """
-        for encoding, marks in _BYTE_ORDER_MARKS.items():
-            if data.startswith(marks):
-                try:
-                    return cls(name, path, data.decode(encoding))
-                except UnicodeDecodeError as error:
-                    raise BadConfiguration(f"{path}: invalid {encoding} ({error.reason}); save it as UTF-8") from None
-        # NUL bytes come from UTF-16 without a mark, which `>>` in Windows PowerShell appends to any file.
-        return cls(name, path, "\n".join(map(_decode_line, data.replace(b"\0", b"").splitlines())))
-
-
-def _decode_line(line: bytes) -> str:
-    """Decode each line separately, so that a Latin-1 comment does not change the UTF-8 values of the same file."""
-    line = line.removeprefix(codecs.BOM_UTF8)
-    for encoding in ("utf-8", "cp1252"):
-        with suppress(UnicodeDecodeError):
-            return line.decode(encoding)
-    return line.decode("latin-1")
+        """Decode a file in UTF-8. Raises BadConfiguration."""
+        try:
+            return cls(name, path, decode_text(data).replace("\n\ufeff", "\n"))  # files with marks may have been joined
+        except UndecodableText as error:
+            raise BadConfiguration(f"{path}, {error}; save it as UTF-8") from None
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,12 +6,6 @@ import re
 
 from iotdb_cluster.common.errors import CallerError, Status
 
-# Parts of the lexers' patterns.
-LETTER = r"(?:[A-Za-z_]|[^\x00-\x7f])"
-ESCAPED_STRING = r"[eE]'(?>[^'\\]++|''|\\.)*+'"
-DOLLAR_TAG = rf"\$(?:{LETTER}(?>{LETTER}|[0-9])*+)?\$"
-DOLLAR_STRING = rf"(?P<tag>{DOLLAR_TAG}).*?(?-i:(?P=tag))"
-
 _ESCAPE = re.compile(
     rb"''|\\(?:(?P<octal>[0-7]{1,3})|x(?P<byte>[0-9a-fA-F]{1,2})|(?P<code>u[0-9a-fA-F]{4}|U[0-9a-fA-F]{8})|.)",
     re.DOTALL,

@@ -7,27 +7,27 @@ import string
 from collections.abc import Generator, Iterator
 from typing import NamedTuple
 
+from iotdb_cluster.common.lexical_rules import BLOCK_COMMENT, LETTER, LINE_COMMENT, POSTGRES, closed, opening
 from iotdb_cluster.common.password_masking import masked_excerpt
-from iotdb_cluster.common.postgres.quoting import DOLLAR_TAG, ESCAPED_STRING, LETTER, LexicalError, unquote
+from iotdb_cluster.common.postgres.quoting import LexicalError, unquote
 
 _TOKEN = re.compile(
     rf"""(?P<hint>/\*\+\s*+(?i:NO_PUSHDOWN)\s*+\*/)
-    |(?P<space>[ \t\n\r\f\v]++|--[^\n\r]*+)
-    |(?P<comment>/\*)
-    |(?P<string>{ESCAPED_STRING}|'(?>[^']++|'{{2}})*+')
-    |(?P<quoted>"(?>[^"]++|"")*+")
-    |(?P<unterminated>[eE]?'|")
-    |(?P<dollar>{DOLLAR_TAG})
+    |(?P<space>[ \t\n\r\f\v]++|{LINE_COMMENT.closed})
+    |(?P<comment>{BLOCK_COMMENT.opening})
+    |(?P<string>{closed(POSTGRES.strings)})
+    |(?P<quoted>{closed(POSTGRES.names)})
+    |(?P<unterminated>{opening(POSTGRES.quotes)})
     |(?P<unsupported>(?i:[BXN](?=')|U&(?=['"])|0[XOB][0-9A-F]|[0-9]++_[0-9]))
     |(?P<word>{LETTER}(?>[A-Za-z0-9_$]++|[^\x00-\x7f]++)*+)
     |(?P<parameter>\$[0-9]{{1,5}}(?!{LETTER}|[0-9]))
     |(?P<number>(?>[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][-+]?[0-9]++)?(?!{LETTER}|\.))
-    |(?P<operator>(?:(?!--|/\*)[-+*/<>=~!@\#%^&|`?]){{1,63}})
+    |(?P<operator>(?:(?!{opening(POSTGRES.comments)})[-+*/<>=~!@\#%^&|`?]){{1,63}})
     |(?P<symbol>:[:=]|[(),.;:\[\]])
     |(?P<invalid>[0-9]++|.)""",
     re.VERBOSE | re.DOTALL,
 )
-_COMMENT_MARK = re.compile(r"/\*|\*/")
+_COMMENT_MARK = re.compile(f"{BLOCK_COMMENT.opening}|{BLOCK_COMMENT.closing}")
 _STANDARD_OPERATOR = re.compile("[-+*/<>=]+")
 _ASCII_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
@@ -66,10 +66,7 @@ def tokenize(text: str) -> Iterator[SqlToken]:
             token = token.translate(_ASCII_LOWER)
         elif kind == "operator" and _STANDARD_OPERATOR.fullmatch(token):  # the sign in 1<-2 belongs to the operand
             token = token[0] + token[1:].rstrip("+-")
-        elif kind == "dollar" and (closing := text.find(token, match.end())) >= 0:
-            kind = "string"
-            token = text[start : closing + len(token)]
-        elif kind in ("dollar", "unterminated"):
+        elif kind == "unterminated":
             raise LexicalError(f"unterminated quote at or near {masked_excerpt(text, start, start + 40)}").at(start)
         yield SqlToken(kind, token, start)
         start += len(token)

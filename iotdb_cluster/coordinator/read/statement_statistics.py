@@ -10,6 +10,7 @@ from itertools import islice
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import StatementTotals
+from iotdb_cluster.common.lexical_rules import COMMENTS, LINE_COMMENT, TREE, UNNESTED_COMMENT, opening, unambiguous
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.rpc.handler import Session
@@ -23,26 +24,21 @@ UNUSED_MS_MAX = 7 * DAY_MS  # a shape is forgotten after this time without a cal
 COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
 
 
-def _quoted(quote: str) -> str:
-    """Return a pattern for quoted text on whose end all dialects agree, because no backslash precedes a quote."""
-    return rf"{quote}(?>[^{quote}\\]++|\\(?!{quote})|{quote}{quote})*+{quote}"
-
-
-_SINGLE_QUOTED, _DOUBLE_QUOTED, _BACKQUOTED = map(_quoted, "'\"`")
+_SINGLE_QUOTED, _DOUBLE_QUOTED, _BACKQUOTED = map(unambiguous, "'\"`")
 _NUMBER = r"\d{4}[-/]\d\d?[-/]\d[\w:.+-]*+(?: \d\d?:[\w:.+-]*+)?|\.?\d(?>[eE][+-]\d|[\w.])*+"
 _BOOLEAN = r"(?i:true|false)\b"
 # `rest` matches where a string or comment begins whose end is cut off, or depends on the dialect.
 _TABLE_TOKEN = re.compile(
     rf"(?P<literal>{_SINGLE_QUOTED}|\$\d++|{_NUMBER}|{_BOOLEAN})"
-    r"|(?P<comment>--[^\r\n]*+(?:\r?\n|\Z)|/\*(?>(?!/\*|\*/).)*+\*/)"
+    rf"|(?P<comment>{LINE_COMMENT.closed}|{UNNESTED_COMMENT})"
     rf"|(?>(?!{_BOOLEAN})[^\W\d]\w*+|[ (),=<>]++|{_DOUBLE_QUOTED}|{_BACKQUOTED})++"
-    r"""|(?P<rest>(?:['"`$]|--|/\*).*)""",
+    rf"""|(?P<rest>(?:['"`$]|{opening(COMMENTS)}).*)""",
     re.DOTALL,
 )
 # A path identifies a device, as a tag's value does in a table, so its numbers and quoted levels count as literals.
 _TREE_TOKEN = re.compile(
     rf"(?P<literal>{_SINGLE_QUOTED}|{_DOUBLE_QUOTED}|{_BACKQUOTED}|(?<![\w.])(?:{_NUMBER}|{_BOOLEAN})|\d++)"
-    r"""|(?P<rest>(?:['"`]|--|/\*).*)""",
+    rf"|(?P<rest>{opening(TREE.quotes + COMMENTS)}.*)",
     re.DOTALL,
 )
 _REPLACEMENTS: dict[str | None, str] = {"literal": "?", "comment": " ", "rest": "..."}

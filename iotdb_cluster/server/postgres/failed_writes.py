@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.lexical_rules import POSTGRES, closed
 from iotdb_cluster.server.postgres import commands
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, is_final, state_of
 from iotdb_cluster.server.postgres.queries import SessionQueries
 
 SEARCHED_CHARS_MAX = 4_096
-_WRITE = re.compile(r"(?>\s|--.*+|/\*[^*]*+\*/|begin\s*;)*+(?:insert\b|copy\b[^;]*\bstdin\b)", re.IGNORECASE)
+_WRITE = re.compile(rf"(?>\s|{closed(POSTGRES.comments)}|begin\s*;)*+(?:insert\b|copy\b[^;]*\bstdin\b)", re.IGNORECASE)
 # Telegraf only queries in order to write. It takes this lock before it changes a table, and drops values if that fails.
 _TELEGRAF = "telegraf"
 _SCHEMA_LOCK = "pg_advisory_xact_lock"

@@ -13,9 +13,10 @@ from typing import NamedTuple
 
 from sqlglot.dialects.dialect import Dialect
 
+from iotdb_cluster.common.lexical_rules import DOUBLE_QUOTED, SINGLE_QUOTED, TABLE, closed
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.common.password_masking import masked_excerpt
-from iotdb_cluster.common.postgres.quoting import DOLLAR_STRING, ESCAPED_STRING, LexicalError, standard_string
+from iotdb_cluster.common.postgres.quoting import LexicalError, standard_string
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.table_sql.errors import shorten, too_complex
 from iotdb_cluster.table_sql.expressions.calls import TableSqlFunction
@@ -24,16 +25,15 @@ from iotdb_cluster.tables.ambiguous_dates import MISWRITTEN_DATE, UTC_OFFSET, is
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 
 _TOKEN = re.compile(
-    r"""(?P<hint>/\*\+\s*+NO_PUSHDOWN\s*+\*/)
-    |(?P<space>\s++|--[^\n]*+|/\*.*?\*/)
-    """
-    rf"|(?P<escaped>{ESCAPED_STRING}|{DOLLAR_STRING})"
+    rf"""(?P<hint>/\*\+\s*+NO_PUSHDOWN\s*+\*/)
+    |(?P<space>\s++|{closed(TABLE.comments)})
+    |(?P<escaped>{closed(span for span in TABLE.strings if span is not SINGLE_QUOTED)})
+    |(?P<parameter>\$[0-9]{{1,6}}+(?![\w.]))
+    |(?P<blob>X{SINGLE_QUOTED.closed})
+    |(?P<typed>(?:DATE|TIMESTAMP|TIMESTAMPTZ)\s*+{SINGLE_QUOTED.closed})
+    |(?P<word>[^\W\d]\w*+|{DOUBLE_QUOTED.filled})
+    |(?P<string>{SINGLE_QUOTED.closed})"""
     r"""
-    |(?P<parameter>\$[0-9]{1,6}+(?![\w.]))
-    |(?P<blob>X'[^']*+')
-    |(?P<typed>(?:DATE|TIMESTAMP|TIMESTAMPTZ)\s*+'[^']*+')
-    |(?P<word>[^\W\d]\w*+|"(?>[^"]++|"")++")
-    |(?P<string>'(?>[^']++|'')*+')
     |(?P<time>[0-9]{4}(?P<dash>[-/.])[0-9]{1,2}(?P=dash)[0-9]{1,2}
         (?:[T\ ][0-9]{2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?"""
     rf"(?:Z|{UTC_OFFSET})?)?(?![\w.]))"
@@ -48,7 +48,7 @@ _TOKEN = re.compile(
 _TOKEN_OR_LIST = re.compile(rf"(?P<list>[\s(),?]{{1,4096}}+)|{_TOKEN.pattern}", _TOKEN.flags)
 _INTEGER = re.compile("(?P<integer>[0-9]+)")
 _ELEMENT = re.compile(rb'(?>[^",\\]++|\\.?|"(?>[^"\\]++|\\.?)*+"?)++', re.DOTALL)
-_PLACEHOLDER = re.compile(r""""(?>[^"]|"")*+"|'([0-9]+)'|\b([0-9]+)\b""")
+_PLACEHOLDER = re.compile(rf"{DOUBLE_QUOTED.closed}|'([0-9]+)'|\b([0-9]+)\b")
 _EXPLAIN = re.compile(r"\s*EXPLAIN\b\s*(ANALYZE\b\s*(?:VERBOSE\b)?)?", re.IGNORECASE)
 _TABLE = re.compile(r"^\s*TABLE\b", re.IGNORECASE)
 _UNCLOSED = {"'": "string", '"': "quoted name", "/": "comment"}

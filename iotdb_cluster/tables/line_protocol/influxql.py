@@ -5,12 +5,13 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
+from iotdb_cluster.common.lexical_rules import INFLUXQL
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.tables.errors import syntax_error
 
 _UNITS_MS = {"ms": 1, "s": 1_000, "m": 60_000, "h": HOUR_MS, "d": DAY_MS, "w": 7 * DAY_MS}
-_NAME = r'(?>"(?>[^"\\]|\\.)++"|[\w-]++)'
+_NAME = rf"(?>{'|'.join(span.filled for span in INFLUXQL.names)}|[\w-]++)"
 _DURATION = r"(?>INF|(?>\d{1,18}(?:ms|[smhdw]))++|0)"
 _OPTIONS = (
     rf"(?: DURATION (?P<duration>{_DURATION}))?(?: REPLICATION \d++)?(?: SHARD DURATION {_DURATION})?"

@@ -10,14 +10,16 @@ from typing import Any, ClassVar
 from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
+from iotdb_cluster.common.lexical_rules import TABLE, closed, opening
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
+from iotdb_cluster.common.postgres.quoting import standard_string
 from iotdb_cluster.sql.source import ParseSource, syntax_error
 from iotdb_cluster.tables.ambiguous_dates import UTC_OFFSET
 
 GRAMMAR = files("iotdb_cluster.tables.parsing").joinpath("grammar.lark").read_text(encoding="utf-8")
 TERMINALS = frozenset(re.findall(r"\b[A-Z_]{2,}\b", re.sub(r"//.*", "", GRAMMAR)))
 
-SPACE = r"(?>\s++|--[^\n]*+|/\*(?s:.*?)\*/)*+"
+SPACE = rf"\s*+(?>{closed(TABLE.comments)}\s*+)*+"
 DATE = (
     r"[0-9]{4}[-/.][0-9]{1,2}[-/.][0-9]{1,2}"
     r"(?:[Tt ][0-9]{1,2}:[0-9]{2}(?::[0-9]{2}(?:\.[0-9]++)?)?"
@@ -25,14 +27,15 @@ DATE = (
 )
 DURATION = r"(?>[0-9]++(?i:mo|ms|us|ns|[ywdhms]))++\b"
 NUMBER = r"(?:[0-9]++(?:\.[0-9]*+)?|\.[0-9]++)(?:[eE][+-]?[0-9]++)?"
-STRING = r"'(?>[^']++|'')*+'"
-QUOTED_NAME = r'"(?>[^"]++|"")*+"|`(?>[^`]++|``)*+`'
+STRING = closed(TABLE.strings)
+QUOTED_NAME = closed(TABLE.names)
 NOW = r"(?i:now)\s*+\(\s*+\)"
 TOKEN = re.compile(
     rf"{SPACE}(?:(?P<DATE>{DATE})|(?P<DURATION>{DURATION})|(?P<NUMBER>{NUMBER})"
     rf"|(?P<STRING>{STRING})|(?P<NOW>{NOW})|(?P<WORD>[^\W\d]\w*+)|(?P<NAME>{QUOTED_NAME})"
     r"|(?P<COMPARISON><>|!=|[<>]=?)|(?P<SYMBOL>\S))"
 )
+_OPENING = re.compile(opening(TABLE.quotes + TABLE.comments))
 _SYMBOLS = {"(": "_LPAR", ")": "_RPAR", ",": "_COMMA", ".": "_DOT", ";": "_SEMICOLON"}
 _SYMBOLS |= {"=": "EQ", "+": "PLUS", "-": "MINUS"}
 _NOT_KEYWORDS = frozenset({*_SYMBOLS.values(), "_ONLY_CONDITION"})
@@ -54,7 +57,7 @@ def expression_end(text: str, start: int, followers: frozenset[str] = _AFTER_EXP
             if depth or end == start:
                 raise syntax_error(text, end, "expected ')'" if depth else "expected an expression")
             return end
-        if token in ("'", '"', "`", ";"):
+        if token in "'\"`;/$eE" and (token == ";" or _OPENING.match(text, match.end() - 1)):  # it is not closed
             raise syntax_error(text, match.end() - 1, f"unexpected {token} in an expression")
         depth, end = depth + (token == "(") - (token == ")"), match.end()
     raise syntax_error(text, start, f"an expression has more than {STATEMENT_TOKENS_MAX} tokens")
@@ -95,6 +98,8 @@ class TableLexer(Lexer):
                 keyword = f"_{value.upper()}"
                 kind = keyword if keyword in expected and keyword not in _NOT_KEYWORDS else "NAME"
                 is_insert |= kind == "_INSERT"
+            elif kind == "STRING":
+                value = standard_string(value)
             elif kind == "SYMBOL":
                 if value not in _SYMBOLS:
                     raise syntax_error(text, start, f"unexpected character {source.excerpt(value, start)!r}")

@@ -8,6 +8,8 @@ from functools import cache as once
 from lark import Lark
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.lexical_rules import TABLE, TABLE_STATEMENT_IN_TREE, closed, open_ended, opening
+from iotdb_cluster.common.postgres.quoting import standard_string
 from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.sql.lalr import TreeBuilder, build_parser, run_parser
 from iotdb_cluster.sql.names import unquote
@@ -17,7 +19,7 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.parsing.alerts import AlertRules, ReceiverRules
 from iotdb_cluster.tables.parsing.definitions import DefinitionRules
-from iotdb_cluster.tables.parsing.lexer import GRAMMAR, QUOTED_NAME, SPACE, STRING, TERMINALS, TableLexer
+from iotdb_cluster.tables.parsing.lexer import GRAMMAR, SPACE, TERMINALS, TableLexer
 from iotdb_cluster.tables.parsing.links import LinkRules, SiteRules
 from iotdb_cluster.tables.parsing.names import FindSpelled, TableStatementSource
 from iotdb_cluster.tables.parsing.prepared import PreparedRules
@@ -50,17 +52,8 @@ _SHARED_WITH_TREE = re.compile(
     r"|show\s+(?:version|variables|cluster|clusterid|(?:data|config|ai)nodes|(?:data\s+|schema\s+)?regions))\b",
     re.IGNORECASE,
 )
-_SHARED_WITH_LEGACY = re.compile(rf"{SPACE}((?:full|show)\s+merge|tracing)\b", re.IGNORECASE)
-_OF_ANY_SESSION = re.compile(
-    r"\s*+(?:set\s+sql_dialect|show\s+current_(?:sql_dialect|database)"
-    r"|(?:(?:show|purge)\s+)?undo"
-    r"|create\s+(?:users|secret)|drop\s+(?:secret|password)|show\s+secrets"
-    r"|(?:create(?:\s+or\s+replace)?|preview|drop|show|replay|discard)\s+mqtt"
-    r"|(?:create(?:\s+or\s+replace)?|preview|alter|refresh|drop|show\s+create)\s+alert|show\s+alerts"
-    r"|(?:create|alter|test|drop)\s+receiver|show\s+receivers|(?:grant|revoke)\s+notify\s+on\s+receiver"
-    r"|(?:create|alter|drop|flush|verify)\s+(?:link|site)|show\s+(?:links|sites))\b",
-    re.IGNORECASE,
-)
+_SHARED_WITH_LEGACY = re.compile(rf"{SPACE}(?:(?:full|show)\s+merge|tracing)\b", re.IGNORECASE)
+_OF_ANY_SESSION = re.compile(TABLE_STATEMENT_IN_TREE, re.IGNORECASE)
 _KEYWORDS_BEFORE_SECRET = re.compile(r"\b(?:create|alter)\s++(link|receiver)\b", re.IGNORECASE)
 _GRANT_WITH_CONDITION = re.compile(rf"{SPACE}(?:grant|revoke)\b.*?\bwhere\b", re.IGNORECASE | re.DOTALL)
 _TAG_GRANT_HINT = (
@@ -100,8 +93,9 @@ _FORMS = {
 _INSERT = re.compile(rf"{SPACE}insert\b", re.IGNORECASE)
 _LONG_RUNNING = re.compile(rf"{SPACE}(?:verify|replay|discard|preview\s+alert)\b", re.IGNORECASE)
 _EXECUTE = re.compile(rf"{SPACE}(?:(?:explain|analyze|verbose)\b{SPACE}){{0,3}}execute\b", re.IGNORECASE)
-_QUOTED = re.compile(f"{STRING}|{QUOTED_NAME}")
-_QUOTED_OR_COMMENT = re.compile(rf"{STRING}|{QUOTED_NAME}|--[^\n]*+|/\*(?s:.*?)(?:\*/|\Z)")
+_SPANS = TABLE.quotes + TABLE.comments
+_QUOTED_OR_COMMENT = re.compile(open_ended(_SPANS))
+_CLOSED_OR_REST = re.compile(rf"{closed(_SPANS)}|(?P<rest>{opening(_SPANS)}(?s:.*))")
 
 
 @once
@@ -160,8 +154,14 @@ def has_quotes(text: str) -> bool:
     return '"' in text or "`" in text
 
 
-def _to_backquotes(match: re.Match[str]) -> str:
-    return backquoted(unquote(match[0])) if match[0].startswith('"') else match[0]
+def _for_tree(match: re.Match[str]) -> str:
+    """Rewrite a string, quoted name or comment for the tree's grammar, which will refuse one that is not closed."""
+    text = match[0]
+    if match["rest"] or text[0] == "`":
+        return text
+    if text[0] in "-/":
+        return " "
+    return backquoted(unquote(text)) if text[0] == '"' else standard_string(text)
 
 
 def _refuse_embedded_secret(text: str) -> None:
@@ -187,9 +187,9 @@ def parse_statement(
     if is_query(text):
         return TableSelect(text)
     if _SHARED_WITH_TREE.match(text):
-        return TreeStatement(_QUOTED.sub(_to_backquotes, text))
-    if legacy := _SHARED_WITH_LEGACY.match(text):
-        return TreeStatement(text[legacy.start(1) :], is_legacy=True)  # that grammar has no comments
+        return TreeStatement(_CLOSED_OR_REST.sub(_for_tree, text))
+    if _SHARED_WITH_LEGACY.match(text):
+        return TreeStatement(_CLOSED_OR_REST.sub(_for_tree, text).lstrip(), is_legacy=True)
     source = TableStatementSource(text, context, database, find=find if has_quotes(text) else None)
     try:
         return run_parser(table_parser(), source, TableStatement)

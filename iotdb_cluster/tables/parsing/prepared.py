@@ -6,8 +6,10 @@ import re
 
 from lark.lexer import Token
 
+from iotdb_cluster.common.lexical_rules import SINGLE_QUOTED
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.common.postgres.queries import NULL_PARAMETER, BoundParameter, typed_parameter
+from iotdb_cluster.common.postgres.quoting import standard_string
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.names import unquote
@@ -19,7 +21,7 @@ from iotdb_cluster.tables.parsing.names import fold_name
 # A value and its separator. An INSERT has thousands, for which the grammar would be several times slower.
 _ARGUMENT = re.compile(
     rf"{SPACE}(?:(?P<integer>[0-9]++)|(?P<string>{STRING})|(?:(?P<sign>[+-]){SPACE})?(?P<number>{NUMBER})"
-    rf"|(?P<time>{DATE})|(?P<type>(?i:x|date|timestamp)){SPACE}(?P<typed>{STRING})|(?P<null>(?i:null))"
+    rf"|(?P<time>{DATE})|(?P<type>(?i:x|date|timestamp)){SPACE}(?P<typed>{SINGLE_QUOTED.closed})|(?P<null>(?i:null))"
     rf"|(?P<boolean>(?i:true|false))|(?P<now>{NOW})|(?P<duration>{DURATION}))"
     rf"{SPACE}(?:,(?!\Z)|;?{SPACE}\Z)"
 )
@@ -67,7 +69,7 @@ def _argument(value: re.Match[str]) -> BoundParameter:
         case "integer":
             return BoundParameter(_INT64, text)
         case "string":
-            return BoundParameter(_STRING, text[1:-1].replace("''", "'"))
+            return BoundParameter(_STRING, unquote(standard_string(text)))
         case "number":
             return BoundParameter(_INT64 if text.isdecimal() else _DOUBLE, f"-{text}" if value["sign"] == "-" else text)
         case "null":

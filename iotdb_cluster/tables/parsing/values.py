@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+from iotdb_cluster.common.lexical_rules import SINGLE_QUOTED
+from iotdb_cluster.common.postgres.quoting import unquote
 from iotdb_cluster.sql.source import syntax_error
 from iotdb_cluster.sql.times import ParseContext, time_of
 from iotdb_cluster.tables.ambiguous_dates import with_full_offset
@@ -13,7 +15,7 @@ from iotdb_cluster.tables.statements import Cell, CellKind
 _CELL = re.compile(
     rf"{SPACE}(?:\$(?P<PARAMETER>[1-9][0-9]{{0,5}})"
     rf"|(?P<DATE>{DATE})|(?P<NUMBER>[+-]?{NUMBER})|(?P<STRING>{STRING})|(?P<NULL>(?i:null))"
-    rf"|(?P<BOOLEAN>(?i:true|false))|(?P<BLOB>[xX]'[^']*+')|(?P<NOW>{NOW})){SPACE}[,)]"
+    rf"|(?P<BOOLEAN>(?i:true|false))|(?P<BLOB>[xX]{SINGLE_QUOTED.closed})|(?P<NOW>{NOW})){SPACE}[,)]"
 )
 _ROW_START = re.compile(rf"{SPACE}\(")
 _NEXT_ROW = re.compile(rf"{SPACE},")
@@ -64,7 +66,7 @@ def _cell(text: str, position: int) -> tuple[Cell, int]:
     name = match.lastgroup or ""
     kind, value = _KINDS[name], match[name]
     if kind is CellKind.STRING:
-        value = value[1:-1].replace("''", "'")
+        value = value[1:-1].replace("''", "'") if value[0] == "'" else unquote(value)
     elif kind is CellKind.BLOB:
         value = value[2:-1]
     return (kind, value), match.end()

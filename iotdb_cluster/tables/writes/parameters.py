@@ -8,16 +8,17 @@ from datetime import date
 from functools import partial
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.lexical_rules import TABLE, open_ended
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
 from iotdb_cluster.sql.times import ParseContext
-from iotdb_cluster.tables.parsing.lexer import DATE, QUOTED_NAME, STRING
+from iotdb_cluster.tables.parsing.lexer import DATE
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.statements import Cell, CellKind
 from iotdb_cluster.tables.writes.inserts import DATE_YEARS
 
-_MARKER = re.compile(rf"{STRING}|{QUOTED_NAME}|--[^\n]*+|/\*(?s:.*?)\*/|\$([0-9]{{1,6}})")
+_MARKER = re.compile(rf"{open_ended(TABLE.quotes + TABLE.comments)}|\$(?P<number>[0-9]{{1,6}})")
 _DATE = re.compile(DATE)
 _TIMESTAMP_OID = TYPES_BY_NAME["timestamptz"].oid
 
@@ -88,9 +89,9 @@ def with_own_parameters(query: str, parameters: Sequence[BoundParameter]) -> tup
     used: list[BoundParameter] = []
 
     def renumber(token: re.Match[str]) -> str:
-        if token[1] is None or not 1 <= int(token[1]) <= len(parameters):
+        if token["number"] is None or not 1 <= int(token["number"]) <= len(parameters):
             return token[0]
-        used.append(parameters[int(token[1]) - 1])
+        used.append(parameters[int(token["number"]) - 1])
         return f"${len(used)}"
 
     return _MARKER.sub(renumber, query) if parameters else query, tuple(used)

@@ -194,7 +194,7 @@ def test_connection_error_suggests_starting_the_stopped_node(
     monkeypatch.chdir(tmp_path)
     conf = tmp_path / "iotdb-data" / "node1" / "conf"
     conf.mkdir(parents=True)
-    (conf / "iotdb-cluster.properties").write_text("cluster_rpc_port=4711\n", encoding="utf-16")
+    (conf / "iotdb-cluster.properties").write_text("cluster_rpc_port=4711\n", encoding="utf-8-sig")
     text = failure_of(capsys, "sql", defaults.client_port, "-e", "SHOW VERSION")
     assert "the node in ./iotdb-data is not running: run `iotdb start`, then add -p 4711" in text
 

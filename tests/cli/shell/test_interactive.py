@@ -238,7 +238,7 @@ def test_cli_e_option_runs_statements_and_sets_exit_code(port: str) -> None:
             "It costs",
         ],
     )
-    code, out = cli("-p", port, "-e", "nonsense; show fetch_size")
+    code, out = cli("-p", port, "--continue-on-error", "-e", "nonsense; show fetch_size")
     assert code == 1, "one of them failed"
     assert out.startswith(
         "Msg: 401: Error occurred while parsing SQL to physical plan: line 1:0 mismatched input 'nonsense'"
@@ -278,7 +278,7 @@ def test_cli_reads_statements_from_pipe_and_file(port: str, tmp_path: Path) -> N
         "set time_display_type=yyyy-MM-dd\nset fetch_size=1\nselect i\n  from root.cli.d\n"
         "show nonsense\nset time_zone=+08:00\nshow time_zone\nset time_zone=bogus\nset max_display_num=x\nhelp\n"
     )
-    code, out = cli("-p", port, stdin=text + "quit\nnever reached\n")
+    code, out = cli("-p", port, "--continue-on-error", stdin=text + "quit\nnever reached\n")
     assert code == 1
     assert "IoTDB>" not in out
     assert "|1970-01-01|" in out

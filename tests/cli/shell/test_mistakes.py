@@ -1,7 +1,10 @@
 """A slip in a script, or a statement that fails, destroys no more than the script was meant to."""
 
 import io
+import os
 import random
+import subprocess
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -11,6 +14,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from iotdb_cluster.cli.client.connection import LoginOptions, RemoteResultSet, RequestRefused, ServerConnection
+from iotdb_cluster.cli.shell.runner import run_shell
 from iotdb_cluster.cli.shell.shell import Shell
 from iotdb_cluster.dialects import V1_0
 from tests.cli.shell.test_interactive import Terminal
@@ -211,7 +215,7 @@ def test_no_layout_or_typo_changes_more_than_the_statement(
         file.write_text(script, newline="")
         source: Sequence[object] = rng.choice([["-e", script], ["-f", file], []])
         command = rng.choice(["sql", "cli"]) if meters is tree else "sql"
-        _, output, changed = meters.run(*source, stdin=script, command=command)
+        _, output, changed = meters.run("--continue-on-error", *source, stdin=script, command=command)
         assert changed <= expected if has_typo else changed == expected, (command, script, output)
 
 
@@ -221,95 +225,72 @@ def test_a_condition_in_an_argument_of_its_own_applies(table: Meters) -> None:
 
 # --- after a failure --------------------------------------------------------------------------------------------------
 
-DESTRUCTIVE = [
-    "DELETE FROM m",
-    "DELETE DEVICES FROM g.m",
-    '/* all */ update"m"SET kw = 0',
-    "DROP TABLE m",
-    "DROP DATABASE g",
-    "ALTER TABLE m DROP COLUMN volts",
-    "EXECUTE IMMEDIATE 'DELETE FROM m'",
-    "PREPARE p AS DELETE FROM m; EXECUTE p",
-    "DISCARD MQTT MESSAGES",
-]
+LATER_STATEMENTS = "INSERT INTO m(time, meter, kw) VALUES (1, 'a', 0); ALTER TABLE m SET PROPERTIES TTL=1; DROP TABLE m"
 
 
 @pytest.mark.parametrize(
-    ("failure", "reason"),
+    "failure",
     [
-        *(
-            (text, "BEGIN")
-            for text in ("BEGIN", "begin work", "START\nTRANSACTION READ WRITE", "BEGN", "STRAT TRANSACTON")
-        ),
-        *(
-            (text, "BEGIN")
-            for text in ("SET autocommit = 0", "BEGIN; ROLLBACK TO a", "BEGIN; ROLBACK", "SELECT 1,\nBEGIN")
-        ),
-        ("BEGIN; USE g", "BEGIN"),
-        ("INSERT INTO m SELECT * FROM m\nBEGN", "BEGIN"),
-        *((text, "USE") for text in ("USE stagin", "use", "UES staging", "USEstaging", "\\c staging", "USE x; COMMIT")),
-        *(
-            (text, "USE")
-            for text in ("SHOW TABLES\nUSER staging", "DROP TABLE x\nUS staging", "SHOW 'a;\nUSE x;\nSHOW 'b")
-        ),
+        *("BEGIN", "START\nTRANSACTION READ WRITE", "BEGN", "SET autocommit = 0", "SELECT 1,\nBEGIN"),
+        *("USE stagin", "use", "UES staging", "\\c staging", "SHOW TABLES\nUSER staging", "SHOW 'a;\nUSE x;\nSHOW 'b"),
+        *("INSERT INTO copy SELECT time, meter, kww FROM m", "set time_zone=Mars", "import absent.csv"),
     ],
 )
-def test_nothing_is_destroyed_after_a_failed_begin_or_use(table: Meters, failure: str, reason: str) -> None:
-    code, output, changed = table.run("-e", failure, "-e", "; ".join(DESTRUCTIVE))
-    assert (code, changed) == (1, set())
-    assert output.count(f"The statement was not run: {reason} failed") == len(DESTRUCTIVE)
+def test_nothing_runs_after_a_failure(table: Meters, tmp_path: Path, failure: str) -> None:
+    script = f"{failure};\n{LATER_STATEMENTS}"
+    (tmp_path / "whole.sql").write_text(script)
+    (tmp_path / "first.sql").write_text(failure)
+    sources: list[list[object]] = [[], ["-e", script], ["-f", "-"], ["-f", tmp_path / "whole.sql"]]
+    sources += [["-e", failure, "-e", LATER_STATEMENTS], ["-f", tmp_path / "first.sql", "-e", LATER_STATEMENTS]]
+    for source in sources:
+        code, output, changed = table.run(*source, stdin=script)
+        assert (code, changed) == (1, set())
+        assert "failed. Nothing after it was run." in output
 
 
-@pytest.mark.parametrize(
-    "before",
-    [
-        "BEGIN\nDELETE FROM m\nROLLBACK",
-        "START TRANSACTION; DELETE FROM m; COMMIT WORK",
-        "USE stagin\nDELETE FROM m\nUSE g",
-        "nonsense",
-        "SELEC 1",
-        "CREATE TABLE m (meter TAG,\nuser STRING\n)",
-        "CREATE CQ c\nBEGIN\nSELECT\nEND",
-        "SELECT time,\nregion\nFROM absent",
-        "SELECT time,\nused_kwh\nFROM\nusers",
-        "SELECT kw --use UTC\nFROM absent",
-        "CREATE TABLE x (meter TAG TAG,\nuser STRING\n)",
-    ],
-)
-def test_a_script_deletes_again_after_the_transaction_or_a_use_and_after_other_errors(
-    table: Meters, before: str
-) -> None:
-    assert table.run(stdin=f"{before}\nDELETE FROM m WHERE meter = 'a'\n")[::2] == (1, METER_A)
+@pytest.mark.parametrize("command", ["sql", "cli"])
+def test_a_script_names_the_failed_statement_and_goes_on_only_if_asked(tree: Meters, command: str) -> None:
+    script = "DELETE FROM root.g.a.*;\n-- next\nINSERT INTO root.g.b(time, kw)\nVALUES (1, 'x');\nDELETE FROM root.g.**"
+    for options in ([], ["--stop-on-error"]):
+        code, output, changed = tree.run(*options, "-e", script, command=command)
+        assert (code, changed) == (1, METER_A)
+        assert "Statement 2 (line 3, INSERT INTO ...) failed. Nothing after it was run." in output
+    assert tree.run("-e", "DELETE FROM root.g.a.*; help", command=command)[::2] == (0, METER_A)
+    assert tree.run("--continue-on-error", "-e", script, command=command)[::2] == (1, set(CELLS))
 
 
-def test_other_statements_run_after_a_failed_begin(table: Meters) -> None:
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16", "utf-16-le"])
+def test_a_pipe_stops_at_text_in_another_encoding(table: Meters, encoding: str) -> None:
+    script = b"SHOW TABLES;\nDELETE FROM m\n" + "WHERE meter = 'Küche';\nDROP TABLE m".encode(encoding)
+    process = subprocess.run(
+        [sys.executable, "-m", "iotdb_cluster", "sql", "-p", str(table.port), "-d", "g"],
+        input=script,
+        capture_output=True,
+        check=False,
+    )
+    assert (process.returncode, table.take_changes()) == (1, set())
+    assert b"standard input, line 3: the text is not UTF-8" in process.stderr
+
+
+def test_a_closed_output_fails_a_script_that_it_cuts_short(table: Meters) -> None:
+    reading, writing = os.pipe()
+    os.close(reading)
+    command = [sys.executable, "-m", "iotdb_cluster", "sql", "-p", str(table.port), "-d", "g", "-e", "SHOW TABLES"]
+    with open(writing, "wb") as output:
+        assert subprocess.run(command, stdout=output, check=False).returncode == 0
+        process = subprocess.run([*command, "-e", "DROP TABLE m"], stdout=output, stderr=subprocess.PIPE, check=False)
+    assert (process.returncode, table.take_changes()) == (1, set())
+    assert b"Nothing after it was run" in process.stderr
+
+
+def test_comments_and_strings_end_where_the_server_ends_them(table: Meters) -> None:
+    assert table.run("-e", "DELETE FROM m /* all /* but */ WHERE meter = 'a' -- */")[::2] == (0, METER_A)
     script = (
-        "BEGIN; INSERT INTO m(time, meter, kw) VALUES (1, 'a', 0); PREPARE q AS SELECT 'drop' || 'ped'; EXECUTE q; "
-        "COMMENT ON TABLE m IS 'DROP'; ALTER TABLE m ADD COLUMN IF NOT EXISTS volts DOUBLE COMMENT 'drop'"
+        r"UPDATE m SET kw = length($$it's;$$) WHERE meter = E'\x61' AND time = 1; SELECT 'kw=' || min(kw)::text FROM m"
     )
     code, output, changed = table.run("-e", script)
-    assert (code, changed) == (1, {("a", 1, "kw")})
-    assert "dropped" in output
-    assert "not run" not in output
-
-
-@pytest.mark.parametrize("command", ["sql", "cli"])
-def test_a_tree_session_destroys_nothing_after_a_failed_begin(tree: Meters, command: str) -> None:
-    script = "BEGIN\nDELETE FROM root.g.**\nDELETE TIMESERIES root.g.**\nDEBUG DELETE STORAGE GROUP root.g\nROLLBACK\n"
-    assert tree.run(stdin=f"{script}DELETE FROM root.g.a.*", command=command)[::2] == (1, METER_A)
-
-
-@pytest.mark.parametrize("command", ["sql", "cli"])
-def test_stop_on_error_runs_nothing_after_the_first_failure(tree: Meters, command: str) -> None:
-    script = "DELETE FROM root.g.a.*; SELECT FROM; DELETE FROM root.g.**"
-    assert tree.run("--stop-on-error", "-e", script, command=command)[::2] == (1, METER_A)
-    assert tree.run("--stop-on-error", "-e", "DELETE FROM root.g.a.*; help", command=command)[::2] == (0, METER_A)
-    assert tree.run("-e", script, command=command)[::2] == (1, set(CELLS))
-
-
-def test_stop_on_error_keeps_a_table_whose_copy_failed(table: Meters) -> None:
-    copy = "CREATE TABLE m2 (meter TAG, kw DOUBLE); INSERT INTO m2 SELECT * FROM m"
-    assert table.run("--stop-on-error", "-e", copy, "-e", "DROP TABLE m")[::2] == (1, set())
+    assert (code, changed) == (0, {("a", 1, "kw")})
+    assert "kw=5" in output
 
 
 def test_a_lost_connection_never_returns_to_the_first_database(table: Meters, login: LoginOptions) -> None:
@@ -319,7 +300,8 @@ def test_a_lost_connection_never_returns_to_the_first_database(table: Meters, lo
         assert shell.run("CREATE DATABASE staging")
         assert shell.run("CREATE TABLE staging.m (meter TAG)")
         shell.connection.abandon()
-        assert [shell.run(text) for text in ("USE staging", "DELETE FROM m", "USE staging")] == [False, False, True]
+        assert run_shell(shell, ["USE staging; DELETE FROM m"]) == 1
+        assert shell.run("USE staging")
         shell.connection.abandon()
         assert [shell.run("DELETE FROM m") for _ in range(2)] == [False, True]
         assert shell.run("DROP DATABASE staging")
@@ -332,7 +314,7 @@ def test_a_lost_connection_never_returns_to_the_first_database(table: Meters, lo
 
 
 def test_a_terminal_waits_for_the_semicolon_of_a_delete_or_update(table: Meters, tmp_path: Path) -> None:
-    shell = Terminal(str(table.port), tmp_path, ["iotdb_cluster", "sql", "--database", "g", "--stop-on-error"])
+    shell = Terminal(str(table.port), tmp_path, ["iotdb_cluster", "sql", "--database", "g"])
     try:
         shell.expect("IoTDB>")
         shell.type("DELETE FROM m\r\r")
@@ -345,7 +327,9 @@ def test_a_terminal_waits_for_the_semicolon_of_a_delete_or_update(table: Meters,
         shell.type("DELETE FROM m\rSHOW TABLES;\r")
         shell.expect("Msg: 700")
         shell.type("SELECT * FROM absent; DROP TABLE m\r")
-        shell.expect("does not exist")
+        shell.expect("Nothing after it was run")
+        shell.type("USE stagin\r" + "SHOW TABLES\r" * 100 + "DROP TABLE m\r")  # a paste that the terminal does not mark
+        shell.expect("pasted after the failed statement was not run")
         shell.type("quit\r")
         assert shell.exit_code() == 0
     finally:
@@ -353,12 +337,14 @@ def test_a_terminal_waits_for_the_semicolon_of_a_delete_or_update(table: Meters,
     assert table.take_changes() == {("a", 1, "kw")}
 
 
-def test_the_terminal_of_iotdb_cli_needs_no_semicolon(tree: Meters, tmp_path: Path) -> None:
+def test_the_terminal_of_iotdb_cli_waits_for_the_semicolon_too(tree: Meters, tmp_path: Path) -> None:
     shell = Terminal(str(tree.port), tmp_path)
     try:
         shell.expect("login successfully")
         shell.type("DELETE FROM root.g.a.*\r")
+        shell.expect("end with ;")
+        shell.type("WHERE time < 2;\r")
         shell.expect("executed successfully")
     finally:
         shell.end()
-    assert tree.take_changes() == METER_A
+    assert tree.take_changes() == {("a", 1, "kw"), ("a", 1, "volts")}

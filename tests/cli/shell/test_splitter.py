@@ -6,7 +6,14 @@ from itertools import product
 
 import pytest
 
-from iotdb_cluster.cli.shell.splitter import is_incomplete, join_scripts, lacks_semicolon, split_lines, split_statements
+from iotdb_cluster.cli.shell.splitter import (
+    NestedComment,
+    is_incomplete,
+    join_scripts,
+    lacks_semicolon,
+    split_lines,
+    split_statements,
+)
 from iotdb_cluster.dialects import V1_0
 from iotdb_cluster.sql.parser import current_parser, legacy_parser
 from iotdb_cluster.tables.parsing.parser import table_parser
@@ -148,10 +155,19 @@ def test_a_query_that_looks_like_a_clause_begins_after_an_empty_line(first: str,
 
 @pytest.mark.parametrize("tables", [True, False])
 @pytest.mark.parametrize(
-    "comment", ["/*\nDELETE FROM a;\nDELETE FROM b;\n*/", "/* /* old */ DROP TABLE a; */", "--SHOW x; DROP TABLE a"]
+    "comment", ["/*\nDELETE FROM a;\nDELETE FROM b;\n*/", "/* /* old; DROP TABLE a; */", "--SHOW x; DROP TABLE a"]
 )
 def test_statements_in_comments_do_not_run(comment: str, tables: bool) -> None:
     assert split(f"SHOW VERSION\n{comment}\nSHOW QUERIES", tables) == ["SHOW VERSION", "SHOW QUERIES"]
+
+
+@pytest.mark.parametrize("tables", [True, False])
+@pytest.mark.parametrize("text", ["/* /* old */ DROP TABLE a; */", "/*\nFLUSH; /* old */\nDROP TABLE a;\nFLUSH;\n*/"])
+def test_nothing_runs_from_a_comment_that_was_meant_to_nest(text: str, tables: bool) -> None:
+    statements = split_statements(split_lines(f"SHOW VERSION;\n{text}"), V1_0, tables=tables, is_pipe=True)
+    assert next(statements) == "SHOW VERSION"
+    with pytest.raises(NestedComment):
+        next(statements)
 
 
 def test_names_and_formulas_of_the_tree_are_not_comments() -> None:

@@ -177,8 +177,10 @@ def test_sql_command_uses_selected_dialect(iotdb: Run, dialect: str, version: st
     assert out.splitlines()[1].startswith(version)
 
 
-def test_sql_reports_errors_on_standard_error_and_continues(iotdb: Run) -> None:
-    code, out, errors = iotdb("sql", "--dialect", "0.12", "-e", "SHOW DATABASES; show fetch_size")
+def test_sql_reports_errors_on_standard_error_and_can_continue(iotdb: Run) -> None:
+    code, out, errors = iotdb(
+        "sql", "--continue-on-error", "--dialect", "0.12", "-e", "SHOW DATABASES; show fetch_size"
+    )
     assert (code, out) == (1, "Current fetch size: 1000\n")
     assert errors.startswith("Msg: 401: ")
 
@@ -190,7 +192,7 @@ def test_sql_reads_a_file_standard_input_and_the_password_variable(
     (tmp_path / "script.sql").write_text(script, encoding="utf-8-sig")
     expected = (0, "Time,root.script.d.`it's;`\n1,C:\\\n", "")
     for source in (["-f", str(tmp_path / "script.sql")], ["-f", "-"], []):
-        monkeypatch.setattr(sys, "stdin", io.StringIO(script))
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(script.encode("utf-8-sig"))))
         assert iotdb("sql", "--format", "csv", "--numbers", *source) == expected
     assert "cannot read the statements" in iotdb("sql", "-f", str(tmp_path / "missing.sql"))[2]
     monkeypatch.setenv("IOTDB_PASSWORD", "wrong")

@@ -1,4 +1,4 @@
-"""Property files in various text encodings, read at startup, by LOAD CONFIGURATION and by a local cluster's restart."""
+"""Property files and their encoding, read at startup, by LOAD CONFIGURATION and by a local cluster's restart."""
 
 import codecs
 from collections.abc import Callable
@@ -18,14 +18,8 @@ TEXT = "max_deduplicated_path_num=5000\n# Kühlung… slow_query_threshold=1\n# 
 FILES = {
     "UTF-8": TEXT.encode(),
     "UTF-8 with a mark": TEXT.encode("utf-8-sig"),
-    "UTF-16 LE": codecs.BOM_UTF16_LE + TEXT.encode("utf-16-le"),
-    "UTF-16 BE": codecs.BOM_UTF16_BE + TEXT.encode("utf-16-be"),
-    "UTF-16 without a mark": TEXT.replace("…", "").encode("utf-16-le"),
-    "UTF-32": TEXT.encode("utf-32"),
-    "UTF-16 with CRLF": TEXT.replace("\n", "\r\n").encode("utf-16"),
-    "Windows-1252 with CRLF": TEXT.replace("\n", "\r\n").encode("cp1252"),
-    "Latin-1 with CR": TEXT.replace("…", "\x81\x85").replace("\n", "\r").encode("latin-1"),
-    "a Latin-1 comment in UTF-8": b"# K\xfchlung\n" + TEXT.encode(),
+    "CRLF": TEXT.replace("\n", "\r\n").encode(),
+    "CR": TEXT.replace("\n", "\r").encode(),
     "two files joined": b"# first\n" + TEXT.encode("utf-8-sig"),
 }
 
@@ -38,9 +32,18 @@ def test_property_file_is_parsed_in_every_supported_encoding(tmp_path: Path, dat
     assert (loaded.settings.query_series_max, loaded.settings.log_directory) == (5000, "/srv/Kühlung")
 
 
-def test_truncated_utf16_property_file_fails_with_its_name(tmp_path: Path) -> None:
-    (tmp_path / ENGINE_FILE).write_bytes(TEXT.encode("utf-16")[:-1])
-    with pytest.raises(BadConfiguration, match=rf"{ENGINE_FILE}: invalid UTF-16 .*save it as UTF-8"):
+@pytest.mark.parametrize(
+    ("data", "line"),
+    [
+        (TEXT.encode("utf-16"), 1),
+        (b"# first\n# second\n" + "a=1\n".encode("utf-16-le"), 3),
+        (TEXT.replace("\n", "\r\n").encode("cp1252"), 2),
+        (TEXT.replace("\n", "\r").encode("cp1252"), 2),
+    ],
+)
+def test_another_encoding_fails_with_the_file_and_line(tmp_path: Path, data: bytes, line: int) -> None:
+    (tmp_path / ENGINE_FILE).write_bytes(data)
+    with pytest.raises(BadConfiguration, match=rf"{ENGINE_FILE}, line {line}: the text is not UTF-8; save it as"):
         read_settings(NodeArguments(conf=tmp_path, explicit_home=tmp_path))
 
 
@@ -50,15 +53,15 @@ def test_node_starts_and_reloads_with_property_files_in_other_encodings(new_clus
     cluster.loopback.start()
     conf = cluster.member(1).conf
     cluster.kill(1)
-    (conf / CLUSTER_FILE).write_text((conf / CLUSTER_FILE).read_text(), encoding="utf-16", newline="\r\n")
+    (conf / CLUSTER_FILE).write_text((conf / CLUSTER_FILE).read_text(), encoding="utf-8-sig", newline="\r\n")
     LoopbackCluster(cluster.loopback.directory).configure(None, None, None)  # `iotdb start` reads the files too
     cluster.launch(1)
     cluster.wait()
     with closing(ServerConnection("127.0.0.1", cluster.ports[0])) as connection:
         connection.open("root", "root", "UTC")
-        for number, encoding in enumerate(("utf-8-sig", "utf-16", "latin-1"), 5000):
+        for number, encoding in enumerate(("utf-8-sig", "utf-8"), 5000):
             (conf / ENGINE_FILE).write_text(f"max_deduplicated_path_num={number}\r\n# Kühlung\r\n", encoding=encoding)
             assert connection.execute("LOAD CONFIGURATION") == "changed: max_deduplicated_path_num"
         (conf / ENGINE_FILE).write_bytes(codecs.BOM_UTF16_LE + b"x")
-        with pytest.raises(RequestRefused, match=r"^411: .*invalid UTF-16"):
+        with pytest.raises(RequestRefused, match=r"^411: .*line 1: the text is not UTF-8"):
             connection.execute("LOAD CONFIGURATION")

@@ -15,7 +15,7 @@ const HARMLESS = [
   /^alter alert \S+ (?:mute|resume) /,
 ];
 const BOUNDED = [/^insert /, /^(?:update|delete from|delete devices from) .* where /];
-const IMMEDIATE = /^execute\s+immediate\s+'((?:''|[^'])*)'/i;
+const IMMEDIATE = /^execute\s+immediate\s+(?=')/i; // with other quotes, its effect is unknown
 const OTHER_START =
   /^(?:alter|create|deactivate|delete|discard|drop|execute|purge|refresh|revoke|set|share|undo|unset|unshare|update) /;
 
@@ -50,7 +50,7 @@ function outlineOf({ sql, database }) {
  *   "unknown"   anything else, such as DROP
  */
 export function effectOf(statement) {
-  const quoted = IMMEDIATE.exec(statement.sql)?.[1];
+  const quoted = IMMEDIATE.test(statement.sql) && tokens(statement.sql.replace(IMMEDIATE, ""), true)[0].text.slice(1, -1);
   if (quoted) return effectOf({ ...statement, sql: quoted.replaceAll("''", "'") });
   const outline = outlineOf(statement);
   if (QUERY.test(outline)) return /\binto\b/.test(outline) ? "bounded" : "read";

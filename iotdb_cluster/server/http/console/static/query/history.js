@@ -2,8 +2,7 @@
 
 import { user } from "../server.js";
 import { timeZone } from "../zone.js";
-import { effectOf } from "./effects.js";
-import { hasPassword } from "./statements.js";
+import { hasPassword, isPlainDataStatement } from "./statements.js";
 
 const HISTORY_MAX = 100;
 const key = () => `iotdb.history.${user()}`;
@@ -12,13 +11,13 @@ const key = () => `iotdb.history.${user()}`;
 export const loadHistory = () =>
   JSON.parse(localStorage.getItem(key()) ?? "[]").map((entry) => (typeof entry === "string" ? { sql: entry } : entry));
 
-/** Returns whether a statement is evidently about data. Any other may be one with a password, but mistyped. */
-export const isAboutData = (statement) => ["read", "session", "bounded", "unbounded"].includes(effectOf(statement));
+/** Returns whether a statement can be kept before it has succeeded. Any other may have a mistyped password. */
+export const isSafeIfFailed = (statement) => isPlainDataStatement(statement) || /^use\s+\S+$/i.test(statement.sql);
 
 /** Returns whether statements can be written to the URL, which the browser's own history keeps. */
 export function canBeShared(statements) {
   const succeeded = new Set(loadHistory().map(({ sql }) => sql));
-  return statements.every((statement) => isAboutData(statement) || succeeded.has(statement.sql));
+  return statements.every((statement) => isSafeIfFailed(statement) || succeeded.has(statement.sql));
 }
 
 export function addToHistory({ sql, database }) {

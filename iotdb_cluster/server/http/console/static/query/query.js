@@ -15,7 +15,7 @@ import { Editor } from "./editor.js";
 import { effectOf } from "./effects.js";
 import { examplesOf, latestRows } from "./examples.js";
 import { clearOutcomes, executeStatement, outcomeList } from "./execution.js";
-import { addToHistory, canBeShared, clearHistory, isAboutData, loadHistory } from "./history.js";
+import { addToHistory, canBeShared, clearHistory, isSafeIfFailed, loadHistory } from "./history.js";
 import { allStatements, selectedStatements, statementAtCaret } from "./scope.js";
 import { databaseAfter, hasPassword, locateError } from "./statements.js";
 import { sqlName, vocabularyOf } from "./vocabulary.js";
@@ -242,13 +242,14 @@ export function showQuery(view, params, updateUrl) {
     const clock = setInterval(() => (cancelButton.lastChild.textContent = `Cancel, ${elapsed()}`), 1000);
     let index = 0;
     let hasChanges = false;
+    const canShareAfterwards = !canBeShared(statements);
     try {
       let result;
       for (; index < statements.length; index++) {
         const statement = statements[index];
-        if (isAboutData(statement)) addToHistory(statement);
+        if (isSafeIfFailed(statement)) addToHistory(statement);
         const response = await executeStatement(statement, limit, running.signal);
-        if (!isAboutData(statement)) addToHistory(statement);
+        if (!isSafeIfFailed(statement)) addToHistory(statement);
         response.warnings.forEach(showWarning);
         result = response.result;
         if (effectOf(statement) !== "read") [hasChanges, database] = [true, databaseAfter(statement)];
@@ -263,10 +264,9 @@ export function showQuery(view, params, updateUrl) {
     running = null;
     showBusy(false);
     showHistory();
-    if (!hasChanges) return;
-    selectDatabase(database);
-    saveState();
-    sidebar.reload();
+    if (hasChanges) selectDatabase(database);
+    if (hasChanges || canShareAfterwards) saveState();
+    if (hasChanges) sidebar.reload();
   }
 
   async function showRows(result, statement, { limit, hasChanges, took }) {

@@ -3,12 +3,12 @@
 // A chosen statement has a `doubt` unless it is clearly the whole of what the user meant.
 
 import { beginsStatement } from "./effects.js";
-import { split, tokens } from "./statements.js";
+import { isOpenComment, split, tokens } from "./statements.js";
 
 /** Returns whether the end of a statement may not be the intended one, given the statement that follows it. */
 function endDoubt(script, statement, next) {
   const last = tokens(script.slice(statement.at, statement.end), statement.database !== undefined).at(-1);
-  if (last.text.startsWith("/*") && !last.text.endsWith("*/")) return "It ends in a comment that is not closed.";
+  if (isOpenComment(last)) return "It ends in a comment that is not closed.";
   if (next && !beginsStatement(next)) return "The text after its semicolon may belong to it.";
   return null;
 }
