@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.serving.census import CensusServing
-from iotdb_cluster.cluster.serving.changed_cells import abbreviated
 from iotdb_cluster.cluster.serving.compared_inserts import ComparedInserts
 from iotdb_cluster.cluster.serving.conditional_changes import ConditionalChanges
 from iotdb_cluster.cluster.serving.link_changes import LinkChangeServing
@@ -21,5 +20,4 @@ __all__ = [
     "SchemaServing",
     "UndoSources",
     "WriteServing",
-    "abbreviated",
 ]

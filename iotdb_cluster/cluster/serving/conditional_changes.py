@@ -9,21 +9,46 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import ExitStack
 
+import numpy as np
+
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
 from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline, Outcomes, failure_of
 from iotdb_cluster.cluster.transport.messages import CHANGE_UNCHANGED, CHANGE_UNCHANGED_TOGETHER, RemoteFailure
+from iotdb_cluster.common.blocks import Block, Tablet
+from iotdb_cluster.common.columns import BoolArray
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.correction_entries import decode_change
 from iotdb_cluster.data.entries import HEADER_BYTES, EntryHeader, decode_header, encode_row_change
-from iotdb_cluster.data.splitting import as_tablet
+from iotdb_cluster.data.splitting import as_tablet, take_columns, take_rows
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage.read.reader import ShardReader
-from iotdb_cluster.cluster.serving.changed_cells import changed_cells, changed_since, without_changed_cells
+from iotdb_cluster.tables.layout import ROW_MARKER
+from iotdb_cluster.tables.writes.changed_cells import changed_cells, changed_since
+
+
+def _without_changed_cells(step: Tablet, seen: Tablet, is_changed: BoolArray) -> list[Block]:
+    """Return the blocks of a step without its changed cells, and without the rows whose condition may have changed."""
+    if not is_changed.any():
+        return [step]
+    tested = seen.shape.measurements.index(ROW_MARKER)
+    is_selected = ~is_changed[:tested].any(axis=0)
+    replaced = dict(zip(seen.shape.measurements[tested:], is_changed[tested:], strict=True))
+    by_rows: dict[bytes, list[int]] = {}
+    for number, name in enumerate(step.shape.measurements):
+        is_due = is_selected & ~replaced[name] if name in replaced else is_selected
+        if is_due.any():
+            by_rows.setdefault(is_due.tobytes(), []).append(number)
+    marker = step.shape.measurements.index(ROW_MARKER)
+    return [
+        take_rows(take_columns(step, sorted({*numbers, marker})), np.flatnonzero(np.frombuffer(mask, np.bool_)))
+        for mask, numbers in by_rows.items()
+        if numbers != [marker] or len(step.columns) == 1  # a DELETE has only the marker
+    ]
 
 
 class _ComparedStep:
@@ -50,7 +75,7 @@ class _ComparedStep:
         self.entry = self._encode()
 
     def _encode(self) -> bytes:
-        blocks = [block for piece in self._pieces for block in without_changed_cells(*piece)]
+        blocks = [block for piece in self._pieces for block in _without_changed_cells(*piece)]
         return encode_row_change(self.header, self._change, blocks)
 
 

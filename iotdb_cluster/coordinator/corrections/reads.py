@@ -31,7 +31,7 @@ from iotdb_cluster.tables.granted_devices import ALL_DEVICES
 from iotdb_cluster.tables.layout import devices_of_tags
 from iotdb_cluster.tables.rows import stored_shape
 from iotdb_cluster.tables.writes.assignments import assigned_values
-from iotdb_cluster.cluster.serving import abbreviated
+from iotdb_cluster.tables.writes.changed_cells import abbreviated
 from iotdb_cluster.tables.writes.corrections import RowCorrection, TimeSample, select_from
 
 STEP_ROWS_MAX = 32_768

@@ -1,6 +1,6 @@
-"""Finds the cells that were written between a correction's query and its step, and leaves them out of the step.
+"""Finds the cells that were written between a correction's query and its step.
 
-Such a step comes with the values that its query has *seen*: a tablet with the same rows. Its columns are the fields
+The step comes with the values that its query has *seen*: a tablet with the same rows. Its columns are the fields
 that the statement's condition reads, the row marker, and the other fields that it sets. See docs/design/corrections.md.
 """
 
@@ -11,9 +11,8 @@ from hashlib import sha256
 
 import numpy as np
 
-from iotdb_cluster.common.blocks import Block, Tablet
+from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.columns import BoolArray, Column, TextColumn, concat_columns
-from iotdb_cluster.data.splitting import take_columns, take_rows
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.storage.read.stored_cells import stored_fields
 from iotdb_cluster.storage.shards.snapshot import ShardSnapshot, SnapshotReader
@@ -60,23 +59,3 @@ def _differences(reader: SnapshotReader, seen: Tablet) -> tuple[BoolArray, BoolA
         differs[number] = ~are_same(abbreviated(stored), seen.columns[number].dense())
         is_stored[number] = stored.mask()
     return differs, is_stored
-
-
-def without_changed_cells(step: Tablet, seen: Tablet, is_changed: BoolArray) -> list[Block]:
-    """Return the blocks of a step without its changed cells, and without the rows whose condition may have changed."""
-    if not is_changed.any():
-        return [step]
-    tested = seen.shape.measurements.index(ROW_MARKER)
-    is_selected = ~is_changed[:tested].any(axis=0)
-    replaced = dict(zip(seen.shape.measurements[tested:], is_changed[tested:], strict=True))
-    by_rows: dict[bytes, list[int]] = {}
-    for number, name in enumerate(step.shape.measurements):
-        is_due = is_selected & ~replaced[name] if name in replaced else is_selected
-        if is_due.any():
-            by_rows.setdefault(is_due.tobytes(), []).append(number)
-    marker = step.shape.measurements.index(ROW_MARKER)
-    return [
-        take_rows(take_columns(step, sorted({*numbers, marker})), np.flatnonzero(np.frombuffer(mask, np.bool_)))
-        for mask, numbers in by_rows.items()
-        if numbers != [marker] or len(step.columns) == 1  # a DELETE has only the marker
-    ]
