@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -32,6 +32,17 @@ class ServerTable:
         self.spelled_names: Mapping[str, str] = names.spelled
         self.rows = StoredTableRows(catalog, self._quoted_name, self.columns)
         self._exists = bool(self.columns)
+
+    def tag_values(self, name: str) -> Collection[str] | None:
+        """Return the values of a tag in the stored rows, or None if the user may not read them."""
+        if name not in self.columns:
+            return ()
+        return self._session.read(
+            f"SELECT DISTINCT {quote_name(name)} FROM {self._quoted_name}",
+            lambda pages: {
+                tag.decode(errors="replace") for page in pages for tag in page.columns[0].cells.tolist() if tag
+            },
+        )
 
     def create(self, columns: Sequence[TableColumn]) -> None:
         """Create the table and its database, unless they exist. Raise `DataFileError` if the server refuses."""

@@ -35,7 +35,8 @@ def test_unix_time_column_is_preferred_over_date_like_column(load: Load, name: s
     ],
 )
 def test_second_datetime_column_is_imported_as_a_series(load: Load, content: str) -> None:
-    assert load(content).points == {"root.f.ended": {ms("2024-03-14T08:00Z"): "2024-03-14T09:41:00Z"}}
+    ended = "2024-03-14T09:41:00Z" if '"' in content else ms("2024-03-14T09:41:00Z")
+    assert load(content).points == {"root.f.ended": {ms("2024-03-14T08:00Z"): ended}}
 
 
 def test_import_drops_column_only_if_redundant_in_every_row(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:

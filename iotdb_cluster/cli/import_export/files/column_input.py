@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Protocol, cast
 
@@ -48,6 +48,8 @@ from iotdb_cluster.cli.import_export.files.table_plan import (
     reconcile_table_plans,
 )
 from iotdb_cluster.cli.import_export.files.tag_search import search_tag
+from iotdb_cluster.cli.import_export.files.time_field_survey import time_targets, with_time_fields
+from iotdb_cluster.cli.import_export.files.time_tags import no_stored_tags
 from iotdb_cluster.tables.catalog import TableColumn
 
 
@@ -59,6 +61,9 @@ class ImportTable(Protocol):
     spelled_names: Mapping[str, str]  # the stored names of spellings that got a suffix
 
     def create(self, columns: Sequence[TableColumn]) -> None: ...
+
+    def tag_values(self, name: str, /) -> Collection[str] | None:
+        """Return the values of a tag in the stored rows, or None if the user may not read them."""
 
 
 class StoredRows(StoredRowReader, Protocol):
@@ -79,9 +84,9 @@ def column_inputs(
     """Plan all files of an import together. Without a `table`, they go into the tree."""
     existing = None if table is None else table.columns
     names = ColumnNames({}, {}) if table is None else ColumnNames(table.earlier_names, table.spelled_names)
-    plans = _plan_files(sources, options, screen, existing, names)
+    plans = _plan_files(sources, options, screen, table, names)
     if names.has_changed:
-        plans = _plan_files([plan.source for plan in plans], options, screen, existing, names)
+        plans = _plan_files([plan.source for plan in plans], options, screen, table, names)
     if not plans:
         raise NoRecords("No records!")
     if existing is None:
@@ -93,12 +98,13 @@ def column_inputs(
         search = search_tag(plans, options, screen)
         if search is not None and search.tag:
             names.found_tag = search.tag
-            plans = _plan_files([plan.source for plan in plans], options, screen, existing, names)
+            plans = _plan_files([plan.source for plan in plans], options, screen, table, names)
             plans = reconcile_table_plans(plans, existing, names.found_tag)
     for plan in plans:
         if plan.tag_question:
             raise _file_error(plan.tag_question, plan.source, sources)
     check_common_order({plan.source.title: choice for plan in plans if (choice := plan.time_reader.order_choice)})
+    plans = [_with_time_fields(plan, sources, screen, series_lookup) for plan in plans]
     check_rounding(plans, series_lookup)
     check_units(plans, series_lookup)
     overlapping = overlapping_in_tree(plans, series_lookup) if existing is None else overlapping_in_table(plans)
@@ -114,15 +120,16 @@ def _plan_files(
     sources: Sequence[InputSource],
     options: Options,
     screen: ImportReporter,
-    existing: ColumnsByName | None,
+    table: ImportTable | None,
     names: ColumnNames,
 ) -> list[ImportPlan]:
+    existing, stored_tags = (None, no_stored_tags) if table is None else (table.columns, table.tag_values)
     plans = []
     part_file = PartFile()
     for source in sources:
         try:
             with screen.track_progress(source, "analysing") as progress:
-                plans.append(plan_file(source, options, progress, existing, names, part_file))
+                plans.append(plan_file(source, options, progress, existing, names, part_file, stored_tags))
         except DataFileError as error:
             if len(sources) == 1:
                 raise
@@ -131,6 +138,18 @@ def _plan_files(
                 continue
             raise _file_error(str(error), source, sources) from None
     return plans
+
+
+def _with_time_fields(
+    plan: ImportPlan, sources: Sequence[InputSource], screen: ImportReporter, series_lookup: SeriesLookup
+) -> ImportPlan:
+    if not (targets := time_targets(plan, series_lookup)):
+        return plan
+    try:
+        with screen.track_progress(plan.source, "checking times") as progress:
+            return with_time_fields(plan, targets, progress)
+    except DataFileError as error:
+        raise _file_error(str(error), plan.source, sources) from None
 
 
 def _file_error(message: str, source: InputSource, sources: Sequence[InputSource]) -> DataFileError:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
@@ -16,7 +16,6 @@ from iotdb_cluster.cli.import_export.files.input_table import InputPart
 from iotdb_cluster.cli.import_export.files.plan import ImportPlan, SeriesDestination, SeriesLookup, TargetTable
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings, quoted_mask
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, group_rows
-from iotdb_cluster.cli.import_export.files.times import TimeRule, parse_times
 from iotdb_cluster.cli.import_export.files.values import (
     CellFormat,
     clean_numeric_cells,
@@ -39,16 +38,12 @@ REASON_CELL_CHARS_MAX = 200
 _EXACT_TYPES = {pa.float64(): {ClientType.DOUBLE}, pa.int64(): {ClientType.DOUBLE, ClientType.INT64, ClientType.INT32}}
 
 
-def typed_cells(cells: Any, data_type: ClientType, cell_format: CellFormat, rule: TimeRule) -> tuple[Column, BoolArray]:
-    """Convert cells to a column of one type. Return it with a mask of invalid cells. A BLOB holds raw bytes."""
+def _typed_cells(cells: Any, data_type: ClientType, cell_format: CellFormat) -> tuple[Column, BoolArray]:
+    """Convert cells to a type other than TIMESTAMP. Also return a mask of invalid cells. A BLOB holds raw bytes."""
     if data_type is ClientType.BLOB:
         return _parse_blobs(cells, cell_format)
     if data_type is ClientType.DATE:
         return _parse_dates(clean_numeric_cells(cells, cell_format))
-    if data_type is ClientType.TIMESTAMP:
-        cleaned = cells if pa.types.is_timestamp(cells.type) else clean_numeric_cells(cells, cell_format)
-        times, valid = parse_times(cleaned, replace(rule, number_unit="", compact=False, pattern=""))
-        return Column(DataType.INT64, times, valid), to_mask(pc.is_valid(cleaned)) & ~valid
     column, invalid = parse_column(cells, data_type.stored_type, cell_format)
     return column, np.zeros(len(column), np.bool_) if invalid is None else invalid
 
@@ -129,7 +124,7 @@ def convert_part(
         np.flatnonzero(untagged & used),
         lambda row: f": '{', '.join(groups.keys[groups.codes[row]])}' in {names} does not name a series",
     )
-    columns, filled = _convert_columns(plan, batch, groups, routes, untagged)
+    columns, filled = _convert_columns(plan, batch, times, groups, routes, untagged)
     kept = used & ~batch.is_refused
     _count_values(plan, batch, present, filled)
     order = np.flatnonzero(kept)
@@ -197,6 +192,7 @@ def _refuse_times(
 def _convert_columns(
     plan: ImportPlan,
     batch: PartBatch,
+    times: Int64Array,
     groups: RowsByTags,
     routes: Sequence[list[SeriesDestination] | None],
     untagged: BoolArray,
@@ -208,15 +204,16 @@ def _convert_columns(
             series.setdefault((destination.target, destination.data_type), {})[code] = destination
     filled = [np.zeros(len(untagged), np.bool_) for _ in plan.targets]
     for index, target in enumerate(plan.targets) if untagged.any() else ():
-        as_text = typed_cells(
-            batch.cells.columns[target.column_index], ClientType.TEXT, target.cell_format, plan.time_reader.rule
-        )[0]
+        as_text = _typed_cells(batch.cells.columns[target.column_index], ClientType.TEXT, target.cell_format)[0]
         filled[index] |= untagged & as_text.mask()
     columns = {}
     for (index, data_type), destinations in series.items():
         target = plan.targets[index]
         cells = batch.cells.columns[target.column_index]
-        column, invalid = typed_cells(cells, data_type, target.cell_format, plan.time_reader.rule)
+        if data_type is ClientType.TIMESTAMP:
+            column, invalid = plan.time_field(target.column_index).convert(batch.cells, target.cell_format, times)
+        else:
+            column, invalid = _typed_cells(cells, data_type, target.cell_format)
         is_filled = column.mask() | invalid
         if len(destinations) < len(routes):
             rows = np.isin(groups.codes, list(destinations))

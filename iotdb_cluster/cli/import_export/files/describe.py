@@ -44,6 +44,7 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
         for tablet in tablets
         for name, column in zip(tablet.shape.measurements, tablet.columns, strict=True)
     }
+    precision = plan.time_reader.rule.precision
     keys: Iterable[TagKey] = plan.keys
     if plan.target_table is not None:
         keys = {plan.layout_key(key): key for key in keys}.values()
@@ -51,7 +52,7 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
     for destination in islice(series, SERIES_SHOWN_MAX):
         index, device, measurement, data_type = destination
         target, path = plan.targets[index], plan.display_name(destination)
-        cells = ", ".join(_format_cell(cell, data_type) for cell in values.get((device, measurement), ()))
+        cells = ", ".join(_format_cell(cell, data_type, precision) for cell in values.get((device, measurement), ()))
         unit = f" (without {target.cell_format.unit})" if target.cell_format.unit else ""
         if target.cell_format.has_hemispheres:
             unit = " (south and west are negative)"
@@ -117,9 +118,11 @@ def _describe_tags(plan: ImportPlan) -> list[str]:
     return lines
 
 
-def _format_cell(cell: object, data_type: ClientType) -> str:
+def _format_cell(cell: object, data_type: ClientType, precision: str) -> str:
     if cell is None:
         return "no value"
+    if data_type is ClientType.TIMESTAMP and isinstance(cell, int):
+        return format_utc_time(cell, precision)
     text = str(cell)
     if isinstance(cell, bytes):
         text = (

@@ -14,6 +14,7 @@ from iotdb_cluster.cli.import_export.files.paths import exact_node, is_series_pa
 from iotdb_cluster.cli.import_export.files.repeated_hour import RepeatedHourPositions
 from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, TagKey
+from iotdb_cluster.cli.import_export.files.time_fields import TimeField, field_reader
 from iotdb_cluster.cli.import_export.files.time_reader import TimeReader
 from iotdb_cluster.cli.import_export.files.values import CellFormat
 from iotdb_cluster.common.value_types import ClientType
@@ -49,6 +50,7 @@ class ColumnTarget:
     data_type: ClientType | None
     cell_format: CellFormat
     may_widen: bool = False  # its integers can go into a new DOUBLE column of a table
+    is_inferred_time: bool = False  # only its values make it a TIMESTAMP
 
 
 class SeriesDestination(NamedTuple):
@@ -115,6 +117,7 @@ class ImportPlan:
     tag_question: str = ""  # the error to report unless a search finds the missing tag of the new table
     warnings: tuple[str, ...] = ()  # the doubts about how the file is read
     parsed: ParsedParts | None = None
+    time_fields: Mapping[int, TimeField] = field(default_factory=dict)  # by column; see `time_field_survey`
 
     @property
     def layout(self) -> FileLayout:
@@ -122,6 +125,12 @@ class ImportPlan:
 
     def parts(self, progress: ProgressCallback = lambda _: None) -> Iterator[InputPart]:
         return self.table.parts(progress)
+
+    def time_field(self, column_index: int) -> TimeField:
+        """Return how a column's cells are read as TIMESTAMP values."""
+        return self.time_fields.get(column_index) or TimeField(
+            field_reader(self.layout, self.time_reader, column_index)
+        )
 
     def destinations(self, key: TagKey, series_lookup: SeriesLookup) -> list[SeriesDestination] | None:
         """Return the series for one combination of tags, or None if a required tag is missing.

@@ -17,6 +17,7 @@ from iotdb_cluster.cli.import_export.files.column_roles import (
     resolve_column,
 )
 from iotdb_cluster.cli.import_export.files.day_rows import with_row_per_interval
+from iotdb_cluster.cli.import_export.files.evidence import NON_NUMERIC_EXAMPLES_MAX
 from iotdb_cluster.cli.import_export.files.formats.base import InputFile
 from iotdb_cluster.cli.import_export.files.formats.delimited import BackslashQuotes
 from iotdb_cluster.cli.import_export.files.formats.registry import open_table
@@ -72,6 +73,7 @@ from iotdb_cluster.cli.import_export.files.tag_search import search_tag
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
 from iotdb_cluster.cli.import_export.files.tags import TagColumns, is_value_name, suspected_tags, tag_columns
 from iotdb_cluster.cli.import_export.files.time_columns import find_time_columns
+from iotdb_cluster.cli.import_export.files.time_fields import reader_of_times
 from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns, TimeReader
 from iotdb_cluster.cli.import_export.files.time_rules import (
     check_times,
@@ -80,6 +82,7 @@ from iotdb_cluster.cli.import_export.files.time_rules import (
     needs_zone,
     time_columns_of,
 )
+from iotdb_cluster.cli.import_export.files.time_tags import StoredTags, no_stored_tags, tag_texts, with_tag_texts
 from iotdb_cluster.cli.import_export.files.values import NO_VALUE, NULL_MARKS, CellFormat
 from iotdb_cluster.cli.import_export.files.zones import ZoneChoice, default_zone, find_zone_column
 from iotdb_cluster.common.value_types import ClientType
@@ -98,6 +101,7 @@ def plan_file(
     existing: ColumnsByName | None = None,
     shared: ColumnNames | None = None,
     part_file: PartFile | None = None,
+    stored_tags: StoredTags = no_stored_tags,
 ) -> ImportPlan:
     """Read a file, usually once, and return its import plan. Raise `DataFileError` if it is ambiguous or unreadable.
 
@@ -118,7 +122,11 @@ def plan_file(
             names.found_tag = tag
             planner = _rewritten_planner(table, options, existing, names)
         is_kept = planner.table.is_csv and source.size > KEPT_FILE_BYTES_MIN
-        return replace(planner, part_file=part_file if is_kept else None).plan(source, progress)
+        planner = replace(planner, part_file=part_file if is_kept else None)
+        first_plan = planner.plan(source, progress)
+        if not (texts := planner.time_tag_texts(first_plan, stored_tags)):
+            return first_plan
+        return replace(planner, table=with_tag_texts(planner.table, texts)).plan(source, progress)
 
     try:
         try:
@@ -265,6 +273,28 @@ class _Planner:
             return None
         return search.tag if search is not None and len(search.separating) == 1 else None
 
+    def time_tag_texts(self, plan: ImportPlan, stored_tags: StoredTags) -> dict[int, dict[str, str]]:
+        """Return, by column, the texts that replace the times in a table's tags; see `time_tags`."""
+        texts = {}
+        for position, index in enumerate(self.tags.devices):
+            header = parse_header(self.layout.names[index])
+            if self.columns is None or index in self.types or header.declared in _STRING_TYPES:
+                continue
+            tags = [tag for tag in dict.fromkeys(key[position] for key in plan.keys) if tag]
+            examples = tags[:NON_NUMERIC_EXAMPLES_MAX]
+            reader = reader_of_times(
+                self.layout, plan.time_reader, index, examples, has_local_rows=bool(plan.zone_name)
+            )
+            if reader is None:
+                continue
+            if (stored := stored_tags(self.columns[index])) is None:
+                raise DataFileError(
+                    f"column {header.text} has times, and without the SELECT privilege it is unknown how the table's "
+                    f"tags write them: use --type {assignment(header.text, 'STRING')} to store them as they are written"
+                )
+            texts[index] = tag_texts(self.table, reader, tags, stored)
+        return {index: each for index, each in texts.items() if each}
+
     def plan(self, source: InputSource, progress: ProgressCallback) -> ImportPlan:
         survey, time_reader = self._final_survey(progress)
         if (tag_question := self._tag_question(survey)) and self.columns is None:
@@ -272,7 +302,7 @@ class _Planner:
         strings = [index for index in self.values if self._declared_type(index) in _STRING_TYPES]
         self._format_choices(survey).check_decimals(strings)
         prefix = device_prefix(source, self.options)
-        targets = self._targets(survey, "" if self.tags.indexes else prefix)
+        targets = self._targets(survey, time_reader, "" if self.tags.indexes else prefix)
         self._check_readings(survey, targets)
         warnings = self._layout_warnings(survey)
         keys = self._summarize_keys(survey, targets)
@@ -496,14 +526,34 @@ class _Planner:
             )
         return data_type
 
-    def _targets(self, survey: FileSurvey, device: str) -> list[ColumnTarget]:
+    def _has_times(self, survey: FileSurvey, time_reader: TimeReader, column_index: int) -> bool:
+        """Return whether a column of text holds times. It does not if it is marked as strings, unlike the time."""
+        evidence = survey.columns[column_index]
+        is_generic = is_value_name(self.layout.names[column_index], state=True) or (
+            self.tags.quantity is not None and len(self.values) == 1
+        )
+        is_quoted = bool(evidence.needless_quotes) and evidence.in_quotes >= evidence.cells
+        is_marked = self.is_export or (is_quoted and not survey.time_in_quotes)
+        if is_generic or is_marked or 2 * evidence.numbers > evidence.cells:
+            return False
+        has_local_rows = time_reader.is_local or bool(survey.time_evidence.without_zone)
+        examples = evidence.non_numeric_examples
+        return (
+            reader_of_times(self.layout, time_reader, column_index, examples, has_local_rows=has_local_rows) is not None
+        )
+
+    def _targets(self, survey: FileSurvey, time_reader: TimeReader, device: str) -> list[ColumnTarget]:
         targets = []
         quotes_mark_strings = self._quotes_mark_strings(survey)
         for column_index in self.values:
             header, data_type = self.layout.names[column_index], self._declared_type(column_index)
             if column_index in survey.redundant:
                 continue
-            data_type = self._infer_type(survey, column_index, quotes_mark_strings) if data_type is None else data_type
+            is_time = False
+            if data_type is None:
+                data_type = self._infer_type(survey, column_index, quotes_mark_strings)
+                is_time = data_type is ClientType.TEXT and self._has_times(survey, time_reader, column_index)
+                data_type = ClientType.TIMESTAMP if is_time else data_type
             if data_type is None and not header:  # after a trailing separator
                 continue
             text = self.renamed.get(column_index) or parse_header(header).text or f"column_{column_index + 1}"
@@ -523,7 +573,9 @@ class _Planner:
             is_declared = self._declared_type(column_index) is not None or self.tags.type is not None
             may_widen = not (is_declared or self.table.schema_classes or survey.columns[column_index].is_huge)
             targets.append(
-                ColumnTarget(column_index, header, parent, measurement, exact, data_type, cell_format, may_widen)
+                ColumnTarget(
+                    column_index, header, parent, measurement, exact, data_type, cell_format, may_widen, is_time
+                )
             )
         if self.columns is not None:
             return targets
@@ -547,7 +599,7 @@ class _Planner:
         for key, number in survey.keys.items():
             data_types = [target.data_type for target in targets] if survey.tag_types else []
             for index, target in enumerate(targets):
-                if (types := survey.tag_types.get(target.column_index)) is None:
+                if (types := survey.tag_types.get(target.column_index)) is None or target.is_inferred_time:
                     continue
                 if self.tags.type is not None and is_value_name(target.header) and key[-1] in ClientType.__members__:
                     data_types[index] = ClientType[key[-1]]

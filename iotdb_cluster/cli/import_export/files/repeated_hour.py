@@ -33,7 +33,7 @@ class RepeatedHourPosition(NamedTuple):
 RepeatedHourPositions: TypeAlias = Mapping[TagKey, RepeatedHourPosition]
 
 
-def _shifts(seconds: Int64Array, zone: tzinfo) -> Int64Array:
+def repeat_shifts(seconds: Int64Array, zone: tzinfo) -> Int64Array:
     """Return, for each Unix time, the seconds until the same local time occurs again, or 0 if it does not."""
     days, day_indexes = np.unique(seconds // DAY_S, return_inverse=True)
     daily_shifts = offsets_at(days * DAY_S, zone) - offsets_at((days + 2) * DAY_S, zone)
@@ -52,7 +52,7 @@ def resolve_repeated_hour(
     `times` were read as the first occurrence. Only `rows` are examined, separately for each combination of tags.
     """
     indexes = np.flatnonzero(rows)
-    shifts = _shifts(times[indexes] // per_second, zone) * per_second
+    shifts = repeat_shifts(times[indexes] // per_second, zone) * per_second
     present = {groups.keys[code] for code in np.unique(groups.codes[indexes]).tolist()} if before else set()
     after = {key: position for key, position in before.items() if key not in present}
     if not shifts.any():

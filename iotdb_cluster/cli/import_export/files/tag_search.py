@@ -22,8 +22,9 @@ from iotdb_cluster.cli.import_export.files.hashes import (
     name_hash,
     value_hashes,
 )
+from iotdb_cluster.cli.import_export.files.headers import parse_header
 from iotdb_cluster.cli.import_export.files.options import Options
-from iotdb_cluster.cli.import_export.files.plan import FoundTag, ImportPlan, no_existing_series
+from iotdb_cluster.cli.import_export.files.plan import ColumnTarget, FoundTag, ImportPlan, no_existing_series
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
 from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
 from iotdb_cluster.cli.import_export.files.survey import KEYS_MAX
@@ -92,11 +93,16 @@ def _text_fields(plans: Sequence[ImportPlan], options: Options) -> list[str]:
         typed = {resolve_column(header, plan.layout.names, "--type") for header in options.types if header != "*"}
         for target in plan.targets:
             column = plan.target_table.columns.get(target.measurement)
-            if column is not None and column.type in (ClientType.TEXT, ClientType.STRING):
+            if column is not None and (column.type in (ClientType.TEXT, ClientType.STRING) or _has_times(target)):
                 names.add(column.name)
             if target.column_index in typed or len(plan.targets) == 1:
                 excluded.add(target.measurement)
     return sorted(names - excluded)
+
+
+def _has_times(target: ColumnTarget) -> bool:
+    """Return whether a column may be a tag such as the issue time of a forecast."""
+    return target.data_type is ClientType.TIMESTAMP and parse_header(target.header).category is None
 
 
 def _tablets(plan: ImportPlan, screen: ImportReporter) -> Iterable[Tablet]:

@@ -39,14 +39,13 @@ from iotdb_cluster.cli.import_export.files.time_reader import TimeColumns
 from iotdb_cluster.cli.import_export.files.time_words import TimeWords, day_after_year_pattern, format_advice
 from iotdb_cluster.cli.import_export.files.times import (
     LONG_UNITS_S,
-    RECENT_SECONDS,
     TimeEvidence,
     TimeRule,
     add_time_evidence,
     parse_times,
+    recent_unit,
 )
 from iotdb_cluster.cli.import_export.files.values import trim_cells
-from iotdb_cluster.common.precision import PER_SECOND
 
 _UNIX_TIME_MIN = 1e8  # 1973 in seconds
 
@@ -250,12 +249,3 @@ def _unit_by_magnitude(evidence: TimeEvidence) -> str:
     """Return the unit in which numeric times are after 1973, or "" if they are too small."""
     sizes = ((_UNIX_TIME_MIN, ""), (1e11, "s"), (1e14, "ms"), (1e17, "us"))
     return next((unit for size, unit in sizes if evidence.largest < size), "ns")
-
-
-def recent_unit(evidence: TimeEvidence) -> str:
-    """Return the unit in which all numeric times are Unix times of recent years, or "" if there is none."""
-    low, high = RECENT_SECONDS
-    units = {"s": 1, **PER_SECOND}.items()
-    return next(
-        (unit for unit, ticks in units if low * ticks <= evidence.smallest <= evidence.largest < high * ticks), ""
-    )

@@ -102,6 +102,15 @@ class TimeEvidence:
     dates: dict[str, DateUse] = field(default_factory=dict)  # those whose order is open, such as 3/4/2021
 
 
+def recent_unit(evidence: TimeEvidence) -> str:
+    """Return the unit in which all numeric times are Unix times of recent years, or "" if there is none."""
+    low, high = RECENT_SECONDS
+    units = {"s": 1, **PER_SECOND}.items()
+    return next(
+        (unit for unit, ticks in units if low * ticks <= evidence.smallest <= evidence.largest < high * ticks), ""
+    )
+
+
 def _try_cast_times(column: Any, kind: Any) -> Any:
     """Cast strings to timestamps, or return None. In a file of many devices, a run of equal times is parsed once."""
     if len(column) <= _RUN_PROBE_ROWS or 2 * len(pc.unique(column[:_RUN_PROBE_ROWS])) > _RUN_PROBE_ROWS:
@@ -208,10 +217,7 @@ def parse_times(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
         return uniform
     column = plain_strings(column)
     if rule.pattern:
-        parsed = pc.strptime(
-            _with_padded_clock(trim_cells(column), rule.pattern), rule.pattern, "us", error_is_null=True
-        )
-        return parse_times(parsed, replace(rule, pattern=""))
+        return _parse_by_pattern(_with_padded_clock(trim_cells(column), rule.pattern), rule)
     fast_result = _try_parse_uniform(column, rule)
     if fast_result is not None:
         return fast_result
@@ -231,6 +237,23 @@ def parse_times(column: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
     _assign(times, valid, is_number, _parse_numbers(_filter(cells, is_number), rule))
     rest = ~is_number & ~valid & to_mask(pc.is_valid(cells))
     _assign(times, valid, rest, _parse_dates(_filter(cells, rest), rule))
+    return times, valid
+
+
+def _parse_by_pattern(cells: Any, rule: TimeRule) -> tuple[Int64Array, BoolArray]:
+    """Parse times with strptime, except that 31 April is not 1 May, and that %Y does not match a short year."""
+    pattern = rule.pattern.replace("%F", "%Y-%m-%d").replace("%D", "%m/%d/%y").replace("%e", "%d")
+    parsed = local = pc.strptime(cells, pattern, "us", error_is_null=True)
+    times, valid = parse_times(parsed, replace(rule, pattern=""))
+    if "%z" in pattern:
+        without_offsets = pc.replace_substring_regex(cells, r"(:\d\d\D*)[+-]\d\d:?\d\d", r"\1+0000")
+        local = pc.strptime(without_offsets, pattern, "us", error_is_null=True).view(pa.timestamp("us"))
+    if "%Y" in pattern:
+        valid &= ~to_mask(pc.less(pc.year(local), 1_000))
+    early = np.flatnonzero(to_mask(pc.less_equal(pc.day(local), 3)))
+    for day in ("29", "30", "31") if "%d" in pattern else ():
+        with_day = pc.strptime(cells.take(early), pattern.replace("%d", day), "us", error_is_null=True)
+        valid[early[to_mask(pc.is_valid(with_day))]] = False
     return times, valid
 
 

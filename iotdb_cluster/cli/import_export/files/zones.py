@@ -172,7 +172,7 @@ def default_zone(layout: FileLayout, time: Sequence[int], options: Options, *, i
         return fallback
     if not options.zone_given:
         return stated[0]
-    if is_needed and not options.force_zone and not _may_mean(stated[0].zone, options.zone):
+    if is_needed and not options.force_zone and not may_mean(stated[0].zone, options.zone):
         raise DataFileError(
             f"--zone {options.zone_name} contradicts the zone {stated[0].description}: omit --zone if the file is "
             "right, or add --force-zone"
@@ -180,7 +180,7 @@ def default_zone(layout: FileLayout, time: Sequence[int], options: Options, *, i
     return fallback
 
 
-def _may_mean(stated: tzinfo, given: tzinfo) -> bool:
+def may_mean(stated: tzinfo, given: tzinfo) -> bool:
     """Return whether a stated zone may stand for the given one, as CET often does for Europe/Berlin all year."""
     stated_offsets, given_offsets = (
         {datetime(2025, month, 15, tzinfo=zone).utcoffset() for month in (1, 7)} for zone in (stated, given)
@@ -188,14 +188,30 @@ def _may_mean(stated: tzinfo, given: tzinfo) -> bool:
     return stated_offsets == given_offsets or (stated != UTC and stated_offsets < given_offsets)
 
 
-def _zone_of_file(layout: FileLayout, time: Sequence[int], *, is_needed: bool) -> list[ZoneChoice]:
-    """Return the zone that the time's header or else a line above the table states, if any."""
+def header_zone(layout: FileLayout, indexes: Sequence[int], options: Options) -> tzinfo | None:
+    """Return the zone in the header of these columns, if any. An ambiguous one is --zone, or raises `DataFileError`."""
+    try:
+        return next((stated.zone for stated in _zone_of_headers(layout, indexes)), None)
+    except DataFileError:
+        if not options.zone_given:
+            raise
+        return options.zone
+
+
+def _zone_of_headers(layout: FileLayout, time: Sequence[int]) -> list[ZoneChoice]:
     for header in layout.headers_of(time):
         for text in _IN_HEADER.findall(header):
             if text in _AMBIGUOUS:
                 raise DataFileError(f"column {header}: {text} can mean several zones: use --zone")
             if (zone := _parse_zone(text)) is not None:
                 return [ZoneChoice(UTC if zone == UTC else zone, f"{text}, from the column")]
+    return []
+
+
+def _zone_of_file(layout: FileLayout, time: Sequence[int], *, is_needed: bool) -> list[ZoneChoice]:
+    """Return the zone that the time's header or else a line above the table states, if any."""
+    if in_header := _zone_of_headers(layout, time):
+        return in_header
     stated = {_stated_zone(text): text for text in _zone_statements(layout.preamble)}
     regions: list[tzinfo | None] = [zone for zone in stated if isinstance(zone, ZoneInfo)]
     zones = regions or list(stated)
