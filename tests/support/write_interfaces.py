@@ -369,7 +369,7 @@ class Import(Interface):
                 text = f"0x{point.value.hex()}" if point.type == "BLOB" else point.text
                 writer.writerow([point.time, *(text if path == point.path else "" for path in columns)])
         login = ["-p", str(self.target.port), "-u", self.user, "-pw", password_of(self.user)]
-        words = ["import", str(file), *login, "--time-format", "ms", "--retry-seconds", "1"]
+        words = ["import", str(file), *login, "--time-format", "ms", "--replace", "--retry-seconds", "1"]
         if threading.current_thread() is threading.main_thread():  # saves the start of a process
             try:
                 code = main(words)

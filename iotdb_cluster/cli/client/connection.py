@@ -215,6 +215,10 @@ class ServerConnection:
         self.session, self.tables = response.sessionId, tables
         self.statement = self.call("requestStatementId", self.session)
 
+    @property
+    def user(self) -> str:
+        return self._login[0]
+
     def open_another(self, dialect: Dialect, tables: bool = False) -> ServerConnection:
         """Open a second connection to the same server, logged in as the same user."""
         return LoginOptions(self.host, self.port, *self._login, self._wire is COMPACT, self._tls).connect(

@@ -8,6 +8,7 @@ from functools import cached_property
 
 import msgspec
 
+from iotdb_cluster.cli.import_export.import_privileges import ImportPrivileges
 from iotdb_cluster.cli.import_export.import_session import ImportSession
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.sql_names import backquoted
@@ -35,6 +36,7 @@ class ImportCatalog:
 
     def __init__(self, session: ImportSession, table_session: ImportSession) -> None:
         self.session, self.table_session = session, table_session
+        self.privileges = ImportPrivileges(session, table_session)
         self._lock = threading.Lock()
         self._devices: dict[str, DeviceSeriesTypes] = {}
 
@@ -68,6 +70,8 @@ class ImportCatalog:
         """Return whether a table exists and has rows, or the user may not find out."""
         if not self.columns(database, table):
             return False
+        if not self.privileges.sees_written_rows(database, table):
+            return True
         statement = f"SELECT 1 FROM {quote_name(database)}.{quote_name(table)} LIMIT 1"
         has_rows = self.table_session.read(statement, lambda pages: any(len(page.columns[0].cells) for page in pages))
         return has_rows is not False
@@ -94,7 +98,7 @@ class ImportCatalog:
     def _templates(self) -> dict[str, DeviceSeriesTypes]:
         """The series of each template, by the paths that it is set on."""
         templates: dict[str, DeviceSeriesTypes] = {}
-        for (name,) in self.session.query("SHOW DEVICE TEMPLATES"):
+        for (name,) in self.session.query("SHOW DEVICE TEMPLATES") if self.privileges.sees_templates else ():
             template = backquoted(name.decode())
             series = {}
             for node, data_type, *_ in self.session.query(f"SHOW NODES IN DEVICE TEMPLATE {template}"):

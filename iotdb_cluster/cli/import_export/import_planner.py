@@ -12,7 +12,6 @@ from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, PlannedInput
 from iotdb_cluster.cli.import_export.files.table_plan import ColumnsByName
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
-from iotdb_cluster.cli.import_export.stored_rows import StoredTableRows, StoredTreeRows
 from iotdb_cluster.cli.tsfile.binary import TsFileError
 from iotdb_cluster.cli.tsfile.directory import find_tsfiles
 from iotdb_cluster.common.postgres.quoting import quote_name
@@ -30,7 +29,6 @@ class ServerTable:
         names = catalog.written_names(database, name)
         self.earlier_names: Mapping[str, str] = names.earlier
         self.spelled_names: Mapping[str, str] = names.spelled
-        self.rows = StoredTableRows(catalog, self._quoted_name, self.columns)
         self._exists = bool(self.columns)
 
     def tag_values(self, name: str) -> Collection[str] | None:
@@ -83,7 +81,7 @@ def plan_inputs(
         raise DataFileError(f"{sources[is_lines.index(True)].title} is line protocol: import it separately")
     options = _with_stored_table(options, catalog)
     table = ServerTable(catalog, options.database, options.table) if options.database and options.table else None
-    return column_inputs(sources, options, screen, catalog, table, table.rows if table else StoredTreeRows(catalog))
+    return column_inputs(sources, options, screen, catalog, table)
 
 
 def _with_stored_table(options: Options, catalog: ImportCatalog) -> Options:

@@ -37,6 +37,10 @@ class RetriesExhausted(Exception):
     """The server neither accepted nor permanently rejected a request within the retry time."""
 
 
+class QueryRefused(Exception):
+    """The server permanently refuses a query, or would hide a part of its result."""
+
+
 class TransientError(Exception):
     """A request failed for a reason that may be temporary."""
 
@@ -115,9 +119,12 @@ class ImportSession(ReconnectingSession):
             self.disconnect()
         self.database = None if database is None else ""
         if database is not None:
-            refused = self.execute(f"CREATE DATABASE IF NOT EXISTS {quote_name(database)}")
-            if reason := self.execute(f"USE {quote_name(database)}"):
-                return refused or reason
+            # USE comes first, because the audit log records a CREATE that the account may not run.
+            statement = f"USE {quote_name(database)}"
+            if self.execute(statement):
+                refused = self.execute(f"CREATE DATABASE IF NOT EXISTS {quote_name(database)}")
+                if reason := self.execute(statement):
+                    return refused or reason
             self.database = database
         return None
 
@@ -144,18 +151,29 @@ class ImportSession(ReconnectingSession):
         return [row for page in pages for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)]
 
     def read(self, statement: str, consume: Callable[[Iterator[ResultPage]], _Result]) -> _Result | None:
-        """Pass the pages of a result to `consume`, again on each retry. Return None if it is permanently refused."""
+        """Like `select`, but return None if the query is permanently refused."""
+        try:
+            return self.select(statement, consume)
+        except QueryRefused:
+            return None
 
-        def attempt(connection: ServerConnection) -> _Result | None:
+    def select(self, statement: str, consume: Callable[[Iterator[ResultPage]], _Result]) -> _Result:
+        """Pass the pages of a result to `consume`, again on each retry. Raise `QueryRefused` for a final error."""
+
+        def attempt(connection: ServerConnection) -> _Result:
             try:
                 result = connection.execute(statement)
                 return consume(result.pages() if isinstance(result, RemoteResultSet) else iter(()))
             except RequestRefused as error:
                 if not outcome_of_code(error.code, CURRENT_DIALECT, error.message).is_final:
                     raise
-                return None
+                raise QueryRefused(str(error)) from None
 
         return self._retry(attempt)
+
+    @property
+    def user(self) -> str:
+        return self._retry(lambda connection: connection.user)
 
     def change(self, method: str, request_for: Callable[[int], Any]) -> str | None:
         """Change the schema or an account. Return the reason if the server refuses."""

@@ -35,20 +35,22 @@ class ResumeFile:
     def __init__(self, path: Path, key: str) -> None:
         self._path = path
         self._key = hashlib.sha256(os.fsencode(key)).hexdigest()
-        self.progress = self._read()
+        saved = self._read()
+        self.is_resumed = saved is not None
+        self.progress = saved or ImportProgress()
 
-    def _read(self) -> ImportProgress:
+    def _read(self) -> ImportProgress | None:
         if not self._path.exists():
-            return ImportProgress()
+            return None
         try:
             stored = json.loads(self._path.read_text())
             if stored["key"] != self._key:
-                return ImportProgress()
+                return None
             if "files" in stored:  # saved for TsFiles before release 0.4
                 return ImportProgress(stored["files"] * TSFILE_POSITIONS + stored["devices"], refused=stored["errors"])
             return ImportProgress(**stored["progress"] | {"counts": ValueCounts(**stored["progress"]["counts"])})
         except (ValueError, KeyError, TypeError):  # not a resume file, or truncated by a power failure
-            return ImportProgress()
+            return None
 
     def save(self) -> None:
         temporary_path = self._path.with_name(self._path.name + ".new")

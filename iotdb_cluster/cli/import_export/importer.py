@@ -30,6 +30,7 @@ from iotdb_cluster.cli.import_export.import_planner import plan_inputs
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession, RetriesExhausted
 from iotdb_cluster.cli.import_export.import_state import ImportProgress, ResumeFile, state_path
 from iotdb_cluster.cli.import_export.new_columns import check_new_columns
+from iotdb_cluster.cli.import_export.stored_changes import check_stored_values
 from iotdb_cluster.cli.import_export.tablet_sender import TabletSender
 from iotdb_cluster.cli.private_files import open_derived
 from iotdb_cluster.common.wording import count_of
@@ -130,8 +131,10 @@ def import_files(
         overwrites.search(screen)
         if overwrites.example is not None and not options.last_wins:
             raise DataFileError(explain_conflict(overwrites.example, overwrites.conflicts, options))
-        for planned in () if options.replace else inputs:
-            planned.check_stored_rows(screen)
+        key = options.resume_key([planned.title for planned in inputs])  # the other files affect names and types
+        states = [] if dry_run else [_open_resume_file(planned, key, state_directory, screen) for planned in inputs]
+        is_resumed = any(state.is_resumed for state in filter(None, states))
+        check_stored_values(inputs, catalog, overwrites, options, screen, is_resumed=is_resumed)
         for planned in inputs:
             if dry_run or not (quiet and planned.is_plain):
                 screen.print_lines(*planned.describe())
@@ -152,9 +155,6 @@ def import_files(
             results = [_InputImport(context, planned, None).run() for planned in inputs if planned.scans_in_dry_run]
             screen.print_lines("Nothing was written (--dry-run)")
             return not any(result.refused for result in results)
-        # The other files affect names and types.
-        key = options.resume_key([planned.title for planned in inputs])
-        states = [_open_resume_file(planned, key, state_directory, screen) for planned in inputs]
         results = [_InputImport(context, planned, state).run() for planned, state in zip(inputs, states, strict=True)]
         for state in filter(None, states):
             state.remove()

@@ -11,6 +11,7 @@ import numpy as np
 
 from iotdb_cluster.cli.import_export.files.added_columns import NAME_TAG_REMEDY, exclusion_remedy
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch, RefusedRecord, TableTablet, TabletOrigin
+from iotdb_cluster.cli.import_export.files.extents import TableExtent, TimeSpan, TreeExtent, covering_span, extend_span
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, NewColumn, PlannedInput
@@ -24,14 +25,15 @@ from iotdb_cluster.cli.import_export.line_tables import LineTables
 from iotdb_cluster.cli.import_export.tree_rows import tree_tablets
 from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.columns import Array, Int64Array
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, LineSource, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.fitting import table_rows
-from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
+from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.parser import LineTimeRules, parse_chunk
-from iotdb_cluster.tables.line_protocol.targets import table_scope
+from iotdb_cluster.tables.line_protocol.targets import LineTarget, table_scope
 from iotdb_cluster.tables.line_protocol.tokens import record_end
 from iotdb_cluster.tables.rows import TableRows
 
@@ -118,22 +120,64 @@ class _LineInput(PlannedInput):
         lines = count_of(self._file.points, "lines")
         return [f"{self.title}: {lines} of line protocol, with timestamps in {self._file.unit}"]
 
-    def new_columns(self) -> Iterator[NewColumn]:
+    @cached_property
+    def _targets(self) -> list[tuple[str, dict[LineKey, str], LineTarget]]:
+        """Each measurement that goes into a table, with the new names of its keys and that table as it is now."""
         plan, database = self._plan, self._plan.options.database
+        targets = []
         for context, measurement in self._file.measurements if database else ():
             name, keys = plan.names.written_keys(measurement, plan.survey.keys[measurement])
             source = LineSource(str(database), context.policy, name)
-            target = (
-                plan.tables[False].target(source, context.database, is_main=not plan.origin(context)) if keys else None
-            )
-            if target is None:
-                continue
+            if keys and (
+                target := plan.tables[False].target(source, context.database, is_main=not plan.origin(context))
+            ):
+                targets.append((measurement, keys, target))
+        return targets
+
+    def new_columns(self) -> Iterator[NewColumn]:
+        for _, keys, target in self._targets:
             stored = {*target.columns, *target.renamed_labels, *(column.spelling for column in target.columns.values())}
             written = [(new, key.category is Category.TAG, exclusion_remedy(key.name)) for key, new in keys.items()]
             written += [(tag, True, NAME_TAG_REMEDY.format(tag)) for tag in self._name_tags]
             for column, is_tag, remedy in written:
                 if stored.isdisjoint((column, column.lower())):
                     yield NewColumn(*target.scope, column.lower(), is_tag, remedy)
+
+    def extents(self) -> Iterator[TableExtent | TreeExtent]:
+        spans = {measurement: TimeSpan(*map(self._stored_time, span)) for measurement, span in self._file.spans.items()}
+        if self._plan.options.database is None and spans:
+            yield TreeExtent(self._device_spans, (self._prefix, covering_span(spans.values())))
+        for measurement, _, target in self._targets:
+            yield TableExtent.of_values(*target.scope, spans[measurement], self._tag_values(measurement))
+
+    def _stored_time(self, time: int) -> int:
+        return max(INT64_MIN + 1, min(time * self._clock.unit_ns // self._clock.stored_unit_ns, INT64_MAX))
+
+    def _tag_values(self, measurement: str) -> list[str] | None:
+        values = self._file.tag_values.get(measurement)
+        if values is None or any(b"\\" in value for value in values):  # older tables store backslashes differently
+            return None
+        return [*(value.decode() for value in values), *self._name_tags.values()]
+
+    def _device_spans(self) -> dict[str, TimeSpan]:
+        spans: dict[str, TimeSpan] = {}
+        for tablet in (tablet for batch in self.batches(InputScan()) for tablet in batch.tablets):
+            extend_span(spans, tablet.device, TimeSpan(int(tablet.times.min()), int(tablet.times.max())))
+        return spans
+
+    def writes_attributes(self) -> bool:
+        for _, keys, target in self._targets:
+            written = {name.lower() for name in (*keys.values(), *self._name_tags)}
+            for name, column in (*target.columns.items(), *target.renamed_labels.items()):
+                spellings = name, (column.spelling or name).lower()
+                if column.category is Category.ATTRIBUTE and not written.isdisjoint(spellings):
+                    return True
+        return False
+
+    def separation_advice(self, _column: str) -> str:
+        if self._plan.options.database is None:
+            return "use another --device"
+        return "add the tag that tells them apart, as with --file-tag NAME"
 
     def remarks(self) -> list[str]:
         truncated = f"{self._truncated:,} timestamps were truncated to {self._clock.precision}"
@@ -223,7 +267,9 @@ class _LineInput(PlannedInput):
             doubles=doubles,
         ):
             tablet, origin = _build_tablet(batch, lines, indexes, rows)
-            if not scan.writes:  # sources get different tables only when those are created
+            if not (
+                scan.writes or scan.names_stored_tables
+            ):  # sources get different tables only when those are created
                 tablet.devices = Devices([plan.distinct_name(lines.measurement, context)])
             batch.add(tablet, origin)
             if rows.table.table != lines.table:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from iotdb_cluster.cli.import_export.files.extents import TimeSpan, extend_span
 from iotdb_cluster.cli.import_export.files.hashes import RepeatedHashes, mix_hashes, name_hash, string_hashes
 from iotdb_cluster.cli.import_export.files.input_table import ProgressCallback
 from iotdb_cluster.cli.import_export.files.name_tags import name_tags
@@ -33,6 +34,7 @@ from iotdb_cluster.tables.line_protocol.parser import CHUNK_BYTES, LineTimeRules
 
 BUFFER_BYTES = CHUNK_BYTES + 4 * MIB  # a string with line breaks can extend a chunk by the difference
 CACHED_BYTES_MAX = 128 * MIB  # parsed lines are cached up to this size, so the write pass need not parse them again
+TAG_VALUES_MAX = 500_000  # that are remembered for all files, to rule out an overlap with stored devices
 UNITS_NS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _UNSCALED = LineTimeRules(1, "ns", None)
 _RECENT_S = 10**9, 22 * 10**8  # 2001 to 2039
@@ -78,6 +80,8 @@ class LineFile:
     points: int = 0
     unit: str = "ns"
     measurements: dict[tuple[LineContext, str], None] = field(default_factory=dict)
+    spans: dict[str, TimeSpan] = field(default_factory=dict)  # by measurement, in `unit`
+    tag_values: dict[str, set[bytes]] = field(default_factory=dict)  # by measurement; empty if there are too many
     # without invalid lines; the times are as written
     parsed_cache: dict[LineChunk, list[Lines]] = field(default_factory=dict)
 
@@ -104,6 +108,7 @@ class LineSurvey:
         self._cells = RepeatedHashes()
         self._has_all_cells = True
         self._parsed_bytes = 0
+        self._tag_count = 0
         self.keys: dict[str, dict[LineKey, None]] = {}  # by measurement, in order of appearance
         self.long_integers: set[tuple[str, str]] = set()  # measurements and fields that DOUBLE could round
         self.databases: dict[str, None] = {}
@@ -144,12 +149,13 @@ class LineSurvey:
                 guess = guess or units.likeliest()
                 file.measurements[chunk.context, lines.measurement] = None
                 file.points += len(lines.numbers)
-                self._add(lines, name_hash(tags, self.policy(chunk.context), lines.measurement), guess)
+                extend_span(file.spans, lines.measurement, TimeSpan(int(lines.times.min()), int(lines.times.max())))
+                self._add(file, lines, name_hash(tags, self.policy(chunk.context), lines.measurement), guess)
         file.unit = self._options.time_format or units.unit(source)
         self._has_all_cells &= guess in (None, file.unit)
         return file
 
-    def _add(self, lines: Lines, table: np.uint64, unit: str) -> None:
+    def _add(self, file: LineFile, lines: Lines, table: np.uint64, unit: str) -> None:
         self.keys.setdefault(lines.measurement, {}).update(dict.fromkeys(lines.keys))
         if (is_integer := np.array([key.type is ClientType.INT64 for key in lines.keys])).any():
             is_long = is_integer.take(lines.columns) & (np.abs(lines.values) > 2**53)
@@ -158,7 +164,12 @@ class LineSurvey:
             }
         stored_ns = 10**9 // PER_SECOND[self._options.precision]
         times = lines.times // max(stored_ns // UNITS_NS[unit], 1) * max(UNITS_NS[unit] // stored_ns, 1)
-        self._cells.add(_cell_hashes(lines, mix_hashes(times.view(np.uint64) + table)))
+        tag_values = file.tag_values.setdefault(lines.measurement, set())
+        self._tag_count -= len(tag_values)
+        self._cells.add(_cell_hashes(lines, mix_hashes(times.view(np.uint64) + table), tag_values))
+        self._tag_count += len(tag_values)
+        if self._tag_count > TAG_VALUES_MAX:
+            file.tag_values.clear()
 
     def _chunks(self, lines: LineFile, progress: ProgressCallback) -> Iterator[tuple[LineChunk, list[Lines], bool]]:
         source = lines.source
@@ -212,12 +223,17 @@ def _unquote(name: bytes) -> str:
     return re.sub(r"\\(.)", r"\1", text[1:-1]) if len(text) > 1 and text[0] == text[-1] == '"' else text
 
 
-def _cell_hashes(lines: Lines, row_hashes: Array) -> Array:
-    """Return a hash of the series and time of each field value, given one of each line's table and time."""
+def _cell_hashes(lines: Lines, row_hashes: Array, tag_values: set[bytes]) -> Array:
+    """Return a hash of the series and time of each field value, given one of each line's table and time.
+
+    Add the values of the tags to `tag_values`.
+    """
     is_tag = lines.is_tag()
     tags, fields = np.flatnonzero(is_tag), np.flatnonzero(~is_tag)
     names = np.array([name_hash(key.name) for key in lines.keys])
-    tag_hashes = string_hashes(lines.strings(lines.values.take(tags))) + names.take(lines.columns.take(tags))
+    tag_hashes = string_hashes(lines.strings(lines.values.take(tags)), tag_values) + names.take(
+        lines.columns.take(tags)
+    )
     np.add.at(row_hashes, lines.rows.take(tags), mix_hashes(tag_hashes))
     hashes: Array = row_hashes.take(lines.rows.take(fields)) + names.take(lines.columns.take(fields))
     return hashes

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 
@@ -16,7 +18,13 @@ from iotdb_cluster.cli.import_export.files.batch import (
     RejectedValues,
     count_points,
     destination_name,
+    take_rows,
+    value_indexes,
 )
+from iotdb_cluster.cli.import_export.files.cell_records import cell_records
+from iotdb_cluster.cli.import_export.files.conflicts import series_name
+from iotdb_cluster.cli.import_export.files.describe import format_utc_time
+from iotdb_cluster.cli.import_export.files.extents import TableExtent, TimeSpan, TreeExtent, covering_span, extend_span
 from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.paths import exact_node
 from iotdb_cluster.cli.import_export.files.planned_input import InputScan, NewColumn, PlannedInput
@@ -26,9 +34,10 @@ from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
 from iotdb_cluster.cli.import_export.import_state import TSFILE_POSITIONS
 from iotdb_cluster.cli.import_export.tablet_sender import AlignedTablet, split_rows
 from iotdb_cluster.cli.import_export.tree_rows import device_path
+from iotdb_cluster.cli.import_export.tsfile_conflicts import find_conflict, may_conflict
 from iotdb_cluster.cli.import_export.tsfile_tables import TableTabletBuilder, TsFileTableSchema
 from iotdb_cluster.cli.tsfile.binary import TsFileError
-from iotdb_cluster.cli.tsfile.deletions import SUFFIXES
+from iotdb_cluster.cli.tsfile.deletions import SUFFIXES, Segments
 from iotdb_cluster.cli.tsfile.directory import INTERNAL_DATABASES, DataFile
 from iotdb_cluster.cli.tsfile.index import FIELD, TAG, TsFile, TsFileColumn
 from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, split_nodes
@@ -60,6 +69,14 @@ _TEXT_OPTIONS = {
 }
 
 
+class _DeviceKey(NamedTuple):
+    """A table and the values of a device's tags in any order, or "" and a path of the tree."""
+
+    database: str
+    name: str
+    tags: frozenset[str]
+
+
 def block_tablets(block: TsFileBlock, device: str) -> Iterator[Tablet]:
     names, types, columns = zip(*block.fields, strict=True)
     shape = client_shape(tuple(map(internal_node if isinstance(block.device, str) else exact_node, names)), types)
@@ -88,6 +105,7 @@ class TsFileInput(PlannedInput):
 
     header = None
     scans_in_dry_run = True
+    has_generations = True
 
     def __init__(self, files: list[DataFile], first_name: Path, options: Options, catalog: ImportCatalog) -> None:
         for name, option in _TEXT_OPTIONS.items():
@@ -116,6 +134,79 @@ class TsFileInput(PlannedInput):
         if options.table is not None and len(self._schemas) > 1:
             raise DataFileError("the files have several tables: omit --table to keep their names")
         self._sizes = [file.path.stat().st_size for file in self._files]
+        if len(self._files) > 1 and not options.last_wins:
+            self._check_unordered_files()
+
+    def _check_unordered_files(self) -> None:
+        """Raise `DataFileError` if a file without one of IoTDB's names would change a value of an earlier file."""
+        unordered = [number for number, file in enumerate(self._files) if not file.is_ordered]
+        if not unordered or not may_conflict(map(self._file_spans, range(len(self._files))), set(unordered)):
+            return
+        points = sum(self._index_summary(number)[1] for number in range(len(self._files)))
+        tablets = ((number, tablet) for number in range(len(self._files)) for tablet in self._file_tablets(number))
+        if (conflict := find_conflict(tablets, unordered, points)) is None:
+            return
+        name = next(
+            series_name(take_rows(tablet, rows), index)
+            for tablet in self._file_tablets(conflict.second)
+            for index in value_indexes(tablet)
+            if len(rows := np.flatnonzero(cell_records(tablet, index)["series"] == conflict.series))
+        )
+        raise DataFileError(
+            f"values would be overwritten, so nothing was written: {self._files[conflict.first].path} and "
+            f"{self._files[conflict.second].path} give {name} different values at the same time, "
+            f"{format_utc_time(conflict.time, self._options.precision)}. If they are from different devices, import "
+            f"them separately and {self.separation_advice('')}. If the later file corrects the earlier one, "
+            "use --last-wins"
+        )
+
+    def _file_tablets(self, number: int) -> Iterator[Tablet]:
+        return (tablet for batch, _ in self._file_batches(number, 0) for tablet in batch.tablets)
+
+    def _file_spans(self, number: int) -> dict[_DeviceKey, TimeSpan]:
+        return self._index_summary(number)[0]
+
+    def _index_summary(self, number: int) -> tuple[dict[_DeviceKey, TimeSpan], int]:
+        """Return the time range of each device that a file writes, and its number of points."""
+        spans: dict[_DeviceKey, TimeSpan] = {}
+        points = 0
+        # The batches end at the same corrupt part of an index, and report it.
+        with suppress(TsFileError), closing(self._open(self._files[number], lambda _: None)) as reader:
+            for _, device in reader.file.devices():
+                chunks = [chunk.statistics for series in device.series for chunk in series if chunk.statistics.points]
+                points += sum(chunk.points for chunk in chunks)
+                if chunks and (key := self._device_key(number, reader.device_name(device))):
+                    extend_span(spans, key, covering_span([TimeSpan(chunk.start, chunk.end) for chunk in chunks]))
+        return spans, points
+
+    def _device_key(self, number: int, device: str | Segments) -> _DeviceKey | None:
+        if table := self._tables[number].get(_TREE if isinstance(device, str) else str(device[0])):
+            tags = (device,) if isinstance(device, str) else device[1:]
+            return _DeviceKey(table[0].database, table[0].name, frozenset(filter(None, tags)))
+        path = self._path(device, lambda _: None)
+        return _DeviceKey("", path, frozenset()) if path else None
+
+    def extents(self) -> Iterator[TableExtent | TreeExtent]:
+        has_tree = self._prefix is not None or self._options.table is None
+        if not has_tree and not any(table.existing for table in self._schemas.values()):
+            return
+        spans: dict[tuple[str, str], TimeSpan] = {}
+        tag_values: dict[tuple[str, str], set[str]] = defaultdict(set)
+        self.device_rows = 0
+        for number in range(len(self._files)):
+            devices, points = self._index_summary(number)
+            self.device_rows += points
+            for (database, name, tags), span in devices.items():
+                extend_span(spans, (database, name), span)
+                if tags:
+                    tag_values[database, name] |= tags
+        yield TreeExtent(lambda: {name: span for (database, name), span in spans.items() if not database})
+        for (database, name), span in spans.items():
+            if database:
+                yield TableExtent.of_values(database, name, span, tag_values[database, name])
+
+    def separation_advice(self, _column: str) -> str:
+        return "store them in another table (--database and --table) or, if they are tables, below another --device"
 
     def _open(self, file: DataFile, report: Callable[[str], None]) -> TsFileReader:
         version = self._options.source_version
@@ -217,10 +308,14 @@ class TsFileInput(PlannedInput):
 
     def _create_databases(self) -> None:
         """Create the databases of a data directory, because a write creates one on the first level only."""
+        session = self._catalog.session
         for name in dict.fromkeys(file.database for file in self._files):
-            if name is not None and name.startswith("root."):
-                # If this is refused, the database or an overlapping one exists, or the writes report the reason.
-                self._catalog.session.execute(f"CREATE DATABASE {display_path(internal_path(name))}")
+            if name is None or not name.startswith("root."):
+                continue
+            path = display_path(internal_path(name))
+            if not session.query(f"SHOW DATABASES {path}"):  # the audit log would record a needless denial
+                # If this is refused, an overlapping database exists, or the writes report the reason.
+                session.execute(f"CREATE DATABASE {path}")
 
     def _file_batches(self, number: int, first_device: int) -> Iterator[tuple[ImportBatch, int]]:
         """Yield each batch of a file with the number of bytes read."""
@@ -253,7 +348,7 @@ class TsFileInput(PlannedInput):
                     cells += len(block.times) * (len(table[1]) + 1)
                 else:
                     if block.device_number != device:
-                        device, path = block.device_number, self._path(block, report)
+                        device, path = block.device_number, self._path(block.device, report)
                     if not path or not block.fields:
                         continue
                     batch.tablets += block_tablets(block, path)
@@ -267,11 +362,11 @@ class TsFileInput(PlannedInput):
             reader.close()
         yield finish_batch(TSFILE_POSITIONS)
 
-    def _path(self, block: TsFileBlock, report: Callable[[str], None]) -> str:
-        """Return the path of a block's device; "" if it cannot be imported."""
-        if not isinstance(block.device, str):
-            return device_path(str(self._prefix), str(block.device[0]), block.device[1:])
-        if block.device.startswith("root.") and ".".join(filter(None, split_nodes(block.device))) == block.device:
-            return internal_path(block.device)
-        report(f"device {block.device!r}: its name is not a path below root")
+    def _path(self, device: str | Segments, report: Callable[[str], None]) -> str:
+        """Return the path of a device; "" if it cannot be imported."""
+        if not isinstance(device, str):
+            return device_path(str(self._prefix), str(device[0]), device[1:])
+        if device.startswith("root.") and ".".join(filter(None, split_nodes(device))) == device:
+            return internal_path(device)
+        report(f"device {device!r}: its name is not a path below root")
         return ""

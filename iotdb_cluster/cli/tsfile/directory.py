@@ -20,6 +20,7 @@ _HEADERS = (b"TsFile\3", b"TsFile\4", b"TsFile0")
 _NAME = re.compile(r"(\d+)-(\d+)-(\d+)(?:-(\d+))?\.tsfile")
 _SPACES = ("sequence", "unsequence")
 _SHARED_DELETIONS = re.compile(r"\d+-\d+\.mods2")
+_UNORDERED = (2,)  # the precedence of a file with another name than IoTDB's
 
 
 class DataFile(NamedTuple):
@@ -28,6 +29,11 @@ class DataFile(NamedTuple):
     path: Path
     database: str | None
     precedence: tuple[int, ...]
+
+    @property
+    def is_ordered(self) -> bool:
+        """Whether the file has one of IoTDB's names, which say whose values replace those of the others."""
+        return self.precedence != _UNORDERED
 
 
 def _is_tsfile(path: Path) -> bool:
@@ -79,7 +85,7 @@ def _data_file(path: Path) -> DataFile:
     location, name = _space_and_database(path), _NAME.fullmatch(path.name)
     space = location[0] if location else next((part for part in reversed(path.parts) if part in _SPACES), "")
     if name is None:
-        return DataFile(path, location and location[1], (2,))
+        return DataFile(path, location and location[1], _UNORDERED)
     created, version, inner, cross = (int(number or 0) for number in name.groups())
     return DataFile(path, location and location[1], (space == "unsequence", version, created, inner, cross))
 

@@ -94,15 +94,20 @@ class TsFileReader:
     def close(self) -> None:
         self.file.close()
 
+    def device_name(self, device: TsFileDevice) -> str | Segments:
+        """Return a device of the index as `TsFileBlock.device` names it."""
+        first, segments = str(device.segments[0]), device.segments
+        if first not in self.file.tables or first == "root" or first.startswith("root."):
+            return ".".join(map(str, segments))
+        while segments[-1] is None:  # only the C++ and Python libraries store trailing null tags
+            segments = segments[:-1]
+        return segments
+
     def blocks(self, skip_devices: int = 0) -> Iterator[TsFileBlock]:
         for number, device in self.file.devices(skip_devices):
-            self._number, first = number, str(device.segments[0])
-            if first in self.file.tables and first != "root" and not first.startswith("root."):
-                self._device = device.segments
-                while self._device[-1] is None:  # only the C++ and Python libraries store trailing null tags
-                    self._device = self._device[:-1]
-            else:
-                self._device = ".".join(map(str, device.segments))
+            self._number = number
+            self._device = self.device_name(device)
+            if isinstance(self._device, str):
                 self._names = names_of(self._device)
             yield from self._unaligned_blocks([chunks for chunks in device.series if not chunks[0].role])
             if any(chunks[0].role for chunks in device.series):

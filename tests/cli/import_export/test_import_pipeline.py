@@ -127,8 +127,10 @@ def test_shared_import_tests_cover_every_format() -> None:
 def test_types_and_overwrites_are_checked_across_files(case: ImportCase) -> None:
     first = case.file("first", [(T0, "a", 1), (T0, "b", 2), (T0 + 1, "a", 3)])
     second = case.file("second", [(T0, "a", 1), (T0, "b", 0.4)])
-    if case.format != "tsfile":  # TsFiles have a precedence
-        message = case.run(first, second, code=1)
+    message = case.run(first, second, code=1)
+    if case.format == "tsfile":
+        assert f"would be overwritten, so nothing was written: {first} and {second} give" in message
+    else:
         line = {"csv": 3, "sql": 3, "xlsx": 3, "flux.csv": 4}.get(case.format, 2)
         assert f"1 value would be overwritten, so nothing was written: {first}, line {line}, and {second}" in message
     assert "Nothing was written" in case.run(first, second, "--last-wins", "--dry-run")
@@ -138,6 +140,22 @@ def test_types_and_overwrites_are_checked_across_files(case: ImportCase) -> None
     duplicate = case.file("third", [(T0, "b", 0.4), (T0 + 2, "b", 5.5)])
     assert case.summary(4) in case.run(second, duplicate)
     assert case.stored() == [(T0, "a", 1), (T0, "b", 0.4), (T0 + 1, "a", 3), (T0 + 2, "b", 5.5)]
+
+
+def test_a_stored_value_changes_only_with_replace(case: ImportCase) -> None:
+    rows = [(T0, "a", 1.5), (T0, "b", 2.5), (T0 + 1, "b", 3.5)]
+    for _ in range(2):
+        case.run(case.file("first", rows))
+    new = case.file("new", [(T0 + 1, "a", 4.5), (T0, "c", 5.5)])
+    corrected = case.file("corrected", [(T0, "b", 2.5), (T0 + 1, "b", 6.5)])
+    for options in [], ["--dry-run"], ["--last-wins"]:
+        message = case.run(new, corrected, *options, code=1)
+        assert "at 2025-03-14T08:00:00.001Z is 6.5, but 3.5 is stored" in message
+        assert "use --replace" in message
+    assert case.stored() == rows
+    case.run(new)
+    case.run(corrected, "--replace")
+    assert case.stored() == sorted([*rows[:2], (T0 + 1, "a", 4.5), (T0, "c", 5.5), (T0 + 1, "b", 6.5)])
 
 
 def test_only_the_rows_that_the_server_rejects_are_reported(case: ImportCase, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -328,7 +346,8 @@ def test_import_follows_a_renamed_tag(db: ImportDatabase, form: str) -> None:
     case.run(case.file("a", [(T0, "a", 1.5)]))
     db.tables.execute(f"ALTER TABLE {db.name}.m RENAME COLUMN site TO place")
     columns = db.types()
-    assert "is added" not in case.run(case.file("b", [(T0, "a", 2.5), (T0, "b", 3.5)]))
+    assert "is 2.5, but 1.5 is stored" in case.run(case.file("b", [(T0, "a", 2.5)]), code=1)
+    assert "is added" not in case.run(case.file("b", [(T0, "a", 2.5), (T0, "b", 3.5)]), "--replace")
     assert db.types() == columns
     assert db.select("time, place, v") == [(T0, "a", 2.5), (T0, "b", 3.5)]
 
@@ -536,7 +555,7 @@ def test_a_truncated_time_does_not_overwrite_another_point(
     file = write_lines("f.lp", f"m v=1 {NS + 1}", f"m v=2 {NS + 2}", f"m w=3 {NS + 3}")
     assert "3 values read = 2 stored + 0 empty + 1 rejected" in db.load(file, code=1)
     assert (Path("f.lp.failed").read_text(), db.select("v, w")) == (f"m v=2 {NS + 2}\n", [(1, 3)])
-    db.load(file, "--last-wins")
+    db.load(file, "--last-wins", "--replace")
     assert db.select("v, w") == [(2, 3)]
 
 

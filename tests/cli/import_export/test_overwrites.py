@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
-from iotdb_cluster.cli.import_export.files import overwrites, records
+from iotdb_cluster.cli.import_export.files import cell_records, records
 from iotdb_cluster.cli.import_export.files.batch import ValueCounts
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 
@@ -81,8 +81,8 @@ def test_last_wins_import_matches_dict_model(load: Load, monkeypatch: pytest.Mon
     Small limits force many blocks and sort buckets. With an odd seed, only the first and last rows conflict.
     """
     monkeypatch.setattr(records, "BLOCK_BYTES", 700)
-    monkeypatch.setattr(overwrites, "BUCKET_RECORDS", 50)
-    monkeypatch.setattr(overwrites, "BUFFERED_RECORDS_MAX", 40)
+    monkeypatch.setattr(cell_records, "BUCKET_RECORDS", 50)
+    monkeypatch.setattr(cell_records, "BUFFERED_RECORDS_MAX", 40)
     rng = random.Random(seed)
     rows = [
         (

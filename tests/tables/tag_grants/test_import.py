@@ -23,7 +23,7 @@ def test_import_reports_exactly_the_rows_outside_the_grant(tmp_path: Path) -> No
         )
         login = ("-p", node.cluster.ports[0], "-u", "acme", "-pw", "secret")
         with patch.object(ImportSession, "write", autospec=True, side_effect=ImportSession.write) as write:
-            run = run_iotdb("import", *login, "--database", "plant", "--table", "rooms", file)
+            run = run_iotdb("import", *login, "--database", "plant", "--table", "rooms", "--replace", file)
         with node.connect() as connection:
             stored = connection.execute("SELECT v FROM rooms ORDER BY v").fetchall()
     assert run.returncode == 1

@@ -8,21 +8,18 @@ from typing import Protocol, cast
 
 from iotdb_cluster.cli.import_export.files.added_columns import added_columns
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch
-from iotdb_cluster.cli.import_export.files.conflicts import explain_changed_label, likely_cause
+from iotdb_cluster.cli.import_export.files.conflicts import likely_cause, may_name_device, separation_advice
 from iotdb_cluster.cli.import_export.files.convert import PartBatch, convert_part
 from iotdb_cluster.cli.import_export.files.date_orders import check_common_order
-from iotdb_cluster.cli.import_export.files.describe import describe_plan, format_utc_time
+from iotdb_cluster.cli.import_export.files.describe import describe_plan
+from iotdb_cluster.cli.import_export.files.extents import TableExtent, TimeSpan, TreeExtent, covering_span, extend_span
 from iotdb_cluster.cli.import_export.files.input_table import InputPart
 from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecords, Options
-from iotdb_cluster.cli.import_export.files.other_devices import (
-    StoredRowReader,
-    find_changed_label,
-    possible_label_targets,
-)
 from iotdb_cluster.cli.import_export.files.parsed_parts import PartFile
 from iotdb_cluster.cli.import_export.files.plan import (
     ImportPlan,
     SeriesLookup,
+    TargetTable,
     check_rounding,
     check_units,
     overlapping_in_tree,
@@ -48,9 +45,10 @@ from iotdb_cluster.cli.import_export.files.table_plan import (
     reconcile_table_plans,
 )
 from iotdb_cluster.cli.import_export.files.tag_search import search_tag
+from iotdb_cluster.cli.import_export.files.tags import TagKey
 from iotdb_cluster.cli.import_export.files.time_field_survey import time_targets, with_time_fields
 from iotdb_cluster.cli.import_export.files.time_tags import no_stored_tags
-from iotdb_cluster.tables.catalog import TableColumn
+from iotdb_cluster.tables.catalog import Category, TableColumn
 
 
 class ImportTable(Protocol):
@@ -66,20 +64,12 @@ class ImportTable(Protocol):
         """Return the values of a tag in the stored rows, or None if the user may not read them."""
 
 
-class StoredRows(StoredRowReader, Protocol):
-    """The rows that the table or the tree had before the import."""
-
-    def overlap(self, plan: ImportPlan) -> int | None:
-        """Return the time of a stored row that the file may replace, or None if there is none."""
-
-
 def column_inputs(
     sources: Sequence[InputSource],
     options: Options,
     screen: ImportReporter,
     series_lookup: SeriesLookup,
     table: ImportTable | None = None,
-    stored: StoredRows | None = None,
 ) -> list[PlannedInput]:
     """Plan all files of an import together. Without a `table`, they go into the tree."""
     existing = None if table is None else table.columns
@@ -111,7 +101,7 @@ def column_inputs(
     if search is not None and not search.has_equal_times:
         overlapping = set()
     return [
-        _ColumnInput(plan, series_lookup, table, stored, may_overwrite=number in overlapping)
+        _ColumnInput(plan, series_lookup, table, may_overwrite=number in overlapping)
         for number, plan in enumerate(plans)
     ]
 
@@ -164,12 +154,10 @@ class _ColumnInput(PlannedInput):
         plan: ImportPlan,
         series_lookup: SeriesLookup,
         table: ImportTable | None,
-        stored: StoredRows | None,
         *,
         may_overwrite: bool,
     ) -> None:
         self._table = table
-        self._stored = stored
         self._plan, self._series_lookup = plan, series_lookup
         self.source, self.header, self.is_plain = plan.source, plan.layout.header_line, plan.is_plain
         self.device_rows = plan.rows * len({target.device for target in plan.targets})
@@ -189,33 +177,55 @@ class _ColumnInput(PlannedInput):
     def _text_cells(self, cell: InputCell) -> PartCells:
         return cast(PartBatch, cell.batch).part.cells(self._plan.layout.width)
 
-    @cached_property
-    def _overlap(self) -> int | None:
-        return None if self._stored is None else self._stored.overlap(self._plan)
-
-    def check_stored_rows(self, screen: ImportReporter) -> None:
-        if self._stored is None or self._overlap is None:
-            return
-        headers = [target.header for target in self._plan.targets]
-        if not possible_label_targets(self._convert((0, next(self._plan.parts()))), headers):
-            return
-        with screen.track_progress(self, "comparing with stored rows") as progress:
-            changed = find_changed_label(self.batches(InputScan(progress)), headers, self._stored)
-        if changed is not None:
-            raise DataFileError(explain_changed_label(self._plan, changed))
-
     def describe(self) -> list[str]:
-        lines = describe_plan(self._plan, self._series_lookup)
-        if self._overlap is not None:
-            options = self._plan.time_reader.options
-            stored, remedy = "the table already has rows with these tags", "tag (--tag or --file-tag)"
-            if self._table is None:
-                stored, remedy = "these series already have points", "path (--device or --device-column)"
-            lines.append(
-                f"  warning: {stored} in this period, such as at {format_utc_time(self._overlap, options.precision)}. "
-                f"Values with the same time are replaced; another device needs its own {remedy}"
-            )
-        return lines
+        return describe_plan(self._plan, self._series_lookup)
+
+    def extents(self) -> Iterator[TableExtent | TreeExtent]:
+        plan = self._plan
+        spans = {
+            key: TimeSpan(summary.min_time, summary.max_time)
+            for key, summary in plan.keys.items()
+            if summary.min_time <= summary.max_time
+        }
+        if plan.target_table is None:
+            devices: dict[str, TimeSpan] = {}
+            for key, span in spans.items():
+                for device in {item.device for item in plan.destinations(key, self._series_lookup) or ()}:
+                    extend_span(devices, device, span)
+            yield TreeExtent(lambda: devices)
+        elif spans and self._table is not None and self._table.columns:
+            yield from self._table_extents(plan.target_table, self._table.columns, spans)
+
+    def _table_extents(
+        self, table: TargetTable, existing: ColumnsByName, spans: Mapping[TagKey, TimeSpan]
+    ) -> Iterator[TableExtent]:
+        values = {name: {value} for name, value in table.name_tags.items()}
+        values |= {name: {key[index] for key in spans} for index, name in enumerate(table.tags)}
+        if any(name not in existing and "" not in each for name, each in values.items()):
+            return  # a new tag is null in all stored rows
+        devices: dict[TagKey, TimeSpan] = {}
+        for key, span in spans.items():
+            extend_span(devices, key[: len(table.tags)], span)
+        yield TableExtent(
+            table.database,
+            table.name,
+            covering_span(spans.values()),
+            lambda name: values.get(name, ("",)),
+            lambda tags: devices.get(tuple(tags.get(name, "") for name in table.tags)),
+            self._written_columns,
+        )
+
+    @cached_property
+    def _written_columns(self) -> set[str]:
+        keys = {self._plan.layout_key(key): key for key in self._plan.keys}.values()
+        return {item.measurement for key in keys for item in self._plan.destinations(key, self._series_lookup) or ()}
+
+    def writes_attributes(self) -> bool:
+        columns = () if self._plan.target_table is None else self._plan.target_table.columns.values()
+        return any(column.category is Category.ATTRIBUTE and column.name in self._written_columns for column in columns)
+
+    def separation_advice(self, column: str) -> str:
+        return separation_advice(self._plan, self._convert((0, next(self._plan.parts()))), column)
 
     def as_rejected(self, records: list[str]) -> list[str]:
         table = self._plan.table
@@ -228,9 +238,7 @@ class _ColumnInput(PlannedInput):
         return added_columns(self._plan, () if self._table is None else self._table.columns)
 
     def label_of(self, cell: InputCell, target: int) -> str:
-        headers = [column.header for column in self._plan.targets]
-        labels = possible_label_targets(cell.batch, headers)
-        return headers[target] if target in labels else ""
+        return self._plan.targets[target].header if may_name_device(self._plan, cell.batch, target) else ""
 
     def conflict_cause(self, first: InputCell, second: InputCell) -> str:
         cells = self._text_cells(first)

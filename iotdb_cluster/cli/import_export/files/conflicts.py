@@ -5,25 +5,47 @@ from __future__ import annotations
 import shlex
 from collections.abc import Sequence
 from itertools import combinations
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.cli.import_export.files.batch import destination_name, tag_indexes
+from iotdb_cluster.cli.import_export.files.batch import (
+    ImportBatch,
+    TableTablet,
+    destination_name,
+    tag_indexes,
+    take_rows,
+)
 from iotdb_cluster.cli.import_export.files.codes import DOTTED_CODES_MAX, are_dotted_codes
 from iotdb_cluster.cli.import_export.files.describe import format_utc_time
+from iotdb_cluster.cli.import_export.files.hashes import value_hashes
 from iotdb_cluster.cli.import_export.files.options import Options
-from iotdb_cluster.cli.import_export.files.other_devices import ChangedLabel
 from iotdb_cluster.cli.import_export.files.overwrites import ValueConflict, ValueLocation
 from iotdb_cluster.cli.import_export.files.plan import ImportPlan
-from iotdb_cluster.cli.import_export.files.planned_input import InputCell, InputScan
+from iotdb_cluster.cli.import_export.files.planned_input import InputCell, InputScan, PlannedInput
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings
 from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name
 from iotdb_cluster.cli.import_export.files.tags import is_value_name, tag_strings
+from iotdb_cluster.common.blocks import Tablet
+from iotdb_cluster.common.columns import Column, TextColumn
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.tables.catalog import Category
 
+SHOWN_CHARS_MAX = 60  # of a value in a message
 CANDIDATES_MAX = 12  # columns that are tried as tags, alone and in pairs
+
+
+class ChangedValue(NamedTuple):
+    """A value of an input that would replace another. `tablet` and `old` have only its row."""
+
+    input: PlannedInput
+    position: int
+    row: int  # in the batch at `position`; -1 if the format has no records
+    tablet: Tablet
+    column: int
+    old: Column
 
 
 def explain_conflict(conflict: ValueConflict, count: int, options: Options) -> str:
@@ -52,18 +74,76 @@ def explain_conflict(conflict: ValueConflict, count: int, options: Options) -> s
     )
 
 
-def explain_changed_label(plan: ImportPlan, changed: ChangedLabel) -> str:
-    """Return the error message for a file that would replace the rows of another device."""
-    options = plan.time_reader.options
-    tags = _tag_options(plan, [changed.header])
-    remedy = f"use {tags}, or another --device"
-    if plan.target_table is not None:
-        remedy = f"import all files into a new table with {tags}, or add a tag with --file-tag NAME"
+def explain_change(change: ChangedValue, options: Options) -> str:
+    """Return the error message for an input that would change a stored value."""
+    tablet, planned = change.tablet, change.input
+    where = "" if change.row < 0 else f"in line {_line_of(planned, change.position, change.row)}, "
+    when = f" at {format_utc_time(int(tablet.times[0]), options.precision)}"
+    if isinstance(tablet, TableTablet) and tablet.categories[change.column] is Category.ATTRIBUTE:
+        when = ", an attribute of all the device's rows,"
+    old, new = _value_texts(change, options)
     return (
-        f"{plan.source.title} would replace the rows of another device, so nothing was written: at "
-        f"{format_utc_time(changed.time, options.precision)}, {changed.header} is '{changed.new}' in the file but "
-        f"'{changed.stored}' in the stored row. To keep both devices, {remedy}; if it is the same device, use --replace"
+        f"{planned.title} would change stored values, so nothing was written: {where}"
+        f"{series_name(tablet, change.column)}{when} is {new}, but {old} is stored. If the rows are from another "
+        f"device, {planned.separation_advice(tablet.shape.measurements[change.column])}. "
+        "If they correct the stored ones, use --replace"
     )
+
+
+def explain_attribute_conflict(change: ChangedValue, earlier: tuple[PlannedInput, int, int], options: Options) -> str:
+    """Return the error message for two values of an attribute. `earlier` has an input, a position and a row."""
+    old, new = _value_texts(change, options)
+    return (
+        f"an attribute would be overwritten, so nothing was written: {series_name(change.tablet, change.column)} is "
+        f"{old} in {earlier[0].title}, line {_line_of(*earlier)}, but {new} in {change.input.title}, line "
+        f"{_line_of(change.input, change.position, change.row)}. A device has one value for all its rows: to keep "
+        "the history, store the column in a field with --rename; to keep only the last value, use --last-wins"
+    )
+
+
+def _line_of(planned: PlannedInput, position: int, row: int) -> int:
+    return next(planned.batches(InputScan(start=position))).refusal(row, "").line
+
+
+def _value_texts(change: ChangedValue, options: Options) -> tuple[str, str]:
+    """Format the old and the new value for a message."""
+
+    def text(column: Column) -> str:
+        if isinstance(column.values, TextColumn):
+            return repr(column.tolist()[0].decode(errors="backslashreplace")[:SHOWN_CHARS_MAX])
+        if change.tablet.shape.client_types[change.column] is ClientType.TIMESTAMP:
+            return format_utc_time(int(column.values[0]), options.precision)
+        return str(column.values[0]).lower()
+
+    return text(change.old), text(change.tablet.columns[change.column])
+
+
+def separation_advice(plan: ImportPlan, batch: ImportBatch, column: str) -> str:
+    """Return how to keep a file's rows apart from stored ones. `column` differs, and `batch` is a sample."""
+    headers = [
+        plan.targets[target].header
+        for tablet, origin in zip(batch.tablets, batch.origins, strict=True)
+        for name, target in zip(tablet.shape.measurements, origin.targets, strict=True)
+        if name == column and may_name_device(plan, batch, target)
+    ]
+    if plan.target_table is None:
+        return "use another --device" + (f", or {_tag_options(plan, headers[:1])}" if headers else "")
+    advice = "add the tag that tells them apart, as with --file-tag NAME"
+    return advice + (
+        f", or import all files into a new table with {_tag_options(plan, headers[:1])}" if headers else ""
+    )
+
+
+def may_name_device(plan: ImportPlan, batch: ImportBatch, target: int) -> bool:
+    """Return whether a value column has recurring text or whole numbers, as a device's name has. Only for advice."""
+    if len(plan.targets) < 2 or target < 0 or is_value_name(plan.targets[target].header):
+        return False
+    tablet, origin = next(pair for pair in zip(batch.tablets, batch.origins, strict=True) if target in pair[1].targets)
+    column = tablet.columns[origin.targets.index(target)]
+    values = column.present()[1]
+    if not isinstance(values, TextColumn) and (values.dtype.kind == "b" or (values != np.floor(values)).any()):
+        return False
+    return len(np.unique(value_hashes(column)[column.mask()])) <= max(1, len(values) // 2)
 
 
 def _tag_options(plan: ImportPlan, headers: Sequence[str]) -> str:
@@ -79,13 +159,17 @@ def _read_cell(location: ValueLocation) -> InputCell:
 def _series_name(cell: InputCell, target: int) -> str:
     pairs = zip(cell.batch.tablets, cell.batch.origins, strict=True)
     tablet, origin = next(pair for pair in pairs if target in pair[1].targets and cell.row in pair[1].rows)
-    row = np.flatnonzero(origin.rows == cell.row)
+    return series_name(take_rows(tablet, np.flatnonzero(origin.rows == cell.row)), origin.targets.index(target))
+
+
+def series_name(tablet: Tablet, column: int) -> str:
+    """Return the name of a column of a tablet for a message, with the tags of its first row."""
     tags = [
         f"{tablet.shape.measurements[index]}={value.decode(errors='replace')!r}"
         for index in tag_indexes(tablet)
-        if (value := tablet.columns[index][row].tolist()[0]) is not None
+        if (value := tablet.columns[index][:1].tolist()[0]) is not None
     ]
-    return destination_name(tablet, origin.targets.index(target)) + (f" ({', '.join(tags)})" if tags else "")
+    return destination_name(tablet, column) + (f" ({', '.join(tags)})" if tags else "")
 
 
 def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[PartCells, int]) -> str:

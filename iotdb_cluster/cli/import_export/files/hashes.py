@@ -30,10 +30,14 @@ def mix_hashes(hashes: Array) -> Array:
     return hashes
 
 
-def string_hashes(strings: TextColumn) -> Array:
+def string_hashes(strings: TextColumn, distinct: set[bytes] | None = None) -> Array:
+    """Return a hash of each string, and add the strings to `distinct`."""
     buffers = [None, pa.py_buffer(np.ascontiguousarray(strings.offsets, np.int64)), pa.py_buffer(strings.data)]
     encoded = pa.Array.from_buffers(pa.large_binary(), len(strings), buffers).dictionary_encode()
-    hashes = np.fromiter(map(hash, encoded.dictionary.to_pylist()), np.int64).view(np.uint64)
+    dictionary = encoded.dictionary.to_pylist()
+    if distinct is not None:
+        distinct.update(dictionary)
+    hashes = np.fromiter(map(hash, dictionary), np.int64).view(np.uint64)
     # Arrow's own conversion to NumPy loads pandas, which takes half a second.
     return hashes.take(np.frombuffer(encoded.indices.buffers()[1] or b"", np.int32, len(strings)))
 

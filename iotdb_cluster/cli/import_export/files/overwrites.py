@@ -15,20 +15,12 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch, TabletOrigin, value_indexes
-from iotdb_cluster.cli.import_export.files.hashes import device_hashes, name_hash, value_hashes
+from iotdb_cluster.cli.import_export.files.cell_records import CellBuckets, cell_records
+from iotdb_cluster.cli.import_export.files.hashes import name_hash, value_hashes
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, PlannedInput
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.columns import Array, BoolArray
 
-BUCKET_RECORDS = 1_000_000  # sorted in memory at once, on average
-BUFFERED_RECORDS_MAX = 500_000
-# `part` numbers the batches of all inputs in order. `series` is a hash; in the first pass, that of a device.
-_RECORD = np.dtype(
-    {
-        "names": ["series", "time", "part", "row", "target", "remainder", "hash"],
-        "formats": ["u8", "i8", "u4", "u4", "u4", "u4", "u8"],
-    }
-)
 _COLLISION = (
     "after truncation to the server's precision, it would overwrite a point with another timestamp: "
     "use a cluster with a finer timestamp_precision, or --last-wins"
@@ -52,53 +44,6 @@ class ValueConflict(NamedTuple):
     second: ValueLocation
 
 
-class _Buckets:
-    """Numbered temporary files of records, for sorting outside memory. Records keep their order within a file."""
-
-    def __init__(self, directory: Path, name: str) -> None:
-        self._directory, self._name = directory, name
-        self._buffer: list[tuple[Array, Array]] = []
-        self._buffered = 0
-        self.numbers: set[int] = set()
-
-    def add(self, records: Array, numbers: Array) -> None:
-        self._buffer.append((records, numbers))
-        self._buffered += len(records)
-        if self._buffered > BUFFERED_RECORDS_MAX:
-            self.flush()
-
-    def flush(self) -> None:
-        if self._buffered:
-            records, numbers = (np.concatenate(arrays) for arrays in zip(*self._buffer, strict=True))
-            order = np.argsort(numbers, kind="stable")
-            distinct, starts = np.unique(numbers[order], return_index=True)
-            for number, rows in zip(distinct.tolist(), np.split(order, starts[1:]), strict=True):
-                self.numbers.add(number)
-                with (self._directory / f"{self._name}-{number}").open("ab") as file:
-                    records[rows].tofile(file)
-        self._buffer, self._buffered = [], 0
-
-    def read(self, number: int) -> Array:
-        if number not in self.numbers:
-            return np.zeros(0, _RECORD)
-        return np.fromfile(self._directory / f"{self._name}-{number}", _RECORD)
-
-    def add_by_hash(self, records: Array, expected: int) -> None:
-        """Put the records of one series and time into the same file."""
-        mixed = (records["time"].astype(np.uint64) + records["series"]) * np.uint64(0x9E3779B97F4A7C15)
-        self.add(records, (mixed >> np.uint64(32)) % np.uint64(expected // BUCKET_RECORDS + 1))
-
-    def sorted_runs(self) -> Iterator[tuple[Array, BoolArray]]:
-        """Yield each file's records sorted by series and time, with a mask of those whose successor has both equal."""
-        self.flush()
-        for number in sorted(self.numbers):
-            records = self.read(number)
-            (self._directory / f"{self._name}-{number}").unlink()
-            records = records[np.lexsort((records["time"], records["series"]))]
-            is_same = (np.diff(records["series"]) == 0) & (np.diff(records["time"]) == 0)
-            yield records, np.append(is_same, False)
-
-
 class OverwriteDetector:
     """Finds input values with the same series and time. Close it to remove its temporary files."""
 
@@ -106,7 +51,7 @@ class OverwriteDetector:
         self._inputs = [planned for planned in inputs if planned.may_overwrite]
         self._last_wins = last_wins
         self._directory = tempfile.TemporaryDirectory(prefix="iotdb-import-")
-        self._removed = _Buckets(Path(self._directory.name), "removed")
+        self._removed = CellBuckets(Path(self._directory.name), "removed")
         self._parts: dict[PlannedInput, dict[int, int]] = {planned: {} for planned in inputs}  # position -> part number
         self._positions: list[tuple[PlannedInput, int]] = []  # by part number
         self.conflicts = 0  # values that a different value replaces
@@ -128,7 +73,7 @@ class OverwriteDetector:
     def search(self, screen: ImportReporter) -> None:
         """Scan the inputs, and set `conflicts`, `duplicates` and `example`."""
         directory = Path(self._directory.name)
-        rows, shared, values = (_Buckets(directory, name) for name in ("rows", "shared", "values"))
+        rows, shared, values = (CellBuckets(directory, name) for name in ("rows", "shared", "values"))
         expected = sum(planned.device_rows for planned in self._inputs)
         for part, tablet, origin, _ in self._tablets(screen, None):
             records = _row_records(part, tablet, origin)
@@ -146,7 +91,7 @@ class OverwriteDetector:
         self._compare(values)
 
     def _tablets(
-        self, screen: ImportReporter, chosen: _Buckets | None
+        self, screen: ImportReporter, chosen: CellBuckets | None
     ) -> Iterator[tuple[int, Tablet, TabletOrigin, BoolArray]]:
         """Yield the tablets that have `chosen` rows (None: all rows), with their part and a mask of those rows."""
         for planned in self._inputs:
@@ -166,7 +111,7 @@ class OverwriteDetector:
                         if (mask := is_chosen[origin.rows]).any():
                             yield parts[batch.position], tablet, origin, mask
 
-    def _compare(self, values: _Buckets) -> None:
+    def _compare(self, values: CellBuckets) -> None:
         pair = None
         for records, has_next in values.sorted_runs():
             # Two keys can name one series, so the order of the tablets is not always that of the rows.
@@ -193,8 +138,7 @@ class OverwriteDetector:
 
 
 def _row_records(part: int, tablet: Tablet, origin: TabletOrigin) -> Array:
-    records = np.zeros(len(tablet), _RECORD)
-    records["series"], records["time"] = device_hashes(tablet), tablet.times
+    records = cell_records(tablet)
     records["part"], records["row"] = part, origin.rows
     if origin.remainders is not None:
         records["remainder"] = origin.remainders

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from iotdb_cluster.cli.import_export.files.batch import ImportBatch
+from iotdb_cluster.cli.import_export.files.extents import TableExtent, TreeExtent
 from iotdb_cluster.cli.import_export.files.input_table import ProgressCallback
 from iotdb_cluster.cli.import_export.files.sources import InputSource
 
@@ -35,6 +36,7 @@ class InputScan(NamedTuple):
     start: int = 0
     only: Container[int] | None = None
     writes: bool = False
+    names_stored_tables: bool = False  # without `writes`, tablets of line protocol otherwise name their source
 
     def includes(self, position: int) -> bool:
         return position >= self.start and (self.only is None or position in self.only)
@@ -66,6 +68,7 @@ class PlannedInput(ABC):
     record_name = "rows"
     device_rows = 0  # an estimate of the rows in all tablets
     may_overwrite = False  # planning could not rule out that one of its values shares a series and time with another
+    has_generations = False  # its later values replace earlier ones by design
     is_plain = False  # nothing had to be guessed
     scans_in_dry_run = False
 
@@ -84,9 +87,17 @@ class PlannedInput(ABC):
     def describe(self) -> list[str]:
         """Return the plan, as lines for the user."""
 
-    def check_stored_rows(self, _screen: ImportReporter, /) -> None:
-        """Raise `DataFileError` if the input would replace rows that seem to be another device's."""
-        return
+    @abstractmethod
+    def extents(self) -> Iterable[TableExtent | TreeExtent]:
+        """Return bounds that include every value of the input."""
+
+    @abstractmethod
+    def separation_advice(self, column: str, /) -> str:
+        """Return how to store the input apart from another device's rows. `column` has a changed value."""
+
+    def writes_attributes(self) -> bool:
+        """Return whether a tablet of the input may have an attribute."""
+        return False
 
     def as_rejected(self, records: list[str], /) -> list[str]:
         """Return the header or some records as they are written to FILE.failed."""
