@@ -105,7 +105,6 @@ COMPUTED_BYTES_MAX = 32 * MIB  # the results of all expressions in the VALUES of
 POSTGRES_LOGIN_MS_MAX = 60_000  # from the connection to the end of its login, which may be throttled
 POSTGRES_STARTUP_BYTES_MAX = 10_000  # size of a message before the login
 POSTGRES_MESSAGE_BYTES_MAX = STATEMENT_CHARS_MAX  # size of any other message of a client, and of a row of COPY
-POSTGRES_TRANSACTION_BYTES_MAX = 8 * MIB  # rows that wait for COMMIT; a larger transaction writes them as they come
 
 # --- consensus --------------------------------------------------------------------------------------------------------
 ENTRY_BYTES_MAX = 4 * MIB  # size of a log entry; larger calls are split by group, then by rows

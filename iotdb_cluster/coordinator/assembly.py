@@ -26,6 +26,7 @@ from iotdb_cluster.coordinator.client_handler import CoordinatorHandler
 from iotdb_cluster.coordinator.client_port import ClientPort
 from iotdb_cluster.coordinator.corrections.device_statements import DeviceStatements
 from iotdb_cluster.coordinator.corrections.receipt_expiry import ReceiptExpiry
+from iotdb_cluster.coordinator.corrections.resends import ResendGuard
 from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
 from iotdb_cluster.coordinator.jobs.continuous import ContinuousQueryRunner
 from iotdb_cluster.coordinator.jobs.scheduler import SCHEDULER_TASK, JobScheduler
@@ -46,6 +47,7 @@ from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.coordinator.table_queries.bulk_writer import BulkWriter
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
 from iotdb_cluster.coordinator.table_queries.rounded_values import RoundingCheck
@@ -98,6 +100,7 @@ class Coordinator:
         self._node = node
         self._free_bytes = maintenance.gossip.free_bytes
         catalog = SchemaCatalog(node)
+        self._resends = ResendGuard(node, catalog)
         checkpointer = maintenance.checkpointer
         self.privileges = privileges = PrivilegeChecker(node.meta)
         creation = AutoCreation(node, catalog, privileges)
@@ -204,6 +207,7 @@ class Coordinator:
         node = self._node
         attributes = AttributeWriter(services.catalog, self.changes)
         self._table_writer = writer = TableWriter(services, self.privileges, writes, attributes)
+        self.bulk_writer = BulkWriter(node, writer, writes)
         self._postgres_writer: PostgresWriter | None = None
         self.table_queries = queries = TableQueries(services, self.queries)
         dropped_columns = DroppedColumnPurger(node, services.catalog, self.changes, attributes)
@@ -226,7 +230,7 @@ class Coordinator:
         self.link_services = linking = LinkServices(refreshing, writer, attributes, definitions)
         self.link_jobs = LinkJobs(linking)
         self.sites = SiteReceiver(linking)
-        devices = DeviceStatements(services, self.changes, queries, self.privileges)
+        devices = DeviceStatements(services, self.changes, queries, self.privileges, self._resends)
         self.undo_services = UndoServices(node, services.catalog, self.changes, self.writer, attributes, devices.queue)
         UndoRunner(self.undo_services, scheduler)
         self._undo_purger = UndoPurger(node, dropped_columns)
@@ -255,7 +259,7 @@ class Coordinator:
         return TableExecutors(
             tree=statements,
             queries=queries,
-            inserts=TableInserts(node, writer, queries),
+            inserts=TableInserts(node, writer, queries, self.bulk_writer, self._resends.protect_insert),
             writer=writer,
             batches=devices.batches,
             influx=InfluxStatements(node, self.privileges, self.audit, self._lines.widener),
@@ -267,7 +271,7 @@ class Coordinator:
         if self._postgres_writer is None:
             await self.table_queries.load()
             module = await self._node.world.workers.run(importlib.import_module, _POSTGRES_WRITER, pool=Pool.ENGINE)
-            writer: PostgresWriter = module.PostgresWriter(self._node, self.privileges, self._table_writer)
+            writer: PostgresWriter = module.PostgresWriter(self._node, self._table_writer)
             self._postgres_writer = writer
         return self._postgres_writer
 

@@ -144,6 +144,11 @@ def colliding_rows(count: int, advice: str = "add a tag that tells them apart") 
     )
 
 
+def expired_row(table_name: str) -> CallerError:
+    text = f"the time is older than the TTL of {table_name} allows: leave out such rows, or raise the TTL"
+    return semantic_error(text, "23514")
+
+
 def with_collisions(error: CallerError | None, collisions: CallerError) -> CallerError:
     """Return one error for a statement that has colliding rows, and possibly an error of its other rows."""
     if error is None:

@@ -57,6 +57,7 @@ RELOADABLE_SETTINGS = frozenset(
         "read_timeout_ms",
         "rpc_tls_optional",
         "slow_query_threshold_ms",
+        "spool_bytes_max",
         "storage_group_level",
         "summary_time_zone",
         "web_plain_passwords",
@@ -499,6 +500,8 @@ _ENGINE: list[ConfigKey] = [
     _e("web_max_requests", "32", "web_requests_max", "positive", "number of HTTP writes, and also of HTTP queries, "
        "that one client runs at a time, and 32 times as many writes of up to 16 KiB; a write counts once for every "
        "96 KiB; others wait, except for cheap queries"),
+    _e("max_spool_size_mb", "16384", "spool_bytes_max", "megabytes", "disk space for the rows of one INSERT ... SELECT "
+       "or PostgreSQL transaction until they are stored; all of a node's may take four times as much"),
     _e("client_buffer_memory_mb", "128", "client_buffer_bytes", "megabytes", "memory for requests and responses in "
        "transit above which a port disconnects stalled clients: docs/limits.md"),
     _e("process_hang_timeout_ms", "20000", "hang_timeout_ms", "count", "with several processes, one that neither "

@@ -76,6 +76,7 @@ class Settings:
     web_plain_passwords: bool = False
     web_connections_max: int = limits.WEB_CONNECTIONS_MAX
     web_requests_max: int = limits.WEB_CALLS_MAX
+    spool_bytes_max: int = 16 * limits.GIB
     client_buffer_bytes: int = 128 * limits.MIB
     hang_timeout_ms: int = 20_000
     heartbeat_interval_ms: int = limits.HEARTBEAT_INTERVAL_MS

@@ -48,6 +48,7 @@ SKIPPED_PER_TURN = 200
 _SELECT = re.compile(r"\bselect\b", re.IGNORECASE)
 
 StatementRunner: TypeAlias = Callable[[str], Awaitable[CallerError | None]]
+_Change: TypeAlias = st.Update | st.Delete | st.TableInsertStatement  # an INSERT only if it has a query
 _ReceiptsByTable: TypeAlias = Mapping[DatabaseRef, Sequence[Receipt]]
 
 
@@ -56,7 +57,7 @@ class _Outline:
     """The statements of a batch that matter for a resend, by position. `key` is empty if a resend is harmless."""
 
     key: str = ""
-    changes: dict[int, st.Update | st.Delete] = field(default_factory=dict)
+    changes: dict[int, _Change] = field(default_factory=dict)
     session_changes: set[int] = field(default_factory=set)
 
 
@@ -65,14 +66,17 @@ def _outline(session: Session, statements: Sequence[str], context: ParseContext,
     database = session.database
     for position, text in enumerate(statements):
         first = TOKEN.match(text)
-        if first is None or first[first.lastgroup or 0].lower() not in ("update", "delete", "use", "set"):
+        verb = "" if first is None else first[first.lastgroup or 0].lower()
+        if verb not in ("update", "delete", "use", "set") and not (verb == "insert" and _SELECT.search(text)):
             continue
         try:
             statement = parse_statement(text, context, database, find)
         except CallerError as error:
             logger.debug("statement %d of a batch will be refused: %s", position, error.message)
             continue
-        if isinstance(statement, st.Update | st.Delete):
+        if isinstance(statement, st.Update | st.Delete) or (
+            isinstance(statement, st.TableInsertStatement) and statement.query is not None
+        ):
             outline.changes[position] = statement
         elif isinstance(statement, st.Use | st.SetDialect):
             outline.session_changes.add(position)
@@ -83,13 +87,14 @@ def _outline(session: Session, statements: Sequence[str], context: ParseContext,
     return outline
 
 
-def _is_repeatable(changes: Mapping[int, st.Update | st.Delete], statements: Sequence[str]) -> bool:
+def _is_repeatable(changes: Mapping[int, _Change], statements: Sequence[str]) -> bool:
     """Return whether no statement of a batch reads what it or a later one writes."""
     if min(changes) + len(changes) < len(statements) or any(map(_SELECT.search, statements)):
         return False
-    assignments = [pair for change in changes.values() if isinstance(change, st.Update) for pair in change.assignments]
+    corrections = [change for change in changes.values() if isinstance(change, st.Update | st.Delete)]
+    assignments = [pair for change in corrections if isinstance(change, st.Update) for pair in change.assignments]
     assigned = {name for name, _ in assignments}
-    expressions = [*(value for _, value in assignments), *(change.where or "" for change in changes.values())]
+    expressions = [*(value for _, value in assignments), *(change.where or "" for change in corrections)]
     return all(is_independent(expression, assigned) for expression in expressions)
 
 
@@ -105,7 +110,7 @@ def _earlier_outcome(progress: BatchProgress, position: int) -> CallerError:
             return CallerError(
                 Status(code), f"this statement failed at {time}: {message}. {advice}", detailed_code=detailed_code
             )
-    if len(progress.failures) == FAILURES_MAX and position > progress.failures[-1][0]:
+    if len(progress.failures) >= FAILURES_MAX and position > progress.failures[-1][0]:
         return semantic_error(f"this statement was executed at {time}, and may have failed. {advice}")
     return semantic_error(
         f"this statement has already been applied, at {time}; later writes may have replaced its values. {advice}"

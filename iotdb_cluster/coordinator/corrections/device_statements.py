@@ -85,13 +85,18 @@ class DeviceStatements:
     """Executes UPDATE, DELETE and the DEVICES statements. The caller must first bring the meta replica up to date."""
 
     def __init__(
-        self, services: ReadServices, changes: SchemaChanges, queries: TableQueries, privileges: PrivilegeChecker
+        self,
+        services: ReadServices,
+        changes: SchemaChanges,
+        queries: TableQueries,
+        privileges: PrivilegeChecker,
+        resends: ResendGuard,
     ) -> None:
         self._services = services
         self._node = services.node
         self._changes = changes
         self.queue = StatementQueue(services.node, services.catalog, changes)
-        self._resends = ResendGuard(services.node, services.catalog)
+        self._resends = resends
         self.batches = BatchGuard(services.node, services.catalog, changes, self._resends)
         self._queries = queries
         self._corrections = CorrectionStatements(

@@ -1,10 +1,10 @@
-"""Refuses an UPDATE or DELETE that a driver resends because its result was lost; see docs/design/corrections.md."""
+"""Refuses a statement that a driver resends because its result was lost; see docs/design/corrections.md."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -14,7 +14,8 @@ from msgspec import UNSET, structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import TRACE_RESULTS, ResultFate, TraceResults
-from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.coordinator.corrections.batch_attempts import BatchAttempt, BatchAttempts
 from iotdb_cluster.coordinator.corrections.issued_receipts import (
     RECONNECT_MS_MAX,
@@ -22,10 +23,12 @@ from iotdb_cluster.coordinator.corrections.issued_receipts import (
     IssuedReceipt,
     IssuedReceipts,
 )
-from iotdb_cluster.coordinator.corrections.statement_queue import TurnCheck, not_executed
-from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.coordinator.corrections.statement_queue import RENEWAL_MS, TurnCheck, not_executed
+from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.views.health import time_text
+from iotdb_cluster.data.entries import AbortStatement, BeginStatement
 from iotdb_cluster.data.receipt_entries import OpenReceipt, Receipt, SettleReceipts
 from iotdb_cluster.rpc.deliveries import Delivery, DeliveryState
 from iotdb_cluster.rpc.handler import Session
@@ -39,12 +42,28 @@ IDLE_MS = 100  # a client that keeps its connection this long after a response h
 IDLE_CHECKS_MAX = RECONNECT_MS_MAX // IDLE_MS
 
 
+_INTERRUPTED = "its node stopped before it could respond, so only some of its rows may be stored"
+
+
+@dataclass(slots=True)
+class _QueryInsert:
+    """An INSERT ... SELECT or SELECT INTO. Its query may read its own rows or the clock, so it is never repeatable."""
+
+    call: StatementCall
+    is_repeatable = False
+    has_written: bool = False
+
+    @property
+    def key(self) -> str:
+        return sha256(repr((self.call.text, self.call.parameters)).encode()).hexdigest()
+
+
 @dataclass(slots=True)
 class _Attempt:
     """One execution of a statement. `received` has the tokens of equal statements whose clients have their results."""
 
     user: str
-    correction: RowCorrection
+    statement: RowCorrection | _QueryInsert
     storage: DatabaseRef
     issued: IssuedReceipt
     arrival_ms: float  # by the monotonic clock
@@ -53,11 +72,14 @@ class _Attempt:
     received: list[int] = field(default_factory=list)
 
 
-def _already_applied(lost: Receipt) -> CallerError:
+def _already_applied(lost: Receipt, statement: RowCorrection | _QueryInsert) -> CallerError:
+    doubt = "Later writes may have replaced its values"
+    if isinstance(statement, _QueryInsert):
+        doubt = "It may still be storing its rows, or have failed before it stored all of them: check them"
     return semantic_error(
         f"this statement has already been applied, at {time_text(lost.received_ms, 'ms')}, but its result may not have "
-        "reached the client. Later writes may have replaced its values. It was not applied again, because drivers "
-        "resend such a statement by themselves. To apply it a second time, run it once more"
+        f"reached the client. {doubt}. It was not applied again, because drivers resend such a statement by "
+        "themselves. To apply it a second time, run it once more"
     )
 
 
@@ -83,24 +105,97 @@ class ResendGuard:
         finally:
             # After any other error, the client cannot tell whether the statement took effect.
             issued.has_result = has_result or attempt.is_refused
-            if issued.has_result and attempt.has_receipt:
-                body = SettleReceipts((attempt.issued.token,), tuple(attempt.received))
-                delivery.when_sent(partial(self.record_sent, delivery, storage, body))
-            if session.delivery is None:  # the caller is in this process
-                delivery.mark_sent()
-                delivery.mark_received()
+            self._end(session, issued, attempt)
+
+    @contextmanager
+    def protect_insert(self, call: StatementCall) -> Iterator[Callable[[str], Awaitable[None]]]:
+        """Track the result of the INSERT ... SELECT or SELECT INTO that the block executes.
+
+        Yields a function to call with a path in the target before the first write, which may refuse the statement.
+        Call it again after that write, because a table or database can only hold receipts once it has had a row.
+        """
+        statement = _QueryInsert(call)
+        issued = self._issued.issue(call.session.delivery or Delivery())
+        arrival_ms = self._node.world.clock.monotonic_ms()
+        attempt: _Attempt | None = None
+
+        async def before_write(path: str) -> None:
+            nonlocal attempt
+            state = self._node.meta.state
+            database = state.table_storage(path) if is_table_path(path) else state.live_database_of(path)
+            if attempt is None and database is not None:
+                attempt = _Attempt(call.session.user, statement, database_ref(database), issued, arrival_ms)
+                try:
+                    if not await self._check_insert(attempt):
+                        attempt = None
+                except CallerError as error:
+                    if not statement.has_written:
+                        raise
+                    logger.debug("an insert into %s continues without a receipt: %s", database.path, error.message)
+            statement.has_written = True
+
+        has_result = False
+        try:
+            yield before_write
+            has_result = True
+        except CallerError:  # it says what is stored, so the client can decide whether to repeat the statement
+            has_result = True
+            raise
+        finally:
+            issued.has_result = has_result
+            self._end(call.session, issued, attempt)
+
+    def _end(self, session: Session, issued: IssuedReceipt, attempt: _Attempt | None) -> None:
+        delivery = issued.delivery
+        if issued.has_result and attempt is not None and attempt.has_receipt:
+            body = SettleReceipts((issued.token,), tuple(attempt.received))
+            delivery.when_sent(partial(self.record_sent, delivery, attempt.storage, body))
+        if session.delivery is None:  # the caller is in this process
+            delivery.mark_sent()
+            delivery.mark_received()
+
+    async def _check_insert(self, attempt: _Attempt) -> bool:
+        """Run `_check` without waiting for a turn. Return False if the target has no queue yet.
+
+        An insert joins the queue only because a receipt needs a place in it. The log orders equal inserts.
+        """
+        propose = partial(self._catalog.propose_at_schema_slot, attempt.storage)
+        try:
+            *_, number = await propose(BeginStatement(), self._node.write_deadline())
+        except CallerError as error:
+            if error.code is Status.TIMESERIES_NOT_EXIST:
+                return False
+            raise not_executed(error.message) from None
+        try:
+            await self._check(attempt, number)
+        except CallerError:
+            if attempt.has_receipt and not attempt.is_refused:
+                await self._settle(attempt.storage, SettleReceipts(removed=(attempt.issued.token,)))
+            raise
+        finally:
+            try:
+                await propose(AbortStatement(number), self._node.deadline(RENEWAL_MS))
+            except CallerError as error:
+                logger.debug(
+                    "statement %d of %s will end with its lease: %s", number, attempt.storage.path, error.message
+                )
+        return True
 
     async def _check(self, attempt: _Attempt, number: int) -> None:
         """Open a statement's receipt. Raises CallerError if the statement may be a resend."""
         node, token = self._node, attempt.issued.token
-        statement_key = await node.world.workers.run(lambda: attempt.correction.key, pool=Pool.SHORT)
+        statement_key = await node.world.workers.run(lambda: attempt.statement.key, pool=Pool.SHORT)
         key = sha256(f"{statement_key} {attempt.user}".encode()).hexdigest()
-        receipt = Receipt(token, node.id, key, number, node.world.clock.wall_ms())
+        # An insert is not atomic, so it counts as applied from its first write on.
+        insert = attempt.statement if isinstance(attempt.statement, _QueryInsert) else None
+        receipt = Receipt(token, node.id, key, number, node.world.clock.wall_ms(), is_committed=insert is not None)
         if (batch := self.batches.running.get(attempt.issued.delivery)) is not None:
             await self._check_in_batch(attempt, batch, receipt)
             return
         earlier = await self._open(attempt, OpenReceipt(receipt))
         attempt.has_receipt = True
+        if insert is not None and insert.has_written:
+            return
         earlier = [item for item in earlier if not self._issued.shares_response(item.token, attempt.issued.delivery)]
         if earlier and attempt.issued.delivery.state is DeliveryState.LOST:  # its own resend may have overtaken it
             raise not_executed("its client has disconnected, and an equal statement has been applied")
@@ -109,17 +204,20 @@ class ResendGuard:
         if (lost := next((item for item in earlier if fates[item.token] is ResultFate.LOST), None)) is None:
             return
         # Any write may have superseded the first execution, so only a statement that must not run twice is refused.
-        if await node.world.workers.run(lambda: attempt.correction.is_repeatable, pool=Pool.SHORT):
+        if await node.world.workers.run(lambda: attempt.statement.is_repeatable, pool=Pool.SHORT):
             attempt.received += [lost.token] if lost.batch is UNSET else []
         else:
             inherited = structs.replace(receipt, received_ms=lost.received_ms, is_committed=True)
             await self._open(attempt, OpenReceipt(inherited, replaces=lost.token))
             attempt.is_refused = True
-            raise _already_applied(lost)
+            raise _already_applied(lost, attempt.statement)
 
     async def _check_in_batch(self, attempt: _Attempt, batch: BatchAttempt, receipt: Receipt) -> None:
         """Open a receipt with a batch's progress. Raises CallerError if a concurrent attempt has overtaken it."""
         progress = batch.progress
+        if receipt.is_committed:  # the receipt is only read if this node cannot tell how the insert has ended
+            failure = progress.done, int(Status.QUERY_PROCESS_ERROR), 0, _INTERRUPTED
+            progress = structs.replace(progress, failures=(*progress.failures, failure))
         batch.has_corrected = True
         batch.receipts.setdefault(attempt.storage, []).append(receipt.token)
         earlier = await self._open(attempt, OpenReceipt(structs.replace(receipt, batch=progress)))
@@ -130,7 +228,7 @@ class ResendGuard:
             and (item.batch.key, item.batch.done) == (progress.key, progress.done)
             and item.batch.execution not in batch.unrelated
         ]
-        if not concurrent:
+        if not concurrent or (isinstance(attempt.statement, _QueryInsert) and attempt.statement.has_written):
             return
         fates = await self._fates(concurrent, self._node.world.clock.monotonic_ms() - attempt.arrival_ms)
         is_same = any(item.batch and item.batch.execution == progress.execution for item in concurrent)

@@ -93,6 +93,7 @@ class StatementCall:
     rows_read: RowsRead = field(default_factory=RowsRead, init=False, compare=False)
     indexes: ReadIndexes | None = None  # those that were requested since the statement arrived
     parameters: tuple[BoundParameter, ...] = ()  # of a prepared statement of a table session
+    before_write: Callable[[str], Awaitable[None]] | None = None  # called with each device that SELECT INTO writes
 
 
 class RowSource(Protocol):
@@ -305,6 +306,7 @@ class QueryExecutor:
         entry = self._register(call, timeout_ms)
         entry.indexes = indexes
         entry.rows_read = call.rows_read
+        entry.before_write = call.before_write
         if self.tracing:
             entry.trace = QueryTrace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
         try:
@@ -547,6 +549,8 @@ class QueryStepRunner:
             await self._check_privileges(self._privileges.request_paths(request))
             if isinstance(request, Write):
                 self.query.forbid_restart()
+                if self.query.before_write is not None:
+                    await self.query.before_write(request.tablet.device)
             try:
                 response = await self._send(request)
             except CallerError as error:

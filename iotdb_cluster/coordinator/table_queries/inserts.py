@@ -2,55 +2,71 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import replace
+from functools import partial
+from typing import TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.columns import RowBatch
-from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
-from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
+from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
+from iotdb_cluster.common.limits import MIB, SCAN_BATCH_ROWS
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.common.warning_text import unconverted
+from iotdb_cluster.common.warning_text import present
 from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.table_queries.bulk_writer import BulkWriter, IncompleteWrite
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
+from iotdb_cluster.coordinator.table_queries.spool import RowSpool
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.fine_times import with_exact_times, write_truncated
 from iotdb_cluster.coordinator.tables.writer import AutoCreate, TableWriter
 from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.dialects.write_outcomes import most_severe, outcome_of
 from iotdb_cluster.rpc.clients.replies import EXECUTED
-from iotdb_cluster.rpc.handler import Completion
+from iotdb_cluster.rpc.handler import Completion, ResultHeader, Session
+from iotdb_cluster.rpc.session_memory import PortMemory, SessionMemory
 from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
-from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.errors import check_computed_size, colliding_rows, semantic_error, with_collisions
-from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.statements import Cell, CellKind, TableInsertStatement
 from iotdb_cluster.tables.writes.assignments import assigned_values
+from iotdb_cluster.tables.writes.batches import TableBatch
 from iotdb_cluster.tables.writes.inserts import (
-    MergedRowCounter,
     cell_of,
     inserted_columns,
     literal_rows,
     misplaced_names_warning,
-    rows_of,
+    row_counts,
 )
 from iotdb_cluster.tables.writes.parameters import parameter_cells, with_own_parameters
 
 EXPRESSIONS_PER_QUERY = 100
+INLINE_CONVERTED_BYTES = MIB  # larger batches of a query are converted on a worker thread
+
+# `ResendGuard.protect_insert`, which is in a higher layer.
+InsertProtection: TypeAlias = Callable[[StatementCall], AbstractContextManager[Callable[[str], Awaitable[None]]]]
 
 
 class TableInserts:
     """Executes INSERT statements on tables. Unlike tablets, they never create tables or columns."""
 
-    def __init__(self, node: NodeContext, writer: TableWriter, queries: TableQueries) -> None:
+    def __init__(
+        self, node: NodeContext, writer: TableWriter, queries: TableQueries, bulk: BulkWriter, protect: InsertProtection
+    ) -> None:
         self._node = node
         self._writer = writer
         self._queries = queries
+        self._bulk = bulk
+        self._protect = protect
+        account = node.memory.buffers.add_child("selected_rows", lambda: node.settings.client_buffer_bytes, lambda: 0)
+        refusal = partial(CallerError, Status.WRITE_PROCESS_REJECT)
+        self._memory = PortMemory(account, "the rows of INSERT ... SELECT", "run fewer at a time", refusal)
 
     async def execute(self, call: StatementCall, statement: TableInsertStatement, context: ParseContext) -> Completion:
         """Execute an INSERT, and return the numbers of its written and merged rows."""
@@ -63,7 +79,7 @@ class TableInserts:
         columns = inserted_columns(table, statement.columns)
         if statement.query is not None:
             query = replace(call, text=statement.query, fetch_rows=SCAN_BATCH_ROWS)
-            return await self._insert_select(query, table, columns, has_list=statement.columns is not None)
+            return await self._insert_select(call, query, table, columns, has_list=statement.columns is not None)
         cost = _conversion_cost(call)
         bound: dict[str, Cell] = {}
         unbound: list[str] = []
@@ -88,9 +104,7 @@ class TableInserts:
                 raise error
         if len(rows.times) == 1:
             return Completion(EXECUTED, counts={"written": 1, "merged": 0})
-        counter = MergedRowCounter(table)
-        await run_by_cost(node.world.workers, cost, counter.add, rows)
-        return Completion(EXECUTED, counts=await run_by_cost(node.world.workers, cost, counter.counts))
+        return Completion(EXECUTED, counts=await run_by_cost(node.world.workers, cost, row_counts, table, rows))
 
     async def _evaluate(self, call: StatementCall, expressions: Sequence[str]) -> dict[Cell, Cell]:
         """Return the literal that each expression evaluates to."""
@@ -117,39 +131,54 @@ class TableInserts:
         return values
 
     async def _insert_select(
-        self, query: StatementCall, table: Table, columns: Sequence[TableColumn], *, has_list: bool
+        self, call: StatementCall, query: StatementCall, table: Table, columns: Sequence[TableColumn], *, has_list: bool
     ) -> Completion:
-        """Insert a query's result into the table batch by batch. Batches written before a failure remain."""
+        """Spool the result of a statement's query, check it, and only then store it."""
         if table.time not in columns:
             raise semantic_error(f"INSERT ... SELECT must have the column '{table.time.name}'")
+        session = call.session
+        spool = self._bulk.create_spool(SessionMemory(self._memory, f"{session.user} at {client_host(session.client)}"))
+        try:
+            with self._protect(call) as before_write:
+                header = await self._spool_result(query, table, columns, spool)
+                total = spool.counts.total()
+                merged = await self._bulk.check_statement(session, spool, table)
+                if total:
+                    await self._bulk.check(session, spool)
+                    await before_write(table.storage_path)
+                    await self._store(session, spool, partial(before_write, table.storage_path))
+        finally:
+            spool.clear()
+        misplaced = misplaced_names_warning(table, columns, query.text, header.columns, has_list=has_list)
+        counts = {"written": total - merged, "merged": merged}
+        return Completion(EXECUTED, counts=counts, warnings=present(*header.warnings, misplaced))
+
+    async def _spool_result(
+        self, query: StatementCall, table: Table, columns: Sequence[TableColumn], spool: RowSpool
+    ) -> ResultHeader:
+        world = self._node.world
+        began_ms = world.clock.wall_ms()
         result = await self._queries.execute(query, target_id=table.id)
-        workers = self._node.world.workers
-        counter = MergedRowCounter(table)
-        has_begun = False
         try:
             kinds = [ClientType[name] for name in result.header.type_names or ()]
             if len(kinds) != len(columns):
                 raise semantic_error(f"the query returns {len(kinds)} columns for {len(columns)} columns of the table")
             while (batch := await result.fetch(query.fetch_rows)) is not None:
-                rows = _selected_rows(table, columns, kinds, batch)
-                failures = await self._writer.write_to(query.session, table, rows, self._node.write_deadline())
-                has_begun = True
-                _raise_failure(failures)
-                await workers.run(counter.add, rows, pool=Pool.SHORT)
-        except CallerError as error:
-            if not has_begun:
-                raise
-            text = f"{error.message} (INSERT ... SELECT stopped after at least {counter.total} rows)"
-            if outcome_of(error).is_final:
-                raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
-            raise OutcomeUnknown(text) from None  # an automatic retry would read the rows that are already written
+                cost = batch.nbytes / INLINE_CONVERTED_BYTES
+                await spool.add(
+                    await run_by_cost(world.workers, cost, _selected_rows, table, columns, kinds, batch), began_ms
+                )
         finally:
             await result.close()
-        counts = await workers.run(counter.counts, pool=Pool.LONG)
-        misplaced = misplaced_names_warning(table, columns, query.text, result.header.columns, has_list=has_list)
-        return Completion(
-            EXECUTED, counts=counts, warnings=(*result.header.warnings, *unconverted(filter(None, [misplaced])))
-        )
+        return result.header
+
+    async def _store(self, session: Session, spool: RowSpool, after_first: Callable[[], Awaitable[None]]) -> None:
+        try:
+            await self._bulk.store(session, spool, has_original_times=False, after_first=after_first)
+        except IncompleteWrite as failure:
+            if failure.may_be_stored and not outcome_of(failure.error).is_final:
+                raise OutcomeUnknown(failure.message) from None  # an automatic retry would read the stored rows
+            raise failure if failure.may_be_stored else failure.error from None
 
 
 def _conversion_cost(call: StatementCall) -> float:
@@ -166,7 +195,7 @@ def _raise_failure(failures: Sequence[WriteFailure], invalid: CallerError | None
 
 def _selected_rows(
     table: Table, columns: Sequence[TableColumn], kinds: Sequence[ClientType], batch: RowBatch
-) -> TableRows:
+) -> TableBatch:
     values = {
         column: assigned_values(selected, kind, column, "the query")
         for column, kind, selected in zip(columns, kinds, batch.columns, strict=True)
@@ -174,4 +203,4 @@ def _selected_rows(
     times = values.pop(table.time)
     if not times.mask().all():
         raise semantic_error(f"the query returns a null for the column '{table.time.name}'")
-    return rows_of(table, list(values), np.asarray(times.values), list(values.values()))
+    return TableBatch(table, np.asarray(times.values, np.int64), values)

@@ -14,6 +14,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.inserts import ConflictUpdate, TargetName, TextValue
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.postgres.types import COLUMN_TYPES
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.table_sql.expressions.arrays import array_elements
 from iotdb_cluster.table_sql.postgres.assignments import (
@@ -28,7 +29,7 @@ from iotdb_cluster.table_sql.postgres.assignments import (
 )
 from iotdb_cluster.table_sql.postgres.column_input import InvalidRow, assigned_column, assigned_times, refuse_rows
 from iotdb_cluster.tables.catalog import Table, TableColumn
-from iotdb_cluster.tables.errors import semantic_error, sqlstate_of, unknown_column
+from iotdb_cluster.tables.errors import expired_row, semantic_error, sqlstate_of, unknown_column
 from iotdb_cluster.tables.spellings import written_column
 from iotdb_cluster.tables.writes.batches import TableBatch
 from iotdb_cluster.tables.writes.inserts import misplaced_names_warning
@@ -75,8 +76,8 @@ class WriteTarget:
         """Return whether these are the names of the columns, in order."""
         return [written_column(self.table, name) for name in names] == self.columns
 
-    def misplaced_names_warning(self, query: str, results: Sequence[str]) -> str:
-        """Return the warning for a query whose results have the names of the columns in another order, or else ""."""
+    def misplaced_names_warning(self, query: str, results: Sequence[str]) -> WarningText | None:
+        """Return the warning for a query whose results have the names of the columns in another order."""
         return misplaced_names_warning(self.table, self.columns, query, results, has_list=self._has_list)
 
     def marked(self, names: Collection[str]) -> list[bool]:
@@ -193,7 +194,7 @@ class WriteTarget:
             oldest, latest = self._time_range
             if values.valid is not None:
                 refuse_rows(~values.valid, lambda _: semantic_error("the time of a row cannot be null", "23502"))
-            refuse_rows(times < oldest, lambda _: expired_row(self.table))
+            refuse_rows(times < oldest, lambda _: expired_row(self.table.name))
             refuse_rows(times > latest, lambda _: semantic_error("the time of a row must be before 2286", "22008"))
         elif values.valid is not None and column in self._never_null:
             name = quote_name(column.name)
@@ -203,11 +204,6 @@ class WriteTarget:
     def _batch(self, values: dict[TableColumn, Column], remainders: Int64Array) -> TableBatch:
         times = np.asarray(values.pop(self.table.time).values)
         return TableBatch(self.table, times, values, remainders if remainders.any() else None)
-
-
-def expired_row(table: Table) -> CallerError:
-    text = f"the time is older than the TTL of {table.name} allows: leave out such rows, or raise the TTL"
-    return semantic_error(text, "23514")
 
 
 def _located(error: CallerError, row: int, column: TableColumn) -> CallerError:

@@ -75,6 +75,7 @@ class TableWriter:
         self._privileges = privileges
         self._writes = writes
         self._attributes = attributes
+        self._ignores_ttl = False
         self.widenings = AnnouncedWidenings(services.node)
         # A plan keeps its table alive, so the table's identity is a safe key.
         self._plans = Cache[tuple[int, Shape, tuple[Category, ...], bool], WritePlan](
@@ -86,6 +87,12 @@ class TableWriter:
         writer = copy(self)
         writer._writes = writes
         writer._attributes = attributes
+        return writer
+
+    def ignoring_ttl(self) -> TableWriter:
+        """Return a writer for rows whose age the caller has checked, and that may have expired since."""
+        writer = copy(self)
+        writer._ignores_ttl = True
         return writer
 
     async def write(
@@ -259,7 +266,7 @@ class TableWriter:
             tablet = with_remainders(tablet, rows.remainders)
         self._writes.check_plausible(span_of(tablet)[1])
         failures = await self._writes.write_table_rows(
-            [tablet], deadline, compared=rows.remainders is not None, sender=user
+            [tablet], deadline, compared=rows.remainders is not None, ignores_ttl=self._ignores_ttl, sender=user
         )
         if plan.attributes:
             stored = np.ones(len(tablet), np.bool_)

@@ -51,7 +51,9 @@ class CopyStatements:
             if batch is not None:
                 await self._writes.add(batch)
             await self._resources.end_step()
-        return reader.next_row - 1
+        count = reader.next_row - 1
+        await self._writes.check_statement(target, count)
+        return count
 
     async def _read_piece(self, held_bytes: int, reserve: Callable[[int], None]) -> tuple[bytes, bool]:
         """Return the next bytes of the data, and whether they are the last. Their memory is reserved step by step."""

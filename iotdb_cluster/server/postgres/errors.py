@@ -90,6 +90,15 @@ class CopyAbandoned(PostgresError):
         super().__init__(SqlState.CANCELED, f"COPY from stdin failed: {reason}")
 
 
+class IncompleteCommit(CallerError):
+    """A COMMIT has failed with `error` while it stored rows. `note` says how many of them are stored."""
+
+    def __init__(self, error: CallerError, note: str) -> None:
+        super().__init__(error.code, error.message, detailed_code=error.detailed_code)
+        self.error = error
+        self.note = note
+
+
 def not_supported(construct: str) -> PostgresError:
     return PostgresError(SqlState.NOT_SUPPORTED, f"{construct} is not supported; see docs/postgres.md")
 

@@ -12,6 +12,7 @@ import pyarrow as pa
 from iotdb_cluster.common.errors import UnhandledStatement
 from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresColumn, PostgresSession, ViewRow
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.runtime.offload import UNBOUNDED_COST, run_by_cost
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.server.postgres import commands, session_views
@@ -22,7 +23,6 @@ from iotdb_cluster.server.postgres.formats.text import text_values
 from iotdb_cluster.server.postgres.inserts import InsertStatements
 from iotdb_cluster.server.postgres.interrupts import Interrupts
 from iotdb_cluster.server.postgres.parser import refusal_of
-from iotdb_cluster.server.postgres.pending_rows import PendingRows
 from iotdb_cluster.server.postgres.portals import (
     CommandResult,
     Portal,
@@ -35,7 +35,7 @@ from iotdb_cluster.server.postgres.queries import QueryEnvironment, SessionQueri
 from iotdb_cluster.server.postgres.resources import SessionResources
 from iotdb_cluster.server.postgres.session_calls import SESSION_FUNCTIONS
 from iotdb_cluster.server.postgres.settings import TRANSACTION_MODES, SessionSettings, display_name, parse_boolean
-from iotdb_cluster.server.postgres.transactions import IncompleteRollback, TransactionState
+from iotdb_cluster.server.postgres.transactions import TransactionState
 from iotdb_cluster.server.postgres.writes import SessionWrites
 
 BATCH_ROWS_MIN, BATCH_ROWS_MAX = 1_000, 32_768
@@ -43,6 +43,7 @@ CALL_ROWS_MAX = 10_000  # of a query that calls a function with an effect
 CALL_BYTES = 512  # estimated memory of the result of one such call
 SURROUNDING_CHARS_MAX = 1_024  # see `_kept_text`
 _TEXT = TYPES_BY_NAME["text"]
+_READ_COMMITTED = WarningText("the isolation level is READ COMMITTED, because transactions have no snapshot here")
 _ALLOWED_AFTER_FAILURE = (commands.EndTransaction, commands.RollbackToSavepoint, commands.EmptyCommand)
 
 
@@ -55,19 +56,21 @@ class SessionExecutor:
         settings: SessionSettings,
         resources: SessionResources,
         interrupts: Interrupts,
-        warn: Callable[[SqlState, str], None],
+        warn: Callable[[SqlState, WarningText], None],
     ) -> None:
         self._queries, self._settings, self._resources, self._warn = queries, settings, resources, warn
         self._workers, self._now_ms = queries.clients.world.workers, queries.clients.world.clock.wall_ms
         self.objects = SessionObjects(resources.objects)
-        self.transaction = TransactionState(settings, resources.objects, PendingRows(resources.rows), self._now_ms)
-        self.writes = SessionWrites(queries, settings, self.transaction.rows, interrupts, warn)
+        spool = queries.coordinator.bulk_writer.create_spool(resources.rows)
+        self.transaction = TransactionState(settings, resources.objects, spool, self._now_ms)
+        self.writes = SessionWrites(queries, settings, self.transaction, interrupts, warn)
         self._inserts = InsertStatements(queries, self.writes, resources.messages, self._open)
         self.is_batch = False  # true during a Query message with several statements, which form a block
 
     def close(self) -> None:
         self.objects.close_portals()
         self._resources.objects.close()
+        self.transaction.rows.clear()
         self._resources.rows.close()
 
     def check_allowed(self, command: SessionCommand) -> None:
@@ -182,12 +185,14 @@ class SessionExecutor:
                 return CommandResult("PREPARE")
             case commands.ChangeSettings(changes, is_local, tag):
                 if is_local and not (self.transaction.is_block or self.is_batch):
-                    self._warn(SqlState.NO_TRANSACTION, "this SET has no effect outside a transaction block")
+                    self._warn(
+                        SqlState.NO_TRANSACTION, WarningText("this SET has no effect outside a transaction block")
+                    )
                 await self._assign(changes, is_local=is_local)
                 return CommandResult(tag)
             case commands.BeginTransaction(modes, tag):
                 if self.transaction.is_block:
-                    self._warn(SqlState.ACTIVE_TRANSACTION, "there is already a transaction in progress")
+                    self._warn(SqlState.ACTIVE_TRANSACTION, WarningText("there is already a transaction in progress"))
                 self.transaction.begin()
                 await self._assign(modes, is_local=True)
                 return CommandResult(tag)
@@ -225,7 +230,7 @@ class SessionExecutor:
                 self._settings.reset_all()
                 return "RESET"
             case commands.DiscardSession():
-                if transaction.is_block or self.is_batch or transaction.rows.needs_flush:
+                if transaction.is_block or self.is_batch or transaction.rows.counts:
                     raise PostgresError(SqlState.ACTIVE_TRANSACTION, "DISCARD ALL cannot run in a transaction block")
                 objects.close_portals()
                 objects.close_named_statements()
@@ -242,16 +247,13 @@ class SessionExecutor:
         if command.chains:
             self.transaction.require_block("AND CHAIN")
         elif not self.transaction.is_block:
-            self._warn(SqlState.NO_TRANSACTION, "there is no transaction in progress")
+            self._warn(SqlState.NO_TRANSACTION, WarningText("there is no transaction in progress"))
         commits = command.commits and not self.transaction.has_failed
         modes = {name: self._settings.get(name) for name in TRANSACTION_MODES}
-        remaining = "" if commits else self.transaction.rows.remaining()
         if commits:
             self.transaction.is_block = False  # a COMMIT that fails also ends the block
-            await self.writes.flush()
+            await self.writes.commit()
         self.end_transaction(commits=commits)
-        if remaining:
-            raise IncompleteRollback(remaining)
         if command.chains:
             self.transaction.begin()
             for name, value in modes.items():
@@ -261,9 +263,9 @@ class SessionExecutor:
     async def _open(self, query: commands.RunQuery, portal: Portal, batch_rows: int) -> RowStream:
         views = {name: await self._view_rows(name) for name in query.views}
         self.transaction.has_queried = True
-        if self.transaction.rows.is_streaming:
-            await self.writes.flush()
-        session = portal.environment.session._replace(views=views, waiting_tables=self.transaction.rows.table_ids)
+        session = portal.environment.session._replace(
+            views=views, waiting_tables=frozenset(self.transaction.rows.counts)
+        )
         environment = portal.environment._replace(session=session)
         with self._resources.messages.reserve(session_views.ROW_BYTES * sum(map(len, views.values()))):
             result = await self._queries.execute(query, environment, portal.parameters, batch_rows)
@@ -302,8 +304,8 @@ class SessionExecutor:
             value = await run_by_cost(self._workers, cost, self._settings.validate, name, text)
             self.transaction.check_change(name, value)
             self._settings.assign(name, value, is_local=is_local)
-            if name.endswith("transaction_isolation") and not value.startswith("read "):
-                self._warn(SqlState.WARNING, "transactions have no snapshot here: each query sees the latest writes")
+            if name.endswith("transaction_isolation") and (text or "").lower() == "repeatable read":
+                self._warn(SqlState.WARNING, _READ_COMMITTED)
 
     async def _call_for_each_row(
         self, calls: Mapping[int, commands.SessionCall], source: commands.RunQuery, portal: Portal
@@ -355,7 +357,7 @@ class SessionExecutor:
             raise PostgresError(SqlState.INVALID_VALUE, f"the argument of {function} is not a process id")
         exists = await self._queries.signal(function, int(first))
         if not exists:
-            self._warn(SqlState.WARNING, f"no session has the process id {first}")
+            self._warn(SqlState.WARNING, WarningText(f"no session has the process id {first}"))
         return str(exists)
 
     # --- cursors and PREPARE ------------------------------------------------------------------------------------------

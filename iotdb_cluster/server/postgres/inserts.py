@@ -12,7 +12,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.postgres.inserts import TextValue
-from iotdb_cluster.common.postgres.queries import BoundParameter
+from iotdb_cluster.common.postgres.queries import BoundParameter, PostgresColumn
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME, TYPES_BY_OID, PostgresType
 from iotdb_cluster.rpc.session_memory import SessionMemory
 from iotdb_cluster.runtime.offload import UNBOUNDED_COST, run_by_cost
@@ -148,14 +148,28 @@ class InsertStatements:
         portal = _with_exact_times(command, query, portal)
         _, columns = await self._queries.describe(query, environment, [oid for oid, _ in portal.parameters])
         target = await self._writes.target(command.target, len(columns), environment)
-        sources = [column.type.name for column in columns]
-        target.check_types(sources)
+        target.check_types([column.type.name for column in columns])
         if warning := target.misplaced_names_warning(query.text, [column.name for column in columns]):
             self._writes.warn(SqlState.WARNING, warning)
         arrays = _unnested_arrays(command, portal.parameters)
         if arrays and (values := target.unnested_rows(arrays)) is not None:  # a query would translate each element
-            return await self._add_values(command, target, values, UNBOUNDED_COST)
-        rows = await self._open_query(query, _writing_to(portal, target.table.id), SELECTED_ROWS)
+            count = await self._add_values(command, target, values, UNBOUNDED_COST)
+        else:
+            count = await self._add_results(command, query, _writing_to(portal, target.table.id), target, columns)
+        await self._writes.check_statement(target, count)
+        return count
+
+    async def _add_results(
+        self,
+        command: InsertRows,
+        query: RunQuery,
+        portal: Portal,
+        target: WriteTarget,
+        columns: Sequence[PostgresColumn],
+    ) -> int:
+        """Run a query that was described with these columns, add its rows to the transaction, and count them."""
+        sources = [column.type.name for column in columns]
+        rows = await self._open_query(query, portal, SELECTED_ROWS)
 
         async def add(batch: pa.RecordBatch) -> None:
             first_row = rows.position - len(batch) + 1

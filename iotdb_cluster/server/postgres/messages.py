@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.queries import PostgresColumn
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, state_of
 
 CANCEL_REQUEST, TLS_REQUEST, GSS_REQUEST = 80877102, 80877103, 80877104
@@ -221,5 +222,5 @@ def error_response(error: CallerError, severity: str = "ERROR", note: str = "") 
     return message(b"E", _strings(*fields, ""))
 
 
-def warning(state: SqlState, text: str) -> bytes:
+def warning(state: SqlState, text: WarningText) -> bytes:
     return message(b"N", _strings("SWARNING", "VWARNING", f"C{state}", f"M{text}", ""))

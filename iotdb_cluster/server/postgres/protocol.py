@@ -12,11 +12,19 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, POSTGRES_MESSAGE_BYTES_MAX
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.common.postgres.queries import PostgresColumn
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.server.postgres import commands, messages
 from iotdb_cluster.server.postgres.channel import ClientChannel
 from iotdb_cluster.server.postgres.copy_in import CopyStatements
-from iotdb_cluster.server.postgres.errors import FatalError, PostgresError, SqlState, not_supported, retryable_timeouts
+from iotdb_cluster.server.postgres.errors import (
+    FatalError,
+    IncompleteCommit,
+    PostgresError,
+    SqlState,
+    not_supported,
+    retryable_timeouts,
+)
 from iotdb_cluster.server.postgres.executor import SessionExecutor
 from iotdb_cluster.server.postgres.formats.rows import CopyEncoder, data_rows
 from iotdb_cluster.server.postgres.interrupts import Interrupts
@@ -26,7 +34,6 @@ from iotdb_cluster.server.postgres.portals import CommandResult, Portal, Prepare
 from iotdb_cluster.server.postgres.queries import SessionQueries
 from iotdb_cluster.server.postgres.resources import SessionResources
 from iotdb_cluster.server.postgres.settings import SessionSettings
-from iotdb_cluster.server.postgres.transactions import IncompleteRollback
 
 ACTIVITY_CHARS_MAX = 1_023  # of a statement in pg_stat_activity
 INLINE_COLUMNS, INLINE_BATCH_BYTES = 8, 8 * KIB  # larger batches are encoded on a worker thread
@@ -62,10 +69,6 @@ class QueryProtocol:
             while await self._handle(*await self._next_message()):
                 on_message()
                 await self._resources.end_step()
-        except FatalError as error:
-            if remaining := self._transaction.rows.remaining():
-                raise FatalError(error.state, f"{error.message}; {remaining}") from None
-            raise
         finally:
             self._executor.close()
 
@@ -94,7 +97,7 @@ class QueryProtocol:
             with self._resources.messages.reserve(messages.decoded_bytes(body)):
                 await self._dispatch(kind, body)
             if kind in b"QS" and self._must_write():
-                await self._run_statement(_COMMIT_METHOD, self._executor.writes.flush)
+                await self._run_statement(_COMMIT_METHOD, self._executor.writes.commit)
         except (FatalError, ConnectionError):
             raise
         except CallerError as error:
@@ -135,20 +138,22 @@ class QueryProtocol:
     def _must_write(self) -> bool:
         """Return whether the waiting rows must be written before the next ReadyForQuery."""
         transaction = self._transaction
-        is_due = transaction.rows.is_streaming or not transaction.is_block
-        return is_due and transaction.rows.needs_flush and not transaction.has_failed
+        return bool(transaction.rows.counts) and not (transaction.is_block or transaction.has_failed)
 
     def _fail(self, error: CallerError) -> None:
+        note = ""
+        if isinstance(error, IncompleteCommit):
+            note = error.note
+            error = error.error
         self._failures.record(error)
-        remaining = "" if isinstance(error, IncompleteRollback) else self._transaction.rows.remaining()
-        self._channel.send(messages.error_response(error, note=remaining))
+        self._channel.send(messages.error_response(error, note=note))
         self._awaits_sync = True
         if self._transaction.is_block:
             self._transaction.fail()
         else:
             self._executor.end_transaction(commits=False)
 
-    def _warn(self, state: SqlState, text: str) -> None:
+    def _warn(self, state: SqlState, text: WarningText) -> None:
         if self._settings.get("client_min_messages") != "error":
             self._channel.send(messages.warning(state, text))
 
@@ -278,7 +283,7 @@ class QueryProtocol:
                 send(messages.PORTAL_SUSPENDED)
                 return
         if is_last and self._must_write():
-            await self._executor.writes.flush()
+            await self._executor.writes.commit()
         has_count = result.tag in ("SELECT", "FETCH", "COPY")
         send(messages.command_complete(f"{result.tag} {count}" if has_count else result.tag))
 

@@ -67,6 +67,15 @@ def _one_of(*choices: str, normalize: Callable[[str], str] = str.lower) -> Calla
     return parse
 
 
+def _isolation_level(text: str) -> str:
+    """Return the level that applies. Tools such as DuckDB always ask for REPEATABLE READ, so it is not refused."""
+    if text.lower() == "serializable":
+        reason = "SERIALIZABLE is not supported, because transactions have no snapshot here: use READ COMMITTED"
+        raise PostgresError(SqlState.NOT_SUPPORTED, reason)
+    level = _one_of("read uncommitted", "read committed", "repeatable read")(text)
+    return "read committed" if level == "repeatable read" else level
+
+
 class _Setting(NamedTuple):
     name: str
     default: str
@@ -86,7 +95,7 @@ _SETTINGS = {
         _Setting("DateStyle", "ISO, MDY", _date_style, is_reported=True),
         _Setting("default_table_access_method", "heap", _one_of("heap")),
         _Setting("default_transaction_deferrable", "off", parse_boolean),
-        _Setting("default_transaction_isolation", "read committed", _one_of(*ISOLATION_LEVELS)),
+        _Setting("default_transaction_isolation", "read committed", _isolation_level),
         _Setting("default_transaction_read_only", "off", parse_boolean, is_reported=True),
         _Setting("extra_float_digits", "1", _one_of("1", "2", "3")),
         _Setting("in_hot_standby", "off", is_reported=True),
@@ -114,7 +123,7 @@ _SETTINGS = {
         *(_Setting(name, "0", lambda text: format_duration(parse_duration(text))) for name in DURATION_SETTINGS),
         _Setting("TimeZone", "UTC", lambda text: session_zone(text)[0], is_reported=True),
         _Setting("transaction_deferrable", "off", parse_boolean),
-        _Setting("transaction_isolation", "read committed", _one_of(*ISOLATION_LEVELS)),
+        _Setting("transaction_isolation", "read committed", _isolation_level),
         _Setting("transaction_read_only", "off", parse_boolean),
         _Setting("transaction_timeout", "0", _one_of("0")),  # in the output of pg_dump 17 and later
         _Setting("xmloption", "content", _one_of("content", "document")),  # in the output of pg_dump

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from sys import getsizeof
 from typing import NamedTuple
 
 from iotdb_cluster.common.errors import check
+from iotdb_cluster.coordinator.table_queries.spool import RowSpool
 from iotdb_cluster.rpc.session_memory import SessionMemory
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
-from iotdb_cluster.server.postgres.pending_rows import PendingRows
 from iotdb_cluster.server.postgres.settings import SessionSettings, SettingValues, settings_bytes
 
 
@@ -17,14 +17,7 @@ class _Savepoint(NamedTuple):
     name: str
     scope: int
     settings: SettingValues
-
-
-class IncompleteRollback(PostgresError):
-    """The error for a rollback of rows that are stored. `remaining` says how many they are."""
-
-    def __init__(self, remaining: str) -> None:
-        reason = f"cannot roll back: {remaining}; delete them with iotdb sql, or send all rows again"
-        super().__init__(SqlState.NOT_SUPPORTED, reason)
+    row_counts: Mapping[int, int]  # of the waiting rows, by table id
 
 
 class TransactionState:
@@ -35,16 +28,17 @@ class TransactionState:
     """
 
     def __init__(
-        self, settings: SessionSettings, memory: SessionMemory, rows: PendingRows, now_ms: Callable[[], int]
+        self, settings: SessionSettings, memory: SessionMemory, rows: RowSpool, now_ms: Callable[[], int]
     ) -> None:
         self._settings, self._memory, self._now_ms = settings, memory, now_ms
         self.rows = rows
         self.is_block = False
         self.has_failed = False
         self.has_queried = False
+        self.has_upsert = False  # a statement has asked for rows to be overwritten
         self.scope = 0
         self._start_ms: int | None = None
-        self._savepoints = [_Savepoint("", 0, settings.state)]  # the first is the start of the transaction
+        self._savepoints = [_Savepoint("", 0, settings.state, {})]  # the first is the start of the transaction
 
     @property
     def status(self) -> bytes:
@@ -68,8 +62,9 @@ class TransactionState:
 
     def end(self, *, commits: bool) -> int:
         """End the transaction, and return the first scope that was rolled back. A commit must have written its rows."""
-        check(not (commits and self.rows.needs_flush), "a transaction was committed before its rows were written")
+        check(not (commits and self.rows.counts), "a transaction was committed before its rows were written")
         self.rows.clear()
+        self.has_upsert = False
         self.has_queried = False
         start = self._savepoints[0]
         if not commits:
@@ -78,7 +73,7 @@ class TransactionState:
         self.is_block, self.has_failed, self._start_ms = False, False, None
         self.scope += 1
         self._truncate(1)
-        self._savepoints = [_Savepoint("", self.scope, self._settings.state)]
+        self._savepoints = [_Savepoint("", self.scope, self._settings.state, {})]
         return self.scope if commits else start.scope
 
     def require_block(self, statement: str) -> None:
@@ -95,28 +90,24 @@ class TransactionState:
     def save(self, name: str) -> None:
         self.require_block("SAVEPOINT")
         state = self._settings.state
-        size = getsizeof(name) + sum(map(settings_bytes, state))
+        row_counts = dict(self.rows.counts)
+        size = getsizeof(name) + getsizeof(row_counts) + sum(map(settings_bytes, state))
         self._memory.resize(("savepoint", self.scope + 1), size)
         self.scope += 1
-        self._savepoints.append(_Savepoint(name, self.scope, state))
-        self.rows.save()
+        self._savepoints.append(_Savepoint(name, self.scope, state, row_counts))
 
     def release(self, name: str) -> None:
         self.require_block("RELEASE SAVEPOINT")
-        index = self._index(name)
-        self.rows.release(index)
-        self._truncate(index)
+        self._truncate(self._index(name))
 
     def roll_back_to(self, name: str) -> int:
         """Return to a savepoint, which stays defined, and return its scope."""
         self.require_block("ROLLBACK TO SAVEPOINT")
         index = self._index(name)
-        if remaining := self.rows.remaining(index):
-            raise IncompleteRollback(f'since savepoint "{name}", {remaining}')
-        self.rows.discard(index)
         self._truncate(index + 1)
         self.has_failed = False
-        _, scope, self._settings.state = self._savepoints[-1]
+        _, scope, self._settings.state, row_counts = self._savepoints[-1]
+        self.rows.truncate(row_counts)
         return scope
 
     def _index(self, name: str) -> int:

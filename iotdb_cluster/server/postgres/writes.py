@@ -1,26 +1,41 @@
-"""Decides when the rows of a transaction are written: at its COMMIT, or as they come once they are too many."""
+"""Collects the rows of a transaction in its spool, and stores them at its COMMIT."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.limits import KIB, MIB, POSTGRES_TRANSACTION_BYTES_MAX
 from iotdb_cluster.common.postgres.inserts import TargetName
-from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, retryable_timeouts, write_error
+from iotdb_cluster.common.warning_text import WarningText
+from iotdb_cluster.coordinator.table_queries.bulk_writer import ExpiredRow, IncompleteWrite
+from iotdb_cluster.server.postgres.errors import (
+    IncompleteCommit,
+    PostgresError,
+    SqlState,
+    retryable_timeouts,
+    write_error,
+)
 from iotdb_cluster.server.postgres.failed_writes import FailedWrites
 from iotdb_cluster.server.postgres.interrupts import Interrupts
-from iotdb_cluster.server.postgres.pending_rows import PendingRows
 from iotdb_cluster.server.postgres.queries import QueryEnvironment, SessionQueries
 from iotdb_cluster.server.postgres.settings import SessionSettings
-from iotdb_cluster.tables.errors import colliding_rows
+from iotdb_cluster.server.postgres.transactions import TransactionState
+from iotdb_cluster.tables.errors import expired_row
 
 if TYPE_CHECKING:
     from iotdb_cluster.coordinator.table_queries.postgres_writer import TableBatch, WriteTarget
 
-STREAMED_BYTES = 4 * MIB  # a transaction that has outgrown its limit writes at least whenever it has this much
-JOINED_BYTES = 256 * KIB  # waiting batches are joined up to this size, which saves their overhead
+
+@contextmanager
+def _write_errors() -> Iterator[None]:
+    try:
+        yield
+    except ExpiredRow as error:
+        raise expired_row(error.table.name) from None
+    except CallerError as error:
+        raise write_error(error) from None
 
 
 class SessionWrites:
@@ -30,13 +45,15 @@ class SessionWrites:
         self,
         queries: SessionQueries,
         settings: SessionSettings,
-        rows: PendingRows,
+        transaction: TransactionState,
         interrupts: Interrupts,
-        warn: Callable[[SqlState, str], None],
+        warn: Callable[[SqlState, WarningText], None],
     ) -> None:
         self._queries = queries
         self._settings = settings
-        self._rows = rows
+        self._transaction = transaction
+        self._spool = transaction.rows
+        self._writer = queries.coordinator.bulk_writer
         self._interrupts = interrupts
         self.warn = warn
         self.failures = FailedWrites(queries)
@@ -58,65 +75,41 @@ class SessionWrites:
             raise PostgresError(SqlState.READ_ONLY, reason)
         if self._settings.get("transaction_read_only") == "on":
             raise PostgresError(SqlState.READ_ONLY, f"cannot execute {verb} in a read-only transaction")
-        writer = await self._queries.coordinator.postgres_writer()
-        try:
-            writer.require_writable()
-        except CallerError as error:
-            raise write_error(error) from None
+        with _write_errors():
+            self._queries.coordinator.privileges.require_writable()
 
     async def add(self, batch: TableBatch, *, is_upsert: bool = False) -> None:
         """Add rows to the transaction."""
-        if not len(batch):
-            return
-        rows = self._rows
-        try:
-            rows.add(batch)
-        except PostgresError:  # the port lacks memory
-            if not rows.is_streaming:
-                raise
-            await self._write()
-            rows.add(batch)
-        rows.has_upsert |= is_upsert
-        if rows.needs_join:
-            writer = await self._queries.coordinator.postgres_writer()
-            rows.replace_batches(await writer.compact(rows.batches, JOINED_BYTES))
-        if not rows.is_streaming and rows.data_bytes > POSTGRES_TRANSACTION_BYTES_MAX:
-            rows.is_streaming = True
-            limit = f"{POSTGRES_TRANSACTION_BYTES_MAX // MIB} MiB"
-            self.warn(
-                SqlState.WARNING,
-                f"the transaction exceeds {limit}: its rows are written as they come, and cannot be rolled back",
+        await self._spool.add(batch, self._transaction.start_ms())
+        self._transaction.has_upsert |= is_upsert
+
+    async def check_statement(self, target: WriteTarget, count: int) -> None:
+        """Raise an error if the last `count` rows, those of a COPY or INSERT ... SELECT, overwrite each other."""
+        skipped = self._spool.counts[target.table.id] - count
+        with _write_errors():
+            merged = await self._writer.check_statement(self._queries.session, self._spool, target.table, skipped)
+        if merged:
+            text = (
+                f"{merged} of the rows have the time and tags of an earlier one, and are merged with it without a loss"
             )
-        if rows.is_streaming and rows.data_bytes >= STREAMED_BYTES:
-            await self._write()
+            self.warn(SqlState.WARNING, WarningText(text))
 
-    async def flush(self) -> None:
-        """Write all waiting rows, and then raise an error if any rows were rejected for their time."""
-        rows = self._rows
-        if not rows.needs_flush:
-            return
-        was_writing = self.failures.is_writing
-        self.failures.is_writing = True
-        await self._write()
-        if collisions := rows.collisions:
-            rows.collisions = 0
-            raise colliding_rows(collisions)
-        self.failures.is_writing = was_writing
-
-    async def _write(self) -> None:
-        """Write all waiting rows. Nothing interrupts this, so that the client learns the outcome."""
-        rows = self._rows
-        if not rows.batches:
+    async def commit(self) -> None:
+        """Check all rows of the transaction, and then store them. Raises CallerError."""
+        if not self._spool.counts:
             return
         session = self._queries.session
-        writer = await self._queries.coordinator.postgres_writer()
+        was_writing = self.failures.is_writing
+        self.failures.is_writing = True
+        with _write_errors():
+            overwriting = await self._writer.check(session, self._spool)
         try:
-            with self._interrupts.postponed():
-                batches = await writer.compact(rows.batches)
-                merged = await writer.check(session, batches)
-                rows.start_write()
-                rows.confirm_write(await writer.write(session, batches))
-        except CallerError as error:
-            raise write_error(error) from None
-        if merged and not (rows.has_upsert or rows.collisions):
-            self.warn(SqlState.WARNING, f"{merged} of the rows overwrote earlier ones with the same time and tags")
+            with self._interrupts.postponed():  # so that the client learns the outcome
+                await self._writer.store(session, self._spool, has_original_times=True)
+        except IncompleteWrite as failure:
+            raise IncompleteCommit(write_error(failure.error), failure.note) from None
+        self._spool.clear()
+        self.failures.is_writing = was_writing
+        if overwriting and not self._transaction.has_upsert:
+            text = f"{overwriting} of the rows overwrote earlier ones with the same time and tags"
+            self.warn(SqlState.WARNING, WarningText(text))

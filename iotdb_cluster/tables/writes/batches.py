@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -34,6 +34,11 @@ class TableBatch:
         return len(self.times)
 
     @property
+    def is_truncated(self) -> bool:
+        """Whether digits were cut off some of the times."""
+        return self.remainders is not None
+
+    @property
     def data_bytes(self) -> int:
         """The memory of the times and values."""
         time_bytes = self.times.nbytes * (1 if self.remainders is None else 2)
@@ -48,9 +53,8 @@ class TableBatch:
     def size(self) -> int:
         return self.data_bytes + self.overhead_bytes
 
-    def head(self, count: int) -> TableBatch:
-        """Return a copy of the first rows."""
-        rows = np.arange(count)
+    def take(self, rows: Int64Array) -> TableBatch:
+        """Return a copy of the rows with these indexes."""
         values = {column: cells[rows] for column, cells in self.values.items()}
         remainders = self.remainders[rows] if self.remainders is not None and self.remainders[rows].any() else None
         return TableBatch(self.table, self.times[rows], values, remainders)
@@ -58,17 +62,26 @@ class TableBatch:
     def all_remainders(self) -> Int64Array:
         return np.zeros(len(self), np.int64) if self.remainders is None else self.remainders
 
-    def rows_for(self, current: Table) -> TableRows:
-        """Return the rows with the names and types of a later version of the table. Raises CallerError."""
+    def converted(self, current: Table) -> TableBatch:
+        """Return the rows with the columns of a later version of the table. Raises CallerError."""
         if current is self.table:
-            return rows_of(current, list(self.values), self.times, list(self.values.values()))
-        by_id = {column.id: column for column in current.columns}
-        values = {}
-        for column, cells in self.values.items():
-            if column.id not in by_id:
-                raise unknown_column(column.name, "it was dropped during the transaction")
-            values[by_id[column.id]] = assigned_values(cells, column.type, by_id[column.id], "the statement")
-        return rows_of(current, list(values), self.times, list(values.values()))
+            return self
+        values = {
+            target: assigned_values(cells, column.type, target, "the statement")
+            for (column, cells), target in zip(self.values.items(), current_columns(self.values, current), strict=True)
+        }
+        return TableBatch(current, self.times, values, self.remainders)
+
+    def rows(self) -> TableRows:
+        return rows_of(self.table, list(self.values), self.times, list(self.values.values()))
+
+
+def current_columns(columns: Collection[TableColumn], current: Table) -> list[TableColumn]:
+    """Return the same columns in a later version of their table. Raises CallerError if one was dropped."""
+    by_id = {column.id: column for column in current.columns}
+    if dropped := [column.name for column in columns if column.id not in by_id]:
+        raise unknown_column(dropped[0], "it was dropped before the rows were stored")
+    return [by_id[column.id] for column in columns]
 
 
 def group_batches(batches: Iterable[TableBatch], bytes_max: int) -> list[list[TableBatch]]:

@@ -16,6 +16,7 @@ from iotdb_cluster.common.columns import Column, Int64Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.sql.times import ParseContext, integer_of, remainder_of
 from iotdb_cluster.tables.ambiguous_dates import COMPACT_DATE, MISWRITTEN_DATE, ambiguous_date, is_arithmetic
@@ -27,7 +28,6 @@ from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.spellings import written_column
 from iotdb_cluster.tables.statements import Cell, CellKind
 
-COMPARED_ROWS_MAX = 4_000_000  # a longer statement is compared in sections of this many rows
 MISPLACED_SHOWN_MAX = 5
 _TIME_FACTOR = 0x5851_F42D_4C95_7F2D  # odd, so that different times of one device never get the same hash
 
@@ -42,38 +42,18 @@ _FLOAT_LIMITS = {ClientType.FLOAT: 2.0**128 - 2.0**103, ClientType.DOUBLE: float
 DATE_YEARS = range(1000, 10_000)
 
 
-class MergedRowCounter:
-    """Counts the distinct and the merged rows of one statement, by a 64-bit hash of their device and time."""
+def row_keys(devices: Devices, times: Int64Array) -> Int64Array:
+    """Return a 64-bit hash of the device and time of each row. It is only valid within this process."""
+    names = np.fromiter(map(hash, devices.names), np.int64, len(devices.names))
+    keys: Int64Array = devices.per_row(names, len(times)) + times * _TIME_FACTOR
+    return keys
 
-    def __init__(self, table: Table) -> None:
-        self._table = table
-        self._hashes: list[Int64Array] = []
-        self._pending = 0
-        self._merged = 0
-        self.total = 0
 
-    def add(self, rows: TableRows) -> Devices:
-        """Count some rows, and return their devices."""
-        count = len(rows.times)
-        devices = rows.devices_in(self._table)
-        names = np.fromiter(map(hash, devices.names), np.int64, len(devices.names))
-        self._hashes.append(devices.per_row(names, count) + rows.times * _TIME_FACTOR)
-        self.total += count
-        self._pending += count
-        if self._pending >= COMPARED_ROWS_MAX:
-            self._compare()
-        return devices
-
-    def _compare(self) -> None:
-        hashes = np.concatenate(self._hashes)
-        self._hashes, self._pending = [], 0
-        hashes.sort()
-        self._merged += int(np.count_nonzero(hashes[1:] == hashes[:-1]))
-
-    def counts(self) -> dict[str, int]:
-        if self._hashes:
-            self._compare()
-        return {"written": self.total - self._merged, "merged": self._merged}
+def row_counts(table: Table, rows: TableRows) -> dict[str, int]:
+    """Count the distinct rows of a VALUES list, and those that are merged into one with the same time and tags."""
+    keys = np.sort(row_keys(rows.devices_in(table), rows.times))
+    merged = int(np.count_nonzero(keys[1:] == keys[:-1]))
+    return {"written": len(keys) - merged, "merged": merged}
 
 
 # Each converter returns the stored value, and raises ValueError or CallerError if there is none.
@@ -162,13 +142,13 @@ def inserted_columns(table: Table, names: Sequence[str] | None) -> list[TableCol
 
 def misplaced_names_warning(
     table: Table, columns: Sequence[TableColumn], query: str, results: Sequence[str], *, has_list: bool
-) -> str:
-    """Return a warning if a result of INSERT ... SELECT has the name of another of the inserted `columns`, or else "".
+) -> WarningText | None:
+    """Return a warning if a result of INSERT ... SELECT has the name of another of the inserted `columns`.
 
     There is none if the statement `has_list` of its columns and its query also spells out its own, as in a swap.
     """
     if has_list and _SELECT.match(query) and not _ALL_COLUMNS.search(query):
-        return ""
+        return None
     inserted = {column.id for column in columns}
     misplaced = [
         f"'{name}' in '{column.name}'"
@@ -176,9 +156,9 @@ def misplaced_names_warning(
         if (named := written_column(table, name)) is not None and named.id != column.id and named.id in inserted
     ]
     if not misplaced:
-        return ""
+        return None
     shown = ", ".join(misplaced[:MISPLACED_SHOWN_MAX]) + ", ..." * (len(misplaced) > MISPLACED_SHOWN_MAX)
-    return (
+    return WarningText(
         f"INSERT ... SELECT assigns columns by position, and stores {shown}. "
         "Unless that is intended, name the columns on both sides, and correct these rows."
     )

@@ -141,8 +141,9 @@ def test_a_partial_write_is_not_reported_as_retryable(sql: SqlSession) -> None:
         sql("INSERT INTO m(time, k, n) VALUES (1, 'a', '1')")
     with (
         patch("iotdb_cluster.coordinator.table_queries.inserts.SCAN_BATCH_ROWS", 5),
+        patch("iotdb_cluster.coordinator.table_queries.spool.MEMORY_BYTES", 0),
         patch.object(WriteService, "write_table_rows", side_effect=[[], unavailable]),
-        pytest.raises(OutcomeUnknown, match="after at least 5 rows"),
+        pytest.raises(OutcomeUnknown, match="5 are stored, 5 may be stored"),
     ):
         sql("INSERT INTO m(time, k, v) SELECT time, k, v + 1 FROM m")
 

@@ -249,7 +249,7 @@ def test_inserts_count_written_and_merged_rows(sql: SqlSession) -> None:
     assert sql.counts(f"{insert}, (1, 'b', 2), (1, 'a', 3), (2, 'a', 4)") == {"written": 3, "merged": 1}
     sql("CREATE TABLE total (t DOUBLE)")
     with patch("iotdb_cluster.coordinator.table_queries.inserts.SCAN_BATCH_ROWS", 5):
-        assert sql.counts("INSERT INTO total SELECT time, t FROM m") == {"written": 10, "merged": 17}
+        assert sql.counts("INSERT INTO total SELECT time, 1 FROM m") == {"written": 10, "merged": 17}
     assert sql("SELECT count(*) FROM total") == [(10,)]
     assert sql.counts("UPDATE m SET site = 'x' WHERE k <> 'a'") == {"devices": 3}
 

@@ -16,6 +16,7 @@ from iotdb_cluster.coordinator.corrections.execution import CorrectionParts
 from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
 from iotdb_cluster.coordinator.corrections.resends import RECONNECT_MS_MAX
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
+from iotdb_cluster.coordinator.table_queries.bulk_writer import BulkWriter
 from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
@@ -75,9 +76,9 @@ def paused_after(owner: type, method: str) -> Iterator[Callable[[], bool]]:
     """Make the first call of a method return only after the block. Yield a function that tells if it is waiting."""
     original, is_waiting, resume = getattr(owner, method), False, asyncio.Event()
 
-    async def pausing(*arguments: Any) -> Any:
+    async def pausing(*arguments: Any, **options: Any) -> Any:
         nonlocal is_waiting
-        result = await original(*arguments)
+        result = await original(*arguments, **options)
         if not is_waiting:
             is_waiting = True
             await resume.wait()
@@ -252,6 +253,49 @@ def test_a_statement_that_reads_what_it_writes_is_refused(trial: Trial, sql: Sql
     lose_result(trial, f"UPDATE plant.m SET {clauses}")
     assert send(trial, connect(trial, 2), f"UPDATE plant.m SET {clauses}") == REFUSED
     assert max(values(sql)) == 1
+
+
+DOUBLING = "INSERT INTO plant.m (time, k, v) SELECT time, k, 2 * v + 1 FROM plant.m"
+
+
+@pytest.mark.parametrize(
+    ("fault", "owner", "method"),
+    [
+        ("disconnect", TableInserts, "execute"),
+        ("disconnect", BulkWriter, "store"),
+        ("disconnect", BulkWriter, "check"),  # the resend overtakes it, and only one of the two is applied
+        pytest.param("crash", BulkWriter, "store", marks=pytest.mark.slow),
+    ],
+)
+def test_a_resent_insert_select_runs_once(trial: Trial, sql: SqlSession, fault: str, owner: type, method: str) -> None:
+    second = connect(trial, 2)
+    with interrupted(trial, DOUBLING, owner, method) as client:
+        if fault == "crash":
+            trial.crash_and_restart(1, 0)
+            trial.until_serving()
+        disconnect(trial, client)
+        assert send(trial, second, DOUBLING) == (APPLIED if method == "check" else REFUSED)
+    trial.simulation.run_until(2_000)
+    assert values(sql) == {1}
+    assert [send(trial, second, DOUBLING) for _ in range(2)] == [APPLIED, APPLIED]
+    assert values(sql) == {7}
+
+
+def test_a_resent_insert_select_into_an_empty_table_runs_once(trial: Trial, sql: SqlSession) -> None:
+    sql("CREATE TABLE snapshots (n INT64)")
+    statement = "INSERT INTO plant.snapshots SELECT now(), count(*) FROM plant.m"
+    with interrupted(trial, statement, TableInserts, "execute") as client:
+        disconnect(trial, client)
+    assert send(trial, connect(trial, 2), statement) == REFUSED
+    assert sql("SELECT n FROM snapshots") == [(ROWS,)]
+
+
+def test_a_resent_batch_runs_its_insert_select_once(trial: Trial, sql: SqlSession) -> None:
+    batch = ["INSERT INTO plant.m VALUES (0, 'd0', '', 5)", DOUBLING]
+    with interrupted(trial, batch, BatchGuard, "_run") as client:
+        disconnect(trial, client)
+    status = trial.run(connect(trial, 2).call("executeBatchStatement", statements=batch))
+    assert (batch_codes(status), values(sql)) == ([REFUSED, REFUSED], {1, 11})
 
 
 BATCH = [

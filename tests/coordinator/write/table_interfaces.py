@@ -145,7 +145,7 @@ class MqttRule(Mqtt):
 class PostgresInsert(Interface):
     """A transaction for each point, because an invalid value fails all of one. The SQLSTATE's class is the reply."""
 
-    modules = ("coordinator/table_queries/postgres_writer.py",)
+    modules = ("coordinator/table_queries/bulk_writer.py",)
 
     def __init__(self, target: Target, points: Sequence[Point], user: str = "root") -> None:
         define_columns(target, points)

@@ -1,4 +1,4 @@
-"""Rows wait for COMMIT, and a transaction that cannot be undone says how many rows remain."""
+"""Rows wait for COMMIT, and one that fails while it stores them says how many are stored."""
 
 import random
 import re
@@ -122,12 +122,12 @@ def test_rollback_cuts_batches_that_were_joined_across_savepoints(
     assert sorted((name, number) for name in tables for number in numbers(postgres, name)) == sorted(rows)
 
 
-def test_collision_in_a_large_copy_costs_no_other_row(
+def test_collision_in_a_large_copy_stores_no_row(
     postgres: PostgresNode, connection: psycopg.Connection, table: str
 ) -> None:
-    with pytest.raises(errors.DatetimeFieldOverflow, match=f"^1 of the rows .* {LARGE_ROWS + 1} rows were already"):
-        copy(connection, table, b"2025-01-01T00:00:00.0001\t1\n2025-01-01T00:00:00.0002\t2\n" + large_data())
-    assert count(postgres, table) == LARGE_ROWS + 1
+    with pytest.raises(errors.DatetimeFieldOverflow, match=f"^rows 1 and {LARGE_ROWS + 2} .* No row was stored"):
+        copy(connection, table, b"2025-01-01T00:00:00.0001\t1\n" + large_data() + b"2025-01-01T00:00:00.0002\t2\n")
+    assert count(postgres, table) == 0
 
 
 def test_later_statements_overwrite_earlier_ones_with_a_warning(
@@ -198,39 +198,41 @@ def test_query_cannot_miss_the_rows_of_its_transaction(
     assert connection.execute(f"SELECT count(*) FROM {table}").fetchall() == [(0,)]
 
 
-def test_rollback_of_a_large_transaction_fails_with_the_number_of_rows(
+def test_a_large_transaction_is_rolled_back_or_stored_as_a_whole(
     postgres: PostgresNode, connection: psycopg.Connection, table: str
 ) -> None:
-    connection.execute(f"BEGIN; {insert(table, 1)}; SAVEPOINT before")
-    copy(connection, table, large_data())
-    assert connection.execute(f"SELECT count(*) FROM {table}").fetchall() == [(LARGE_ROWS + 1,)]
-    connection.execute("SAVEPOINT after; ROLLBACK TO after")
-    with pytest.raises(errors.FeatureNotSupported, match=f'since savepoint "before", {LARGE_ROWS} rows were already'):
-        connection.execute("ROLLBACK TO before")
-    with pytest.raises(errors.FeatureNotSupported, match=f"cannot roll back: {LARGE_ROWS + 1} rows were already"):
-        connection.execute("ROLLBACK")
-    assert connection.info.transaction_status is TransactionStatus.IDLE
-    connection.execute(f"BEGIN; {insert(table, 2)}; ROLLBACK")
-    assert count(postgres, table) == LARGE_ROWS + 1
+    for end, stored in ("ROLLBACK", 0), ("ROLLBACK TO before; COMMIT", 1), ("COMMIT", LARGE_ROWS + 1):
+        earlier = count(postgres, table)
+        connection.execute(f"BEGIN; {insert(table, 1)}; SAVEPOINT before")
+        copy(connection, table, large_data())
+        assert count(postgres, table) == earlier
+        connection.execute(end)
+        assert count(postgres, table) == stored
 
 
-def test_error_in_a_large_copy_says_how_many_rows_remain(
+def test_error_in_a_large_copy_stores_no_row(
     postgres: PostgresNode, connection: psycopg.Connection, table: str
 ) -> None:
-    with pytest.raises(errors.BadCopyFileFormat) as raised:
+    with pytest.raises(errors.BadCopyFileFormat):
         copy(connection, table, large_data() + b"2025-01-01\n")
-    assert re.findall(r"; (\d+) rows were already written", str(raised.value)) == [str(count(postgres, table))]
+    assert count(postgres, table) == 0
 
 
-def test_commit_that_fails_while_it_writes_gives_a_range(
-    postgres: PostgresNode, connection: psycopg.Connection
+def test_commit_that_fails_while_it_writes_says_what_is_stored(
+    postgres: PostgresNode, connection: psycopg.Connection, table: str
 ) -> None:
-    postgres.execute("CREATE TABLE described (unit TAG, note ATTRIBUTE, n INT32)")
-    connection.execute("BEGIN")
-    connection.execute("INSERT INTO described VALUES (now(), 'a', NULL, 1), (now(), 'b', %s, 2)", ["x" * 70_000])
-    with pytest.raises(psycopg.DatabaseError, match="between 0 and 2 rows were already written and remain"):
+    postgres.execute("CREATE TABLE described (unit TAG, note ATTRIBUTE, place ATTRIBUTE, n INT32)")
+    described = "INSERT INTO described VALUES (now(), 'a', NULL, NULL, 1), (now(), 'b', %s, NULL, 2)"
+    with pytest.raises(psycopg.DatabaseError, match="the attributes of a device would exceed"):
+        connection.execute(described, ["x" * 70_000])
+    assert count(postgres, "described") == 0
+    connection.execute("INSERT INTO described VALUES (now(), 'b', NULL, %s, 0)", ["x" * 40_000])
+    connection.execute(f"BEGIN; {insert(table, 1)}")
+    connection.execute(described, ["x" * 40_000])  # only too long together with the stored attribute
+    with pytest.raises(psycopg.DatabaseError, match="of the 3 rows, 1 are stored, 2 may be stored, and 0 are not"):
         connection.execute("COMMIT")
     assert connection.info.transaction_status is TransactionStatus.IDLE
+    assert numbers(postgres, table) == [1]
 
 
 def test_copy_can_be_cancelled_while_it_waits_for_data(postgres: PostgresNode, table: str) -> None:
@@ -319,7 +321,7 @@ def test_commit_uses_the_current_definition_and_privileges(postgres: PostgresNod
             connection.execute(f"BEGIN; {insert(table, 2)}")
             admin.execute(change)
             try:
-                with pytest.raises(error, match=r"^(?!.*remain)"):
+                with pytest.raises(error, match=r"^(?!.*are stored)"):
                     connection.execute("COMMIT")
             finally:
                 admin.execute(undo)
@@ -365,13 +367,11 @@ def test_key_keeps_the_port_read_only(tmp_path: Path) -> None:
         assert numbers(node, "t") == []
 
 
-def test_waiting_rows_count_against_the_memory_of_the_port(tmp_path: Path) -> None:
-    with postgres_node(tmp_path, client_buffer_memory_mb=8) as node, node.connect() as first, node.connect() as second:
+def test_rows_wait_on_disk_if_the_port_lacks_memory(tmp_path: Path) -> None:
+    with postgres_node(tmp_path, client_buffer_memory_mb=2) as node, node.connect() as first, node.connect() as second:
         node.execute("CREATE TABLE t (n INT32)")
-        rows = "INSERT INTO t SELECT to_timestamp(i), i FROM generate_series(1, 400000) i"
-        first.execute(f"BEGIN; {rows}")
-        with pytest.raises(errors.OutOfMemory, match="uncommitted rows"):
-            second.execute(rows)
+        rows = "INSERT INTO t SELECT to_timestamp(i), i FROM generate_series(1, {}) i"
+        first.execute(f"BEGIN; {rows.format(150_000)}")
+        assert second.execute(rows.format(140_000)).rowcount == 140_000
         first.execute("ROLLBACK")
-        assert count(node, "t") == 0
-        assert second.execute(rows).rowcount == count(node, "t") == 400_000
+        assert count(node, "t") == 140_000

@@ -95,8 +95,16 @@ def test_fine_times_are_truncated_and_only_collisions_are_rejected(
 
     for number in 0, 1:  # the same original time overwrites
         write(postgres, table, at((999, "a", number), (5, "b", 2), (1_001, "a", 3)))
-    with pytest.raises((psycopg.DataError, RequestRefused), match="3 of the rows would overwrite"):
-        write(postgres, table, at((998, "a", 4), (2_001, "a", 5), (2_002, "a", 6), (0, "b", 7), (2_003, "b", 8)))
+    colliding = at((998, "a", 4), (2_001, "a", 5), (2_002, "a", 6), (0, "b", 7), (2_003, "b", 8))
+    if write in (table_session, typed_literals, prepared):
+        with pytest.raises(RequestRefused, match="3 of the rows would overwrite"):
+            write(postgres, table, colliding)
+    else:  # a transaction stores all of its rows or none
+        with pytest.raises(psycopg.DataError, match=r"rows 2 and 3 .* would overwrite each other"):
+            write(postgres, table, colliding)
+        with postgres.connect() as connection:
+            assert connection.execute(f"SELECT n FROM {table} ORDER BY n").fetchall() == [(1,), (2,), (3,)]
+        write(postgres, table, colliding[1::3])
     write(postgres, table, at((1_000, "a", 9)))  # a correction at the stored time
     write(postgres, table, at((3_000, "a", 10)))
     with pytest.raises((psycopg.DataError, RequestRefused), match="1 of the rows would overwrite"):
