@@ -51,6 +51,7 @@ from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.wording import format_utc
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
@@ -151,11 +152,17 @@ class BackupCommands:
             raise CallerError(Status.ILLEGAL_PARAMETER, text)
 
     async def _open(
-        self, request: nodetool.JobRequest, job: Job, *, create: bool = False, is_salvage: bool = False
+        self,
+        request: nodetool.JobRequest,
+        job: Job,
+        *,
+        create: bool = False,
+        must_exist: bool = False,
+        is_salvage: bool = False,
     ) -> Repository:
         retries = RetryPolicy(on_outage=job.report_outage)
         return await open_repository(
-            self._node, request.repository or "", retries, create=create, is_salvage=is_salvage
+            self._node, request.repository or "", retries, create=create, must_exist=must_exist, is_salvage=is_salvage
         )
 
     async def _backup(self, request: nodetool.Backup, job: Job) -> nodetool.BackupResult:
@@ -165,7 +172,9 @@ class BackupCommands:
         if request.local_replicas:  # a snapshot would reuse another replica's shards, which have the same log positions
             raise CallerError(Status.ILLEGAL_PARAMETER, "--local-replicas needs a DIRECTORY, not --repository")
         await check_destination(self._node, request.repository)
-        repository = await self._open(request, job, create=True)
+        # If a volume is not mounted, a new repository would be created on the wrong disk.
+        is_known = any(old.location == request.repository for old in self._node.meta.state.backups.completed)
+        repository = await self._open(request, job, create=True, must_exist=is_known and not request.new_history)
         return await creation.add_snapshot(repository, lock_holder(self._node), allows_new_history=request.new_history)
 
     async def _restore(self, request: nodetool.Restore, job: Job) -> nodetool.RestoreResult:
@@ -199,7 +208,7 @@ class BackupCommands:
 
     async def _open_snapshot(
         self, repository: Repository, request: nodetool.Restore, selection: RestoreSelection
-    ) -> tuple[Archive, list[str]]:
+    ) -> tuple[Archive, list[WarningText]]:
         """Open the snapshot to restore. Also return warnings about its choice."""
         state = self._node.meta.state
         incomplete = selection.resumable_snapshots(state)

@@ -20,6 +20,7 @@ from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.nodetool import BackupResult
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.corrections.findings import backup_warnings
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.backups import CompletedBackup
@@ -40,7 +41,7 @@ class BackupCreation:
         self._node = node
         self._capturer = capturer
         self._job = job
-        self._capture_warnings: list[str] = []
+        self._capture_warnings: list[WarningText] = []
         self._preferred_sources: dict[int, int] = {}  # nodes, by group
 
     async def write_full_copy(self, directory: str, *, local_replicas: bool) -> BackupResult:
@@ -62,16 +63,6 @@ class BackupCreation:
         self, repository: Repository, holder: int, *, allows_new_history: bool = False
     ) -> BackupResult:
         """Back up to a repository, and return the job's result. `holder` identifies this node in its lock."""
-        # If a volume is not mounted, the backup succeeds in a new repository on the wrong disk.
-        warnings = []
-        earlier_locations = {old.location for old in self._node.meta.state.backups.completed}
-        if repository.is_new and repository.location in earlier_locations:
-            warnings.append(
-                f"this cluster has written backups to {repository.location} before, but they are not there: "
-                "check that the volume is mounted, and that this is the same node"
-            )
-            logger.warning("%s", warnings[-1])
-
         # The lock keeps a prune from deleting objects that the snapshot will refer to. The snapshot is recorded only
         # once it is complete, because later backups trust a recorded one and reuse its shards.
         async with locked(repository, holder, self._job) as lock:
@@ -83,15 +74,20 @@ class BackupCreation:
             backup, groups = await self._write_capture(writer)
         await self._record(backup)
 
+        warnings = []
         if writer.claim.is_new_history:
             warnings.append(
-                f"this cluster's snapshots now have the label {writer.claim.cluster_id}: the schedule does not prune "
-                "the earlier ones, and restoring a lost cluster needs --snapshot until you remove them"
+                WarningText(
+                    f"this cluster's snapshots now have the label {writer.claim.cluster_id}: the schedule does not "
+                    "prune the earlier ones, and restoring a lost cluster needs --snapshot until you remove them"
+                )
             )
         if writer.archived_count:
             warnings.append(
-                f"{writer.archived_count} objects of the repository are in an archive storage class, so `restore` and "
-                "`verify` fail until they are retrieved: remove the lifecycle rule that moves them"
+                WarningText(
+                    f"{writer.archived_count} objects of the repository are in an archive storage class, so `restore` "
+                    "and `verify` fail until they are retrieved: remove the lifecycle rule that moves them"
+                )
             )
             logger.warning("%s", warnings[-1])
 

@@ -20,10 +20,16 @@ BRIEF_RETRIES = RetryPolicy(5)  # outside of a job, an outage can neither be sho
 
 
 async def open_repository(
-    node: NodeContext, location: str, retries: RetryPolicy, *, create: bool = False, is_salvage: bool = False
+    node: NodeContext,
+    location: str,
+    retries: RetryPolicy,
+    *,
+    create: bool = False,
+    must_exist: bool = False,
+    is_salvage: bool = False,
 ) -> Repository:
     """Open a repository as this node sees it. Raises CallerError."""
-    construct = partial(Repository, create=create, is_salvage=is_salvage)
+    construct = partial(Repository, create=create, must_exist=must_exist, is_salvage=is_salvage)
     return await reporting_faults(blocking(node.world, construct, node.world, parse_location(location), retries))
 
 

@@ -6,6 +6,8 @@ import re
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
+from iotdb_cluster.common.warning_text import WarningText
+
 _EPOCH = datetime.fromtimestamp(0, UTC)
 _WARNING = re.compile(r"LastLogin may lack logins up to (\S+), because (?:node ([0-9]+) did not respond)?")
 
@@ -17,15 +19,15 @@ class LoginGap(NamedTuple):
     silent_node: int = 0
 
     @property
-    def warning(self) -> str:
+    def warning(self) -> WarningText:
         until = (_EPOCH + timedelta(milliseconds=self.until_ms)).isoformat(timespec="milliseconds")
         reason = "of an upgrade, a restore, or the loss of a node or its files"
         if self.silent_node:
             reason = f"node {self.silent_node} did not respond"
-        return f"LastLogin may lack logins up to {until}, because {reason}"
+        return WarningText(f"LastLogin may lack logins up to {until}, because {reason}")
 
     @staticmethod
-    def from_warning(warning: str) -> LoginGap | None:
+    def from_warning(warning: WarningText) -> LoginGap | None:
         """Return the gap that a warning describes, or None for any other warning."""
         if (match := _WARNING.match(warning)) is None:
             return None

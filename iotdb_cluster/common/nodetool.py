@@ -13,6 +13,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from iotdb_cluster.common.findings import Finding, LocatedFinding, OutlierFinding
 from iotdb_cluster.common.retention import Retention
+from iotdb_cluster.common.warning_text import WarningText
 
 ResponseT = TypeVar("ResponseT", bound=Struct)
 Relayed = NewType("Relayed", dict[str, object])  # another node's response, which may have fields of a newer release
@@ -112,7 +113,7 @@ class ClusterStatus(Struct):
     """The members, and the connected node's warnings."""
 
     nodes: list[NodeStatus]
-    warnings: Sequence[str] = ()
+    warnings: Sequence[WarningText] = ()
 
 
 class HostedGroup(Struct, array_like=True):
@@ -159,7 +160,7 @@ class Partitions(Struct):
     known: bool
     partitions: list[PartitionOwners] | UnsetType = UNSET
     buckets: list[int] | UnsetType = UNSET
-    warning: str | UnsetType = UNSET
+    warning: WarningText | UnsetType = UNSET
 
 
 class ReplicaReport(Struct, frozen=True, rename={"corrupt": "damaged"}):
@@ -557,7 +558,7 @@ class CheckupReport(Struct, frozen=True, rename={"findings": "line_findings"}):
     unreached: list[int]
     machine: Mapping[str, float]
     settings: Mapping[str, str]
-    warnings: list[str]  # the problems that `nodetool status` also shows, as sentences
+    warnings: list[WarningText]  # the problems that `nodetool status` also shows, as sentences
     findings: Sequence[Finding] = ()
     zone_rules: str = ""  # the version of its time zone rules
     scrubbed_ms: int = 0  # the Unix time at which its last complete pass of scrubbing ended; 0 if there was none
@@ -738,7 +739,7 @@ class BackupResult(Struct, kw_only=True):
     bytes: int
     added_bytes: int | UnsetType = UNSET
     replicas_of: int | UnsetType = UNSET
-    warnings: list[str] | UnsetType = UNSET
+    warnings: list[WarningText] | UnsetType = UNSET
 
 
 class MissingItem(Struct, kw_only=True):
@@ -819,7 +820,7 @@ class RestoreResult(Struct, kw_only=True):
     stopped_views: Sequence[str] = ()
     broken_views: list[str] | UnsetType = UNSET  # saved queries that lack a source or their owner
     snapshot: str | UnsetType = UNSET
-    warnings: list[str] | UnsetType = UNSET
+    warnings: list[WarningText] | UnsetType = UNSET
 
 
 class AbortedRestores(Struct):

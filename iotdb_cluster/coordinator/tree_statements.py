@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.password_masking import without_passwords
-from iotdb_cluster.common.warning_text import unconverted
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.list_statements import list_result
@@ -70,7 +70,7 @@ class TreeStatements:
         continuous: ContinuousQueryRunner,
         before_ttl_change: Callable[[Session, st.SetTtl | st.UnsetTtl], Awaitable[str]],
         delete_warning: Callable[[Session, st.Statement], Completion | None],
-        end_undo: Callable[[Deadline], Awaitable[list[str]]],
+        end_undo: Callable[[Deadline], Awaitable[list[WarningText]]],
         audit: AuditLog,
     ) -> None:
         self._node = node
@@ -364,7 +364,7 @@ class TreeStatements:
         # FULL MERGE is how deleted values are erased, so it must not leave them in copies.
         warnings = await self._end_undo(deadline) if statement.full else []
         await self._maintenance.merge(statement.full, deadline)
-        return Completion(EXECUTED, warnings=unconverted(warnings)) if warnings else None
+        return Completion(EXECUTED, warnings=tuple(warnings)) if warnings else None
 
     async def _clear_cache(self, _: st.ClearCache, deadline: Deadline) -> None:
         await self._maintenance.clear_caches(deadline)

@@ -120,7 +120,7 @@ def check_newest_drop(state: UndoableState, record: UndoRecord, dropped: Dropped
     for later, subject in reversed(list(state.undo.with_subject(DroppedTables))):
         taken = [table.full_name for table in subject.tables if table.is_base_table and table.full_name in names]
         if later.id > record.id and taken:
-            advice = f"first run UNDO {later.number}, or PURGE UNDO {later.number} if you do not want its rows"
+            advice = f"first run UNDO {later.number}, or PURGE UNDO {later.number} FORCE if you do not want its rows"
             raise semantic_error(f"a later table '{taken[0]}' was dropped too: {advice}")
 
 

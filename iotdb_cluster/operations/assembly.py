@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.slot_moves import SlotMoveServices
 from iotdb_cluster.cluster.transport import NodePeers
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.nodetool import ProcessFacts
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.assembly import Coordinator
 from iotdb_cluster.operations.admin_port import AdminPort
 from iotdb_cluster.operations.checkup import Checkup
@@ -60,10 +61,10 @@ class Operations:
 
         sickness = SicknessReport(node, maintenance.health)
 
-        async def status_warnings() -> list[str]:
+        async def status_warnings() -> list[WarningText]:
             return [
                 *sickness.warnings(),
-                *(warning.sentence for warning in await warnings()),
+                *(WarningText(problem.sentence) for problem in await warnings()),
                 *await self.exposure.cluster_certificate_warnings(node.patient_deadline(PROBE_MS)),
             ]
 

@@ -21,6 +21,7 @@ from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.findings import PROBLEM_MS, Finding
 from iotdb_cluster.common.limits import CHECKUP_SYNC_MS_MAX, CHECKUP_SYNCS_MAX, KIB
 from iotdb_cluster.common.terminal import printable
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.common.zone_rules import load_all_rules, local_region_name
 from iotdb_cluster.coordinator.corrections.findings import correction_findings
@@ -123,7 +124,7 @@ class Checkup:
             unreached=[other for other in others if other not in problems and not self._peers.traffic(other).connected],
             machine=dict(self._machine()),
             settings=comparable_values(settings),
-            warnings=[warning.sentence for warning in await self._warnings()],
+            warnings=[WarningText(problem.sentence) for problem in await self._warnings()],
             findings=[
                 *(
                     Finding.problem(f"cannot reach node {other}: {what}", do)

@@ -194,8 +194,8 @@ class MetricsCollector:
         failing = [(name, float(progress.failure is not None)) for name, progress in alerts]
         yield Metric("alert_failing", "1 if the last evaluation of an alert failed, else 0", failing, ("alert",))
         receivers = self._node.meta.state.receivers.all() if self._node.meta.leads else []
-        failing = [((receiver.name,), float(receiver.failing_since_ms > 0)) for receiver in receivers]
-        yield Metric("receiver_failing", "1 if messages to a receiver fail, else 0", failing, ("receiver",))
+        is_failing = float(any(receiver.failing_since_ms for receiver in receivers))  # their names need a login
+        yield Metric("receiver_failing", "1 if messages to any receiver fail, else 0", [((), is_failing)])
 
     def _link_metrics(self) -> Iterator[Metric]:
         reports = link_reports(self._node, self._coordinator.link_jobs.statuses(), ())

@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.sql_names import tree_name
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.runtime.world import Pool
 
 logger = logging.getLogger("iotdb_cluster.cluster.operations.exposure")
@@ -24,7 +25,7 @@ class SecurityWarnings:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._checked = ("", False)  # the administrator's password hash, and whether it is that of the default
-        node.calls.serve(messages.CERTIFICATE_WARNINGS, self._serve_certificate_warnings)
+        node.calls.serve(messages.CERTIFICATE_WARNINGS, self._serve_certificate_problems)
 
     async def log(self) -> None:
         """Log the security warnings and the protections that are not configured. Called once at startup."""
@@ -55,21 +56,21 @@ class SecurityWarnings:
         """Return a warning for each of this node's certificates that expires soon, and for each failed renewal."""
         return self._node.settings.credentials.warnings(self._node.world.clock.wall_ms() / 1000)
 
-    async def cluster_certificate_warnings(self, deadline: Deadline) -> list[str]:
+    async def cluster_certificate_warnings(self, deadline: Deadline) -> list[WarningText]:
         """Return the certificate warnings of all members that respond in time, each with the member's address."""
         members = list(self._node.meta.state.nodes)
         responses = await self._node.calls.call_each(
             [member.id for member in members], messages.CERTIFICATE_WARNINGS, None, deadline
         )
         return [
-            f"on {member.address.text}, {warning}"
+            WarningText(f"on {member.address.text}, {warning}")
             for member, response in zip(members, responses, strict=True)
             if not isinstance(response, CallerError)
             for warning in response
         ]
 
-    async def _serve_certificate_warnings(self, _: None, __: Deadline) -> list[str]:
-        return [warning.sentence for warning in self.certificate_warnings()]
+    async def _serve_certificate_problems(self, _: None, __: Deadline) -> list[str]:
+        return [problem.sentence for problem in self.certificate_warnings()]
 
     async def _has_default_password(self) -> bool:
         auth = self._node.meta.state.auth

@@ -6,6 +6,7 @@ import math
 
 from iotdb_cluster.cluster.replicas import SLOW_MARGIN_MS, Cause, Health, NodeContext, Symptom
 from iotdb_cluster.common.findings import LocatedFinding
+from iotdb_cluster.common.warning_text import WarningText
 
 PROBLEM_MS = 100  # a shorter delay is reported as advice
 ROUND_TRIP_MS_MAX = 400  # the default settings are tested up to this
@@ -24,9 +25,9 @@ class SicknessReport:
         self._node = node
         self._health = health
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[WarningText]:
         """Return a line for each sick node and slow link."""
-        return [f"{finding.node} {finding.what}: {finding.do}" for finding in self._member_findings()]
+        return [WarningText(f"{finding.node} {finding.what}: {finding.do}") for finding in self._member_findings()]
 
     def findings(self) -> list[LocatedFinding]:
         """Return a finding for each sick node and slow link, and one if the whole network is slow."""

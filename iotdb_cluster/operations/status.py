@@ -23,6 +23,7 @@ from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.read.shard_routes import ShardDirectory
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import META_GROUP, DatabaseRecord, GroupRecord, MetaState, NodeState
@@ -99,7 +100,7 @@ class StatusCommands:
         node: NodeContext,
         transfers: Callable[[], list[SnapshotProgress]],
         wait_reason: Callable[[int], str],
-        warnings: Callable[[], Awaitable[list[str]]],
+        warnings: Callable[[], Awaitable[list[WarningText]]],
     ) -> None:
         """Register the status commands and their calls between nodes.
 
@@ -187,12 +188,12 @@ class StatusCommands:
                 f"the range has {last - first + 1} partitions, at most {PARTITIONS_SHOWN_MAX} are shown",
             )
         partitions = range(first, last + 1)
-        warning = ""
+        warning = None
         try:
             shards = await shards_of(self._node, database, path, partitions)
         except CallerError as error:  # operators need this command most while a group is down
             shards = [(partition, state.slot_map.slot_of(database.path, partition)) for partition in partitions]
-            warning = f"Only the first shard of each partition is shown: {error.message}"
+            warning = WarningText(f"Only the first shard of each partition is shown: {error.message}")
         rows = []
         for key, slot in shards:
             low, high = partition_bounds(key_partition(key), interval)

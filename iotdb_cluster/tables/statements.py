@@ -140,6 +140,7 @@ class Define(TableStatement, frozen=True):
     columns: tuple[ColumnSpec, ...] = ()
     partition_interval: int | None = None  # the TIME_PARTITION_INTERVAL property of a database
     kind: RelationKind | None = None  # what the changed table must be
+    is_forced: bool = False  # it runs even if others depend on the names that it changes
 
     def authorize(self, caller: Caller) -> None:
         """Leave the check to the handler, because a rename needs privileges that depend on the user's grants."""
@@ -438,6 +439,7 @@ class Grant(TableStatement, frozen=True):
     option: bool
     condition: TagCondition = ()
     behavior: DropBehavior = DropBehavior.RESTRICT
+    is_forced: bool = False  # it runs even if a grant by tag then limits nothing
 
     def authorize(self, caller: Caller) -> None:
         """Leave the check to the handler, which compares the statement with the user's grant options."""

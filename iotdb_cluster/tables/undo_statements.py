@@ -22,6 +22,7 @@ class PurgeUndo(TableStatement, frozen=True):
     """PURGE UNDO, which makes one statement final or, without a `number`, all of them."""
 
     number: int | None
+    is_forced: bool = False  # it also gives up newer rows that an incomplete undo has not merged
 
     def authorize(self, caller: Caller) -> None:
         _require_administrator(caller)

@@ -190,8 +190,8 @@ def test_restored_table_keeps_its_first_names_and_takes_nothing_from_the_center(
 def test_restored_tables_with_swapped_names_stay_apart(renamed: LinkedClusters) -> None:
     renamed.edge("CREATE TABLE n (meter TAG, kw DOUBLE)")
     renamed.flush()
-    renamed.edge("ALTER TABLE n RENAME TO m")
-    renamed.edge("ALTER TABLE meters RENAME TO n")
+    renamed.edge("ALTER TABLE n RENAME TO m FORCE")
+    renamed.edge("ALTER TABLE meters RENAME TO n FORCE")
     backup = renamed.run(renamed.edge.back_up())
     for time, table in enumerate("mnmn", 2):
         restore_table(renamed, renamed.edge, backup, table)

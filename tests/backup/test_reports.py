@@ -96,21 +96,22 @@ def test_restores_count_visible_and_expired_data_and_can_leave_out_all_ttls() ->
         assert plant.job("restore", database="plant", new_database="copy")["expired"][0]["count"] == 2
 
 
-def test_a_backup_says_that_it_created_the_repository_and_warns_if_there_was_one_before() -> None:
+def test_a_backup_says_that_it_created_the_repository_and_is_refused_if_there_was_one_before() -> None:
     with Plant() as plant:
         results = [plant.job("backup") for _ in range(2)]
         plant.disk(1).remove(f"{REPOSITORY}/format")
         results.append(plant.job("backup"))
         plant.disk(1).remove_tree(REPOSITORY)
         assert "check that its volume is mounted" in plant.failure("verify")
-        results.append(plant.job("backup"))
+        for _ in range(2):  # a refusal creates nothing that the next attempt could take for the repository
+            assert "add --new-history" in plant.failure("backup")
+        results.append(plant.job("backup", new_history=True))
         assert [(result["created"], len(result["warnings"])) for result in results] == [
             (True, 0),
             (False, 0),
             (False, 0),
-            (True, 1),
+            (True, 0),
         ]
-        assert "volume is mounted" in results[-1]["warnings"][0]
 
 
 def test_set_schedule_waits_until_the_node_can_report_a_silent_repository() -> None:

@@ -24,6 +24,7 @@ class FullDiskTrial(Trial):
             log_bytes_max=512 * KIB,
             memtable_flush_bytes=64 * KIB,
             disk_free_min_bytes=RESERVE,
+            undo_retention_ms=0,  # clients of 0.12 cannot run PURGE UNDO
         )
 
     def leave(self, free: int, *numbers: int) -> None:

@@ -99,7 +99,7 @@ class Tablets:
 def test_full_tmpfs_rejects_writes_and_recovers_without_data_loss(
     small_disk: Path, new_cluster: Callable[..., Processes]
 ) -> None:
-    keys = {"log_bytes_max": 33_554_432, "disk_free_min_bytes": RESERVE_MIB << 20}
+    keys = {"log_bytes_max": 33_554_432, "disk_free_min_bytes": RESERVE_MIB << 20, "undo_retention_ms": 0}
     with new_cluster(nodes=3, replication=3, **keys) as cluster:
         resize(small_disk, SIZE_MIB)
         tablets = Tablets(cluster)

@@ -116,7 +116,13 @@ class Sessions:
         port, execute = CLIENTS[client]
         login = self.login(port, user)
         if tables:
-            await execute(login, statement)
+            try:
+                await execute(login, statement)
+            except RequestFailed as error:
+                # The model follows such renames and grants. The previous release neither needs nor accepts the word.
+                if "end the statement with FORCE" not in str(error):
+                    raise
+                await execute(login, f"{statement} FORCE")
             return
         version = "V_1_0" if "root." in statement else None
         with thrift_session(login, tables=False, version=version) as session:

@@ -69,15 +69,16 @@ def test_healthy_link_is_complete_at_both_ends(pair: LinkedClusters) -> None:
     assert [row[:3] for row in pair.edge("VERIFY LINK center")] == [("meters", "EQUAL", 2)]
 
 
-def test_a_table_that_takes_the_name_of_a_sent_one_gets_a_warning(pair: LinkedClusters) -> None:
+def test_a_table_that_takes_the_name_of_a_sent_one_needs_force(pair: LinkedClusters) -> None:
     pair.edge("CREATE TABLE meters_new (meter TAG, kw DOUBLE)")
     pair.flush()
     pair.edge("ALTER TABLE meters RENAME TO meters_old")
     assert (pair.edge.message, problems(pair, pair.edge)) == ("", [])
-    pair.edge("ALTER TABLE meters_new RENAME TO meters")
+    with pytest.raises(CallerError, match="would go on sending it under its first name"):
+        pair.edge("ALTER TABLE meters_new RENAME TO meters")
+    pair.edge("ALTER TABLE meters_new RENAME TO meters FORCE")
     ((_, warning),) = problems(pair, pair.edge)
     assert "sends 'meters' under its first name, 'meters_new'" in warning
-    assert warning in pair.edge.message
     pair.edge("DROP LINK center")
     pair.accept_new_edge()
     pair.link()

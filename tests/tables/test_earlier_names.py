@@ -118,9 +118,14 @@ def test_the_postgres_port_follows_earlier_names(trial: Trial) -> None:
         ("ADD COLUMN rh DOUBLE", None),
     ],
 )
-def test_alter_table_warns_when_it_reuses_a_name(sql: SqlSession, change: str, label: str | None) -> None:
-    message = sql.message(f"ALTER TABLE rooms {change}")
-    assert f"no longer stands for '{label}'" in message if label else message == ""
+def test_alter_table_reuses_a_name_only_with_force(sql: SqlSession, change: str, label: str | None) -> None:
+    columns = sql("DESC rooms")
+    if label:
+        with pytest.raises(CallerError, match=f"stands for '{label}' in writes"):
+            sql(f"ALTER TABLE rooms {change}")
+        assert sql("DESC rooms") == columns
+    sql(f"ALTER TABLE rooms {change} {'FORCE' if label else ''}")
+    assert sql("DESC rooms") != columns
 
 
 def test_the_name_of_a_dropped_attribute_is_free(sql: SqlSession) -> None:
@@ -145,12 +150,12 @@ def test_a_client_can_look_up_the_names(trial: Trial, sql: SqlSession) -> None:
 def test_a_table_whose_tag_was_added_again_can_be_joined(trial: Trial, sql: SqlSession) -> None:
     """Follow the upgrade notes for a table that a sender of 0.8.0 has split."""
     send(trial, 1, 'rooms,site=north,unit=r1 temp=1,kind="A1" 1000000')
-    sql("ALTER TABLE rooms ADD COLUMN site TAG")
+    sql("ALTER TABLE rooms ADD COLUMN site TAG FORCE")
     send(trial, 1, "rooms,site=north,unit=r1 temp=2 2000000")
     assert sql("SELECT count(*) FROM rooms WHERE place IS NULL AND site IS NOT NULL") == [(1,)]
 
     for names in ("site TO unused", "place TO site", "site TO place"):
-        sql(f"ALTER TABLE rooms RENAME COLUMN {names}")
+        sql(f"ALTER TABLE rooms RENAME COLUMN {names} FORCE")
     send(trial, 1, "rooms,site=north,unit=r1 temp=3 3000000")
     sql.insert("rooms", [("site", STRING, TAG), UNIT, TEMP], [(4, "north", "r1", 4.0)])
     sql(
@@ -167,7 +172,7 @@ def test_a_table_whose_tag_was_added_again_can_be_joined(trial: Trial, sql: SqlS
 
 
 def test_rows_whose_tag_was_stored_as_a_field_can_be_moved(sql: SqlSession) -> None:
-    sql("ALTER TABLE rooms ADD COLUMN site STRING")
+    sql("ALTER TABLE rooms ADD COLUMN site STRING FORCE")
     sql("INSERT INTO rooms (time, place, site, temp) VALUES (1, 'north', NULL, 1), (2, NULL, 'north', 2)")
     misplaced = "FROM rooms WHERE place IS NULL AND site IS NOT NULL"
     sql(f"INSERT INTO rooms (time, place, temp) SELECT time, coalesce(place, site), temp {misplaced}")

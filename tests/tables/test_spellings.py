@@ -175,7 +175,7 @@ def test_an_update_that_reads_its_column_by_a_spelling_is_not_repeatable() -> No
     [
         ("ALTER TABLE mw__2 ADD COLUMN amps DOUBLE FIELD", "mw__2"),
         ("DROP TABLE mw", "mw__2"),
-        ("ALTER TABLE mw__2 RENAME TO mw__3", "mw"),
+        ("ALTER TABLE mw__2 RENAME TO mw__3 FORCE", "mw"),
         ("DROP TABLE mw__2", "mw"),
         ("DROP DATABASE plant", "mw"),
     ],

@@ -157,11 +157,19 @@ class ObjectListing:
 class Repository:
     """An open repository. The constructor and all methods block, and raise CallerError, CorruptData or OSError.
 
-    `is_new` is set if the constructor has created it. A salvage reads spares in place of damaged metadata.
+    `is_new` is set if the constructor has created it. With `must_exist`, `create` only writes a lost marker again.
+    A salvage reads spares in place of damaged metadata.
     """
 
     def __init__(
-        self, world: World, location: str, retries: RetryPolicy, *, create: bool = False, is_salvage: bool = False
+        self,
+        world: World,
+        location: str,
+        retries: RetryPolicy,
+        *,
+        create: bool = False,
+        must_exist: bool = False,
+        is_salvage: bool = False,
     ) -> None:
         self.world = world
         self.location = location
@@ -181,6 +189,12 @@ class Repository:
         # Snapshots distinguish a repository that has lost its marker from a wrong location. A marker with other content
         # is never overwritten, because it may be that of a newer format.
         has_snapshots = any(self.store.names(SNAPSHOTS))
+        if marker is None and must_exist and not has_snapshots:
+            raise CallerError(
+                Status.ILLEGAL_PARAMETER,
+                f"this cluster has written backups to {location} before, but they are not there: check that the "
+                "volume is mounted, and that this is the same node. To begin a new repository, add --new-history",
+            )
         if marker is None and create:
             self.is_new = not has_snapshots
             self.store.put("", FORMAT_FILE, FORMAT)

@@ -13,6 +13,7 @@ from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.wording import format_utc
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.cancellation import interruptible
@@ -31,7 +32,7 @@ def choose_snapshot(
     cluster_id: str,
     before_ms: int = 0,
     find_foreign: Callable[[Sequence[BackupSnapshot]], Sequence[BackupSnapshot]] = lambda _: (),
-) -> tuple[BackupSnapshot, list[str]]:
+) -> tuple[BackupSnapshot, list[WarningText]]:
     """Return the named snapshot, else one whose restore is `incomplete`, else the newest, with warnings. Blocks.
 
     The snapshots of the cluster `cluster_id`, if there are any, take precedence. Otherwise the newest is chosen only
@@ -69,12 +70,14 @@ def choose_snapshot(
         )
     newest = next(old for old in matching if old.cluster_id == chosen.cluster_id)
     if newest is not chosen:
-        return chosen, [f"this resumed an incomplete restore of an older snapshot; the newest{scope} is {newest.id}"]
+        text = f"this resumed an incomplete restore of an older snapshot; the newest{scope} is {newest.id}"
+        return chosen, [WarningText(text)]
     if chosen.id in incomplete or len(cluster_ids) == 1:
         return chosen, []
     shared = f"{repository.location} has snapshots of several clusters"
     if chosen.cluster_id == cluster_id:
-        return chosen, [f"{shared}, and this is the newest{scope} of the contacted one; --snapshot selects another"]
+        text = f"{shared}, and this is the newest{scope} of the contacted one; --snapshot selects another"
+        return chosen, [WarningText(text)]
     choices = _newest_of_each_cluster(matching[::-1])
     text = f"{shared}: choose one with --snapshot. The newest of each{scope} are {choices}"
     raise CallerError(Status.ILLEGAL_PARAMETER, text)

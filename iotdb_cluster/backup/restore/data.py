@@ -41,6 +41,7 @@ from iotdb_cluster.common.nodetool import ExpiredData, InsertedPoints, RestoreRe
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.corrections.findings import backup_warnings
 from iotdb_cluster.coordinator.write.database_loader import DatabaseLoader
 from iotdb_cluster.data.checkpoints import load_schema
@@ -72,7 +73,7 @@ class RestoreSummary:
         self.installed_points = 0
         self.inserted_points = Counter[InsertReason]()
         self.left_out: set[TypedSeries] = set()
-        self.warnings: list[str] = []
+        self.warnings: list[WarningText] = []
 
     def report(self, missing: Sequence[MissingData]) -> RestoreResult:
         """Return the result of the job. Takes long if many series were skipped."""

@@ -14,6 +14,7 @@ from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.common.blocks import Devices, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.nodetool import RestoreResult
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.schema.catalog import database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
@@ -54,7 +55,7 @@ class MergingRestore:
         problems, notes = self._progress.problems, self._progress.notes
         if problems.count:
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"the merge is incomplete. {problems} {notes}".rstrip())
-        warnings = [str(notes)] if notes.count else UNSET
+        warnings = [WarningText(str(notes))] if notes.count else UNSET
         return RestoreResult(
             storage_groups=len(merged), series=0, points=self._points, equal=True, merged=merged, warnings=warnings
         )

@@ -20,6 +20,7 @@ from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.nodetool import RestoreResult
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.meta import MetaState, commands, portable
 from iotdb_cluster.meta.mqtt_records import CHANGES_PER_COMMAND, account_of
 from iotdb_cluster.meta.table_catalog import TableCatalog
@@ -32,11 +33,13 @@ INCOMPLETE = Finding.problem(
     "expired points are not deleted and continuous queries are paused",
     "to resume it, run the restore again; to abandon it, drop all databases",
 )
-_PAUSED_SCREENS = (
+_PAUSED_SCREENS = WarningText(
     "the links of screens are paused, because some may have been revoked since the backup: "
     "check SHOW SCREENS, and run ALTER SCREENS RESUME"
 )
-_SILENT_RECEIVERS = "alerts send nothing until their receivers have URLs again: run ALTER RECEIVER ... URL '...'"
+_SILENT_RECEIVERS = WarningText(
+    "alerts send nothing until their receivers have URLs again: run ALTER RECEIVER ... URL '...'"
+)
 
 
 class MetadataRestore:
@@ -59,7 +62,7 @@ class MetadataRestore:
         self._items |= portable.export_tables(TableCatalog.load(*msgspec.to_builtins([databases, tables])))
         self._deadline = partial(node.deadline, COMMAND_MS)
         self._attempt = 0
-        self._warnings: list[str] = []
+        self._warnings: list[WarningText] = []
 
     async def begin(self, fingerprint: str) -> None:
         """Mark the cluster as being restored, and install the accounts so that they protect the data from the start."""
@@ -137,7 +140,7 @@ class MetadataRestore:
             return
         await self._meta.propose(commands.SetBackupSchedule(schedule.for_backup()), self._deadline())
         if (installed := self._meta.state.backup_schedule) and installed.is_paused:
-            self._warnings.append(PAUSED_SCHEDULE.sentence)
+            self._warnings.append(WarningText(PAUSED_SCHEDULE.sentence))
 
     async def _install_mqtt_records(self) -> None:
         auth = self._meta.state.auth

@@ -14,6 +14,7 @@ from iotdb_cluster.backup.restore.series import PathTooLong
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.nodetool import AbortedRestores, RestoreResult
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_restored
 from iotdb_cluster.meta import DatabaseRecord, MetaState, commands
 from iotdb_cluster.meta.partial_restores import PartialRestore, RestoreSubject, TreeDefinitions
@@ -21,6 +22,7 @@ from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.meta.table_catalog import with_owner
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.tables.catalog import Database, Table
+from iotdb_cluster.tables.changes import GrantedTags
 
 NAMES_SHOWN_MAX = 20
 
@@ -98,7 +100,6 @@ class SelectiveRestore:
         self._selection = selection
         self._backup = data.archive.meta
         self._attempt = 0
-        self._warnings: list[str] = []
 
     async def run(self) -> RestoreResult:
         name, trees = self._selection.database, {database.path: database for database in self._backup.databases()}
@@ -113,8 +114,8 @@ class SelectiveRestore:
         await self._node.meta.settle(self._node.deadline(COMMAND_MS))
         result = await self._data.summary()
         if any(alert.full_name in restored for alert in self._node.meta.state.tables.alerts()):
-            self._warnings.append("the restored alerts send no messages until you run ALTER ALERT ... RESUME")
-        result = structs.replace(result, warnings=[*(result.warnings or ()), *self._warnings] or UNSET)
+            warning = WarningText("the restored alerts send no messages until you run ALTER ALERT ... RESUME")
+            result = structs.replace(result, warnings=[*(result.warnings or ()), warning])
         stopped, broken = self._stopped_views(restored), self._broken_views(restored)
         return structs.replace(result, restored=restored, stopped_views=stopped, broken_views=broken or UNSET)
 
@@ -164,6 +165,7 @@ class SelectiveRestore:
             database = structs.replace(database, ttl_ms=None)
             tables = [structs.replace(table, ttl_ms=None) for table in tables]
         self._node.meta.state.tables.check_restorable(target, tables, is_renamed=target != source.name)
+        await self._granted_tags(tables, target)  # a refusal should come before the copy
         storages = [self._backup.table_storage(table.storage_path) for table in tables]
         await self._begin(list(filter(None, storages)), source.name, name)
         for table, storage in zip(tables, storages, strict=True):
@@ -172,17 +174,20 @@ class SelectiveRestore:
             staged = await _propose(self._node, command)
             if storage is not None:
                 await self._data.restore(storage, staged["path"], self._check_attempt)
-        inherited = [
-            await tags_of_restored(self._node.meta.state, self._backup.auth, table, target) for table in tables
-        ]
-        self._warnings = [tags.warning for tags in inherited if tags.warning]
-        bindings = tuple(binding for tags in inherited for binding in tags.bindings)
+        bindings = await self._granted_tags(tables, target)
 
         state = self._node.meta.state
         keeps_names = target == source.name
         sent_names = tuple(state.links.names_to_restore(self._backup.links, tables)) if keeps_names else ()
         await _propose(self._node, commands.PublishTables(self._attempt, database, bindings, sent_names))
         return [f"{target}.{table.name}" for table in tables if not table.is_internal]
+
+    async def _granted_tags(self, tables: list[Table], database: str) -> tuple[GrantedTags, ...]:
+        """Return the tags that the cluster's grants must test in restored tables. Raises CallerError if in doubt."""
+        bindings: list[GrantedTags] = []
+        for table in tables:
+            bindings += await tags_of_restored(self._node.meta.state, self._backup.auth, table, database)
+        return tuple(bindings)
 
     def _with_valid_owner(self, table: Table) -> Table:
         """Stop a materialized view or a saved query if its owner's account is not in this cluster."""

@@ -154,7 +154,7 @@ class AccountCopier:
         for role in map(_name, self._source.fetch_all(f"LIST {query}", f"LIST ALL {query}")):
             reason = "the role is missing or has other grants on the target"
             if role in usable_roles:
-                reason = self._target.execute(f"GRANT ROLE {backquoted(role)} TO {holder}")
+                reason = self._target.execute(f"GRANT ROLE {backquoted(role)} TO {holder} FORCE")
             if reason and "already has" not in reason:
                 state.error(f"role {role} for {title}: {reason}")
 
@@ -173,7 +173,7 @@ class AccountCopier:
                 scope = "ANY" if database == "*" else scope
                 privilege, where, condition = grant.privilege.partition(" WHERE ")
                 return self._tables.target.execute(
-                    f"GRANT {privilege} ON {scope}{where}{condition} TO {kind} {quote_name(name)}{option}"
+                    f"GRANT {privilege} ON {scope}{where}{condition} TO {kind} {quote_name(name)}{option} FORCE"
                 )
             scope = _pattern(self._reader, grant.scope)
             return self._target.execute(f"GRANT {grant.privilege} ON {scope} TO {kind} {backquoted(name)}{option}")

@@ -21,6 +21,7 @@ from iotdb_cluster.cli.nodetool.backup_options import (
 )
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import Status
+from iotdb_cluster.common.warning_text import WarningText, labeled
 from iotdb_cluster.common.wording import format_size, format_utc
 from iotdb_cluster.server.exit_codes import REFUSED
 
@@ -40,7 +41,7 @@ def _require_one_location(options: dict[str, Any]) -> None:
 @click.argument("directory", required=False)
 @repository_option()
 @click.option("--local-replicas", is_flag=True, help="Copy the connected node's replicas instead of the leaders'.")
-@click.option("--new-history", is_flag=True, help="Continue under a new label if this cluster was copied or moved.")
+@click.option("--new-history", is_flag=True, help="Go on after the cluster was copied, or its repository lost.")
 @click.pass_obj
 def backup(client: NodetoolClient, /, **options: Any) -> None:
     """Add a snapshot to a repository, or back up to a new directory on the connected node"""
@@ -203,7 +204,7 @@ def restore_report(result: nodetool.RestoreResult, request: nodetool.Restore) ->
 
 def _absent_data_lines(result: nodetool.RestoreResult) -> list[str]:
     """Return the lines about data that a user may expect after a restore, and will not find."""
-    lines = [] if result.points or result.rows else ["warning: no data was restored"]
+    lines = [] if result.points or result.rows else _warning_lines([WarningText("no data was restored")])
     if result.expired:
         lines += [f"expired: {item.name}: {item.count} of {item.total} {item.unit}" for item in result.expired]
         lines.append("expired data is older than its TTL and cannot be queried: to keep it, restore with --without-ttl")
@@ -213,8 +214,8 @@ def _absent_data_lines(result: nodetool.RestoreResult) -> list[str]:
     return lines
 
 
-def _warning_lines(warnings: Sequence[str]) -> list[str]:
-    return [f"warning: {text}" for text in warnings]
+def _warning_lines(warnings: Sequence[WarningText]) -> list[str]:
+    return [labeled(warning, lower=True) for warning in warnings]
 
 
 @click.command()

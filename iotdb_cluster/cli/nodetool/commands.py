@@ -16,6 +16,7 @@ from iotdb_cluster.cli.nodetool import backup, schedule
 from iotdb_cluster.cli.nodetool import members as nodetool_members
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.warning_text import labeled
 from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.server.command_names import own_name
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
@@ -79,7 +80,7 @@ def status(client: NodetoolClient) -> None:
     response = client(nodetool.GetStatus())
     lines = [f"{'Node':<30}  {'Status':>10}"]
     lines += [f"{node.address:<30}->{node.state:>10}" for node in response.nodes]
-    lines += [f"warning: {text}" for text in response.warnings]
+    lines += [labeled(warning, lower=True) for warning in response.warnings]
     client.show(lines)
 
 

@@ -11,6 +11,7 @@ from iotdb_cluster.cli.client.admin_client import NodetoolClient
 from iotdb_cluster.cli.client.change_progress import format_time_left, format_work_left
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.warning_text import WarningText, labeled
 from iotdb_cluster.server.exit_codes import REFUSED
 
 CHANGE_TIMEOUT_S = 60.0
@@ -147,7 +148,7 @@ def placement(client: NodetoolClient) -> None:
         f"{'voter' if row.meta_voter else 'learner'}"
         for row in response.nodes
     ]
-    lines += [f"warning: {finding.what}: {finding.do}" for finding in placement_findings(response)]
+    lines += [labeled(WarningText(finding.sentence), lower=True) for finding in placement_findings(response)]
     client.show(lines)
 
 

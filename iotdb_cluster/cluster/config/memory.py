@@ -7,6 +7,7 @@ from collections.abc import Callable
 from iotdb_cluster.cluster.config.settings import Settings
 from iotdb_cluster.common.budget_accounts import UNLIMITED, BudgetAccount
 from iotdb_cluster.common.limits import GIB, MIB, NODE_QUERY_MEMORY_BYTES
+from iotdb_cluster.common.warning_text import WarningText
 
 MEMTABLE_BYTES_MIN = 64 * MIB  # the lowest default of memtable_memory_mb
 MARGIN_DIVISOR = 5  # a fifth of the limit is kept for libraries, writes and growth between checks, ...
@@ -69,19 +70,23 @@ class NodeMemory:
     def _buffer_bytes(self) -> int:
         return max(self._budget_bytes() // 4, self._settings.client_buffer_bytes * 3 // 2)
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[WarningText]:
         """Return a warning, with its remedy, for each memory key that is probably a mistake."""
         configured = self._settings.node_memory_bytes
-        warnings = [text] if (text := self._overcommitment()) else []
+        warnings = [WarningText(text)] if (text := self._overcommitment()) else []
         if 0 < configured < NODE_BYTES_MIN:
             warnings.append(
-                f"node_memory_mb leaves this node only {configured // MIB} MiB, so queries and writes may be refused: "
-                "the unit is MiB, and each process should have 1024"
+                WarningText(
+                    f"node_memory_mb leaves this node only {configured // MIB} MiB, so queries and writes may be "
+                    "refused: the unit is MiB, and each process should have 1024"
+                )
             )
         elif 0 < self._usable_bytes < configured * USABLE_SHARE_MIN:
             warnings.append(
-                f"node_memory_mb is {configured // MIB}, but the machine, container or service has only "
-                f"{self._usable_bytes // MIB} MiB, which applies instead: lower the key, or raise that limit"
+                WarningText(
+                    f"node_memory_mb is {configured // MIB}, but the machine, container or service has only "
+                    f"{self._usable_bytes // MIB} MiB, which applies instead: lower the key, or raise that limit"
+                )
             )
         return warnings
 

@@ -14,6 +14,7 @@ from functools import partial
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.budget_accounts import UNLIMITED
 from iotdb_cluster.common.limits import GIB, MIB
+from iotdb_cluster.common.warning_text import WarningText
 
 logger = logging.getLogger(__name__)
 
@@ -71,7 +72,7 @@ class MemoryPressure:
         node.memory.log.measure = node.log.memory_bytes
         node.exit_stack.callback(self.stop)
         self._timer: asyncio.TimerHandle | None = None
-        self._warnings: list[str] = []
+        self._warnings: list[WarningText] = []
         self._high_bytes = 0  # the most that caches and buffers have held since memory was last returned
         self._released_ms = -math.inf
         self._next_collection_ms = -math.inf

@@ -16,10 +16,11 @@ from iotdb_cluster.auth.privileges import privilege_of
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.warning_text import WarningText, unconverted
+from iotdb_cluster.coordinator.access.grant_limits import check_role
 from iotdb_cluster.coordinator.access.grant_warnings import (
     completion_with,
     revoked_role_warning,
-    role_warning,
 )
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
@@ -95,7 +96,7 @@ class AccountStatements:
         account = account_of(state.auth, statement.user) or ""
         command = commands.DropUser(statement.user, issuer=issuer_of(state, undo.user), behavior=statement.behavior)
         await self._settle(undo.drop(command, deadline), deadline)
-        return completion_with(await self._kept_warning(statement.user, account))
+        return completion_with(*unconverted([await self._kept_warning(statement.user, account)]))
 
     async def alter_user(self, session: Session, statement: st.AlterUser, deadline: Deadline) -> None:
         """Set a password. Call this without a pause after the check of the session's privileges."""
@@ -155,15 +156,16 @@ class AccountStatements:
             is_own = revoke.is_role or not role
             if is_wider or (is_own and any(glob.matches(split_path(pattern)) for glob in globs)):
                 source = f" through the role {role}" if role and not revoke.is_role else ""
-                return Completion(f"{revoke.name} still has {privilege} on {display_path(pattern)}{source}.")
+                text = f"{revoke.name} still has {privilege} on {display_path(pattern)}{source}."
+                return completion_with(WarningText(text))
         return None
 
-    async def _grant_role(self, statement: st.GrantRoleToUser, deadline: Deadline) -> Completion | None:
+    async def _grant_role(self, statement: st.GrantRoleToUser, deadline: Deadline) -> None:
+        if not statement.is_forced:
+            check_role(self._node.meta.state, statement.role, statement.user)
         await self._change_role(
             commands.GrantRoleToUser(statement.role, statement.user), statement.repeatable, deadline
         )
-        warning = role_warning(self._node.meta.state, statement.role, statement.user)
-        return Completion(warning) if warning else None
 
     async def _revoke_role(self, user: str, statement: st.RevokeRoleFromUser, deadline: Deadline) -> Completion | None:
         issuer = issuer_of(self._node.meta.state, user)

@@ -18,10 +18,12 @@ from iotdb_cluster.meta.undo_records import UndoOrigin
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.tables.errors import semantic_error
 
 logger = logging.getLogger(__name__)
 
 TEXT_CHARS_MAX = 300
+WAIVER_MINUTES = 10  # after PURGE UNDO, in which a statement runs although there is no space for its undo
 ENDING_MS = 1_000  # for a record whose statement has changed nothing
 
 
@@ -50,13 +52,20 @@ class UndoableStatement:
         return bool(self._id)
 
     def _begin(self, *, keeps_rows: bool = True) -> UndoOrigin | None:
-        """Return the statement's description, or None if it is final. The first call decides that."""
+        """Return the statement's description, or None if it is final. Raises CallerError if it needs a waiver."""
         if self._origin is not None or self._is_final:
             return self._origin
         node = self._node
         state, retention_ms = node.meta.state, node.settings.undo_retention_ms
         if retention_ms and keeps_rows and (short_nodes := node.undo_space.short_nodes(node.settings)):
-            self._finality = f"Warning: this cannot be undone, because node {short_nodes[0]} is low on disk space."
+            reason = f"because node {short_nodes[0]} is low on disk space"
+            if node.world.clock.monotonic_ms() > node.undo_space.waived_until_ms:
+                raise semantic_error(
+                    f"nothing was changed: this could not be undone, {reason}. Free some space. Or, to go on without "
+                    f"an undo, run PURGE UNDO as the administrator, and repeat this on the same node within "
+                    f"{WAIVER_MINUTES} minutes"
+                )
+            self._finality = f"This cannot be undone, {reason}."
         elif retention_ms:
             now_ms = node.clock.wall_ms()
             text = " ".join(without_passwords(self._text[: 4 * TEXT_CHARS_MAX]).split())

@@ -11,7 +11,9 @@ from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.receiver_records import Receiver, ReceiverOptions
 from iotdb_cluster.common.sql_names import sql_name, tree_name
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.wording import duration_literal, format_utc
+from iotdb_cluster.coordinator.access.grant_warnings import completion_with
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.tables.statement_handlers import AuditDetails, StatementHandlers
@@ -97,10 +99,8 @@ class ReceiverStatements:
         if state.receivers.visible_to(state.auth, command.name).get(command.receiver) is None:
             return None
         user = tree_name(command.name)
-        return Completion(
-            f"Warning: {user} can still notify {sql_name(command.receiver)} through a role. "
-            f"See LIST PRIVILEGES OF USER {user}."
-        )
+        text = f"{user} can still notify {sql_name(command.receiver)} through a role."
+        return completion_with(WarningText(f"{text} See LIST PRIVILEGES OF USER {user}."))
 
     async def _command(self, statement: st.ReceiverStatement) -> commands.ReceiverChange | commands.ChangeReceiverGrant:
         match statement:

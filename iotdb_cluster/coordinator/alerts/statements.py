@@ -13,10 +13,10 @@ from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh
 from iotdb_cluster.common.errors import CallerError, UnhandledStatement
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.warning_text import unconverted
+from iotdb_cluster.common.warning_text import WarningText, unconverted
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.grant_reach import scope_of
-from iotdb_cluster.coordinator.access.grant_warnings import view_warning
+from iotdb_cluster.coordinator.access.grant_warnings import completion_with
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -28,7 +28,6 @@ from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.coordinator.views.saved_queries import checked_zone
 from iotdb_cluster.coordinator.views.waiting import REFRESH_TIMEOUT_MS
 from iotdb_cluster.meta import META_GROUP
-from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, ResultSet
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
@@ -103,6 +102,7 @@ class AlertStatements:
         if old is not None and statement.if_not_exists:
             return None
         old = old if statement.replace else None
+        self._check_ttl(source, definition.delay)
 
         rule = AlertRule(
             source.name,
@@ -126,22 +126,14 @@ class AlertStatements:
         copies = dict(zip((tag.name for tag in source.tags), own_tags, strict=False))
         inherited = await tags_of_view(state, statement.table, source, copies)
         deadline = node.write_deadline()
-        await change_catalog(node, structs.replace(change, granted_tags=inherited.bindings or UNSET), deadline)
+        await change_catalog(node, structs.replace(change, granted_tags=inherited or UNSET), deadline)
         await node.meta.settle(deadline)
 
-        sentences = [
-            await self._first_round(statement),
-            self._ttl_warning(source, definition.delay),
-            self._receiver_warning(statement.receivers, old),
-            inherited.warning and f"Warning: {inherited.warning}.",
-            await view_warning(node.meta.state, statement.table),
-        ]
-        warning = " ".join(filter(None, sentences))
-        return (
-            Completion(warning or EXECUTED, warnings=unconverted(plan.warnings)) if warning or plan.warnings else None
-        )
+        first_round = await self._first_round(statement)
+        silence = self._receiver_warning(statement.receivers, old)
+        return completion_with(first_round, silence, *unconverted(plan.warnings))
 
-    async def _first_round(self, statement: st.CreateAlert) -> str:
+    async def _first_round(self, statement: st.CreateAlert) -> WarningText | None:
         """Wait briefly for the first evaluation of a new alert, and return a warning if it fails."""
         node = self._node
         deadline, ticket = node.deadline(FIRST_ROUND_MS), None
@@ -150,27 +142,29 @@ class AlertStatements:
                 request = AwaitRefresh(alert.database, alert.id, ticket)
                 outcome = await node.send_to_leader(META_GROUP, AWAIT_REFRESH, request, node.write_deadline())
             except CallerError as error:
-                return f"The alert was created, but has not run yet: {error.message}."
+                return WarningText(f"the alert was created, but has not run yet: {error.message}.")
             if outcome.is_current:
-                return ""
+                return None
             if outcome.failure is not None and outcome.failure.is_lasting:
-                return f"The alert was created, but fails: {outcome.failure.message}."
+                return WarningText(f"the alert was created, but fails: {outcome.failure.message}.")
             ticket = outcome.ticket
-        return ""
+        return None
 
-    def _ttl_warning(self, source: Table, delay: int) -> str:
-        if source.ttl_ms is None or from_ms(source.ttl_ms, self._node.settings.timestamp_precision) > 2 * delay:
-            return ""
-        return (
-            "The source's TTL is less than twice the duration after FOR, so the alert can miss episodes. Raise the TTL."
-        )
+    def _check_ttl(self, source: Table, delay: int) -> None:
+        if source.ttl_ms is not None and from_ms(source.ttl_ms, self._node.settings.timestamp_precision) <= 2 * delay:
+            raise semantic_error(
+                f"the alert could miss episodes, because the TTL of '{source.full_name}' is at most twice the duration "
+                "after FOR: raise the TTL, or shorten the duration"
+            )
 
-    def _receiver_warning(self, names: tuple[str, ...], old: Table | None) -> str:
+    def _receiver_warning(self, names: tuple[str, ...], old: Table | None) -> WarningText | None:
         if old is not None and old.alert and old.alert.receivers and not names:
-            return "The alert no longer sends messages, because the statement has no NOTIFY."
+            return WarningText("the alert no longer sends messages, because the statement has no NOTIFY.")
         receivers = filter(None, map(self._node.meta.state.receivers.get, names))
         silent = [receiver.name for receiver in receivers if not receiver.is_active]
-        return f"The receiver {silent[0]} is paused, and gets no messages: see SHOW RECEIVERS." if silent else ""
+        if not silent:
+            return None
+        return WarningText(f"the receiver {silent[0]} is paused, and gets no messages: see SHOW RECEIVERS.")
 
     # --- ALTER --------------------------------------------------------------------------------------------------------
 

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.sql_names import sql_name
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.corrections import partial_corrections
@@ -39,10 +40,10 @@ def correction_findings(node: NodeContext) -> Iterator[Finding]:
             )
 
 
-def backup_warnings(backup: MetaState, corrections: Iterable[PartialCorrection]) -> list[str]:
+def backup_warnings(backup: MetaState, corrections: Iterable[PartialCorrection]) -> list[WarningText]:
     """Return a warning for each of a backup's half-done corrections."""
     return [
-        f"the backup may have only some of the changes of {_describe(backup, table, correction)}"
+        WarningText(f"the backup may have only some of the changes of {_describe(backup, table, correction)}")
         for table, correction in _with_tables(backup, corrections)
     ]
 

@@ -11,7 +11,9 @@ from typing import Any, TypeVar
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, SeriesRequest
 from iotdb_cluster.schema import SeriesSpec, build_series_spec, check_spec, check_tags
 from iotdb_cluster.sql.ast.statements import CreateTimeseries
@@ -98,7 +100,6 @@ def statement_spec(statement: CreateTimeseries) -> SeriesSpec:
 def lossless_notice(properties: Iterable[Iterable[tuple[str, str]]]) -> Completion | None:
     """Return a notice for the client if the properties of a new series ask for lossy compression."""
     if any(key.lower() == "loss" for pairs in properties for key, _ in pairs):
-        return Completion(
-            "Created. Lossy compression (LOSS) is not supported and has no effect: every point is stored."
-        )
+        warning = WarningText("Lossy compression (LOSS) is not supported and has no effect: every point is stored.")
+        return Completion(EXECUTED, warnings=(warning,))
     return None

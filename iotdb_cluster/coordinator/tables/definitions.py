@@ -16,6 +16,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.accounts import grouped_command
+from iotdb_cluster.coordinator.access.grant_limits import check_grant, check_new_view
 from iotdb_cluster.coordinator.access.grant_warnings import completion_with, grant_warning
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.read.queries import StatementCall
@@ -23,21 +24,18 @@ from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_sc
 from iotdb_cluster.coordinator.schema.ttl_notice import PendingTtlNotice
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
-from iotdb_cluster.coordinator.tables.rename_warnings import displaced_label_warning, writer_warning
+from iotdb_cluster.coordinator.tables.rename_checks import check_names
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.tag_grants import (
     check_condition,
     check_size,
     may_grant,
-    reused_name_warning,
     table_command,
 )
 from iotdb_cluster.coordinator.tables.widenings import AnnouncedWidenings
-from iotdb_cluster.links.schemas import misdirected_tables
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.column_types import with_column_type
 from iotdb_cluster.meta.grant_changes import GrantChange
-from iotdb_cluster.meta.links import linked_tables
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.sql.ast import statements as tree
 from iotdb_cluster.tables import changes
@@ -115,6 +113,8 @@ class DefinitionStatements:
             if before.rollup is not None and not before.alert and isinstance(change, changes.AddColumns):
                 advice = "add the column to its query with CREATE OR REPLACE MATERIALIZED VIEW"
                 raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
+            if not statement.is_forced:
+                check_names(node.meta.state, before, change)
             warning = await self._before_change(call, before, change) or warning
         if isinstance(change, changes.SetColumnType) and before is not None:
             widened = with_column_type(before, change.column, change.new_type)
@@ -131,14 +131,6 @@ class DefinitionStatements:
             await self._dropped_columns.purge(before, deadline)
         if before is not None and isinstance(change, _AFFECTS_READERS):
             warning = f"{warning} {await self._review_readers(before)}".strip()
-        if before is not None and isinstance(change, changes.RenameTable):
-            warning = " ".join([warning, *_link_warnings(node, before)]).strip()
-        if before is not None and isinstance(change, changes.RenameColumn | changes.AddColumns):
-            after = node.meta.state.tables.by_id(before.database, before.id) or before
-            warning = f"{warning} {displaced_label_warning(before, after)}".strip()
-            warning = f"{warning} {reused_name_warning(node.meta.state, before)}".strip()
-        if before is not None and isinstance(change, changes.RenameTable | changes.RenameColumn):
-            warning = f"{warning} {writer_warning(node.meta.state, before, change)}".strip()
         return notice.completion(warning)
 
     async def _columns(
@@ -173,6 +165,8 @@ class DefinitionStatements:
             raise CallerError(Status.NO_PERMISSION, text, detailed_code=_NO_PERMISSION_TO_GRANT)
         if grant.condition:
             check_condition(meta.state, grant)
+        if grant.grant and not grant.is_forced:
+            await check_grant(meta.state, grant)
         if grant.global_names and grant.option and not grant.grant:
             raise semantic_error("to remove the grant option of a global privilege, revoke it and grant it again")
         names = grant.global_names
@@ -228,6 +222,8 @@ async def change_catalog(
 
     For `starts`, see `commands.ChangeTables`. A drop is final unless it belongs to `undo`.
     """
+    if isinstance(change, changes.DefineView | changes.DefineRollup):
+        await check_new_view(node.meta.state, change)
     await freeze_before_drop(node, _dropped_tables(node, change), deadline)
     binds_source = _binds_source(node, change)
     if binds_source and isinstance(change, changes.DefineRollup):
@@ -243,12 +239,6 @@ async def change_catalog(
         and (view := node.meta.state.tables.get(change.database, change.table))
     ):
         await freeze_erased_windows(node, view, deadline)
-
-
-def _link_warnings(node: NodeContext, renamed: Table) -> list[str]:
-    state = node.meta.state
-    by_link = (misdirected_tables(linked_tables(state.tables, link), link) for link in state.links.all())
-    return [f"Warning: {item.sentence}." for findings in by_link if (item := findings.get(renamed.id))]
 
 
 def _binds_source(node: NodeContext, change: changes.AnyChange) -> bool:

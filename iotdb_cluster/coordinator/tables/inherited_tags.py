@@ -7,7 +7,7 @@ may belong to another tag, whose values would select other customers' rows.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.table_privileges import ObjectName
@@ -18,16 +18,10 @@ from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import GrantedTags
+from iotdb_cluster.tables.errors import semantic_error
 
 GRANTS_PER_TURN = 200
 _Names: TypeAlias = tuple[str, ...]
-
-
-class InheritedTags(NamedTuple):
-    """The names to record for a new table, and a warning if a grant may test another tag than it should."""
-
-    bindings: tuple[GrantedTags, ...]
-    warning: str
 
 
 def _grants_on(grants: TagGrants | None, scope: ObjectName) -> Iterator[TagGrant]:
@@ -37,10 +31,9 @@ def _grants_on(grants: TagGrants | None, scope: ObjectName) -> Iterator[TagGrant
 
 async def _inherit(
     state: MetaState, scope: ObjectName, names_of: Callable[[tuple[bool, str], TagGrant], _Names | None], is_new: bool
-) -> InheritedTags:
-    """Collect the names that each grant on a table should test. `names_of` returns None if they are doubtful."""
+) -> tuple[GrantedTags, ...]:
+    """Collect the names that each grant on a table should test. Raises CallerError if `names_of` returns None."""
     bindings = []
-    warning = ""
     turn = TurnBudget(GRANTS_PER_TURN)
     for holder, grants in list(state.auth.own_tag_grants().items()):
         by_digest = {}
@@ -51,18 +44,21 @@ async def _inherit(
                 if names is not None and is_new and not grant.scope.table:
                     by_digest[grant.digest] = names
                 else:
-                    warning = (
+                    raise semantic_error(
                         f"a grant tests {', '.join(tested)}, which may be another tag in {scope} and select other "
-                        "customers' rows: check LIST PRIVILEGES"
+                        "customers' rows: revoke that grant first (see LIST PRIVILEGES), or give the tags of a view "
+                        "the names that they have in its source"
                     )
             await turn.spend(len(grants.options))
         if by_digest:
             bindings.append(GrantedTags(scope.table, *holder, by_digest))
         await turn.spend()
-    return InheritedTags(tuple(bindings), warning)
+    return tuple(bindings)
 
 
-async def tags_of_view(state: MetaState, view: ObjectName, source: Table, copies: Mapping[str, str]) -> InheritedTags:
+async def tags_of_view(
+    state: MetaState, view: ObjectName, source: Table, copies: Mapping[str, str]
+) -> tuple[GrantedTags, ...]:
     """Match grants with a materialized view. `copies` has its name for each tag of the source that it groups by."""
     source_tags = {tag.name for tag in source.tags}
 
@@ -82,7 +78,7 @@ async def tags_of_view(state: MetaState, view: ObjectName, source: Table, copies
     return await _inherit(state, view, names_of, is_new=state.tables.get(*view) is None)
 
 
-async def tags_of_restored(state: MetaState, backup: AuthState, table: Table, database: str) -> InheritedTags:
+async def tags_of_restored(state: MetaState, backup: AuthState, table: Table, database: str) -> tuple[GrantedTags, ...]:
     """Match the cluster's grants with a table of a backup that is restored into a database."""
 
     def names_of(holder: tuple[bool, str], grant: TagGrant) -> _Names | None:

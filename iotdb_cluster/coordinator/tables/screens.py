@@ -13,7 +13,9 @@ from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.screens import Screen, generate_token
 from iotdb_cluster.common.secrets import hash_secret
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.wording import count_of
+from iotdb_cluster.coordinator.access.grant_warnings import completion_with
 from iotdb_cluster.coordinator.access.screen_links import revoke_link
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -117,8 +119,8 @@ class ScreenStatements:
         access = TableAccess(self._node, session)
         for name in sorted({chart.table for chart in map(parse_chart, charts) if chart.table is not None}):
             if access.spelled_table(name) is None:
-                text = f"Warning: the table '{name}' does not exist or is not granted, so its chart will fail"
-                return Completion(f"{text}: see SHOW TABLES.")
+                text = f"the table '{name}' does not exist or is not granted, so its chart will fail: see SHOW TABLES."
+                return completion_with(WarningText(text))
         return None
 
     def _require_password(self, session: Session) -> None:

@@ -14,7 +14,6 @@ from iotdb_cluster.common.errors import UnhandledStatement
 from iotdb_cluster.common.login_gaps import LoginGap
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.secrets import fingerprint_of, generate_secret, hash_secret
-from iotdb_cluster.common.warning_text import unconverted
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.login_history import PASSWORD, LoginHistory
 from iotdb_cluster.coordinator.access.screen_links import revoke_links_after_reset
@@ -99,7 +98,7 @@ class SecretStatements:
             for gap in await self._gaps(reachable)
             if gap.silent_node or (unused_since is not None and unused_since < gap.until_ms * self._per_ms)
         ]
-        result.header = replace(result.header, warnings=unconverted(warnings))
+        result.header = replace(result.header, warnings=tuple(warnings))
         return result
 
     @property

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from operator import attrgetter
 
 from iotdb_cluster.auth.grant_sizes import check_grant_bytes, text_bytes
 from iotdb_cluster.auth.tag_conditions import condition_text, tags_of
@@ -66,21 +65,6 @@ def check_size(state: MetaState, grantor: str, statement: st.Grant) -> None:
     if growth > 0:
         sizes = auth.table_grant_bytes(holder) + growth, auth.table_grant_bytes() + growth
         check_grant_bytes(statement.name, *sizes, by_administrator=grantor == auth.administrator)
-
-
-def reused_name_warning(state: MetaState, before: Table) -> str:
-    """Return a warning if a table has just got a tag whose name grants use for one that was renamed."""
-    table = state.tables.get(before.database, before.name) or before
-    added = {tag.name for tag in table.tags} - {tag.name for tag in before.tags}
-    for grants in state.auth.own_tag_grants().values() if added else ():
-        for grant in filter(attrgetter("renamed"), grants.options):
-            for old, new in zip(tags_of(grant.condition), tags_of(grant.condition_in(table.id)), strict=True):
-                if old != new and old in added:
-                    return (
-                        f"Warning: existing grants on {old} still test {new} in {table.full_name}, but new grants and "
-                        f"copies of the table would use the new {old}. Choose another name to keep them apart."
-                    )
-    return ""
 
 
 def tag_grant_rows(state: MetaState, name: str, is_role: bool) -> Iterator[Row]:

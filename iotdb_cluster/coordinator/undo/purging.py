@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.undo_messages import SETTLE_COPIES
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.undo_records import DroppedColumn, UndoRecord
@@ -21,17 +22,17 @@ class UndoPurger:
     _node: NodeContext
     _dropped_columns: DroppedColumnPurger
 
-    async def purge_all(self, deadline: Deadline) -> list[str]:
+    async def purge_all(self, deadline: Deadline) -> list[WarningText]:
         """End all records but those whose undo must be completed. Return warnings about what stays."""
         meta = self._node.meta
         await meta.barrier(deadline)
         warnings = await self.purge(meta.state.undo.all(), deadline, is_forced=False)
         return warnings + [
-            f"the undo of statement {record.number} is not complete, so its values stay: see SHOW UNDO"
+            WarningText(f"the undo of statement {record.number} is not complete, so its values stay: see SHOW UNDO")
             for record in meta.state.undo.unfinished
         ]
 
-    async def purge(self, records: Sequence[UndoRecord], deadline: Deadline, *, is_forced: bool) -> list[str]:
+    async def purge(self, records: Sequence[UndoRecord], deadline: Deadline, *, is_forced: bool) -> list[WarningText]:
         """End some records. Return warnings about the nodes that may still have their values."""
         node = self._node
         if records:
@@ -45,11 +46,11 @@ class UndoPurger:
                 await self._dropped_columns.purge(table, limit)
         responses = await node.calls.collect_responses(node.registered, SETTLE_COPIES, None, limit)
         warnings = [
-            f"node {member} has not confirmed the removal of its copies, and removes them when it is back"
+            WarningText(f"node {member} has not confirmed the removal of its copies, and removes them when it is back")
             for member in node.registered
             if member not in responses
         ]
         while any(database.dropping for database in node.meta.state.registry.all_set_aside()):
             if not await completes_within(node.meta.wait_for_change(), limit.left_ms):
-                return [*warnings, "the files of dropped tables or databases are still being removed"]
+                return [*warnings, WarningText("the files of dropped tables or databases are still being removed")]
         return warnings

@@ -13,8 +13,9 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_units import DAY_MS
-from iotdb_cluster.common.warning_text import unconverted
+from iotdb_cluster.common.warning_text import WarningText, present, unconverted
 from iotdb_cluster.common.wording import count_of
+from iotdb_cluster.coordinator.access.undoable import WAIVER_MINUTES
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
@@ -24,6 +25,7 @@ from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, UndoRe
 from iotdb_cluster.rpc.handler import Completion, ResultSet
 from iotdb_cluster.tables import undo_statements as st
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.errors import semantic_error
 
 WAIT_MS = 30 * DAY_MS  # unless the client sets a timeout
 MEASURE_MS = 2_000
@@ -54,7 +56,7 @@ class UndoStatements:
         await node.meta.barrier(deadline)
         await node.meta.settle(deadline)  # writes and logins use their node's state without a barrier
         warnings = [await self._resume_readers(table) for table in self._revived_tables(before.subject)]
-        warnings += self._advice_on_receivers(before.subject)
+        silenced = list(self._receiver_warnings(before.subject))
 
         async def wait(_runner: object) -> UndoRecord:
             while (record := node.meta.state.undo.numbered(statement.number)).state is UndoState.RUNNING:
@@ -65,8 +67,8 @@ class UndoStatements:
         if record.state is not UndoState.UNDONE:
             text = f"statement {record.number} is not completely undone. {record.detail} UNDO can be repeated."
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, text)
-        sentences = f"Statement {record.number} is undone.", record.detail, *dict.fromkeys(warnings)
-        return Completion(" ".join(filter(None, (*sentences, *self._advice_on_others(record)))))
+        sentences = f"Statement {record.number} is undone.", record.detail, *self._advice_on_others(record)
+        return Completion(" ".join(filter(None, sentences)), warnings=present(*unconverted(warnings), *silenced))
 
     def _advice_on_others(self, record: UndoRecord) -> Iterator[str]:
         """Yield what to do about the statements that may have changed the same rows."""
@@ -78,15 +80,15 @@ class UndoStatements:
             numbers = ", ".join(later[:NUMBERS_SHOWN_MAX]) + ", ..." * (len(later) > NUMBERS_SHOWN_MAX)
             yield f"Later statements ({numbers}) did not apply to the values that are back: repeat or undo them."
 
-    def _advice_on_receivers(self, subject: UndoSubject) -> Iterator[str]:
+    def _receiver_warnings(self, subject: UndoSubject) -> Iterator[WarningText]:
         """Yield a warning for each alert that is back without some of its receivers."""
         for dropped in subject.tables if isinstance(subject, DroppedTables) else ():
             revived = self._node.meta.state.tables.by_id(dropped.database, dropped.id)
             if dropped.alert is None or revived is None or revived.alert is None:
                 continue
             if lost := [sql_name(name) for name in dropped.alert.receivers if name not in revived.alert.receivers]:
-                yield (
-                    f"Warning: the alert {revived.sql_name} no longer notifies {', '.join(lost)}, because the receiver "
+                yield WarningText(
+                    f"the alert {revived.sql_name} no longer notifies {', '.join(lost)}, because the receiver "
                     "was dropped or the alert's owner has lost its grant. To add a receiver, replace the alert."
                 )
 
@@ -127,15 +129,19 @@ class UndoStatements:
         return await node.world.workers.run(build)
 
     async def _purge(self, _: StatementCall, statement: st.PurgeUndo) -> Completion:
-        undo, deadline = self._node.meta.state.undo, self._node.write_deadline()
+        node = self._node
+        undo, deadline = node.meta.state.undo, node.write_deadline()
         if statement.number is None:
             count = sum(record.may_end for record in undo.all())
+            if node.undo_space.short_nodes(node.settings):  # a purge for another reason must not waive later undos
+                node.undo_space.waived_until_ms = node.world.clock.monotonic_ms() + WAIVER_MINUTES * 60_000
             warnings = await self._purger.purge_all(deadline)
-            return Completion(
-                f"{count_of(count, 'statements')} can no longer be undone.", warnings=unconverted(warnings)
-            )
+            return Completion(f"{count_of(count, 'statements')} can no longer be undone.", warnings=tuple(warnings))
         record = undo.numbered(statement.number)
+        if record.has_newer_rows and not statement.is_forced:
+            raise semantic_error(
+                f"rows that were written after statement {record.number} have not been merged yet, and would be lost: "
+                f"repeat UNDO {record.number} to keep them, or end the statement with FORCE"
+            )
         warnings = await self._purger.purge([record], deadline, is_forced=True)
-        if record.has_newer_rows:
-            warnings.append("rows that were written after the statement and had not been merged yet are lost")
-        return Completion(f"Statement {record.number} can no longer be undone.", warnings=unconverted(warnings))
+        return Completion(f"Statement {record.number} can no longer be undone.", warnings=tuple(warnings))

@@ -14,7 +14,6 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.warning_text import unconverted
-from iotdb_cluster.coordinator.access.grant_warnings import view_warning
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
@@ -126,7 +125,7 @@ class RollupStatements:
         change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields=True)
         copies = {plan.source.tags[tag].name: plan.columns[index].name for tag, index in plan.tag_columns.items()}
         inherited = await tags_of_view(node.meta.state, statement.table, plan.source, copies)
-        await change_catalog(node, structs.replace(change, granted_tags=inherited.bindings or UNSET), deadline)
+        await change_catalog(node, structs.replace(change, granted_tags=inherited or UNSET), deadline)
         await node.meta.settle(deadline)
         ttls_ms = plan.source.ttl_ms, *SourceTtls.of(node.meta.state, plan.source).by_path.values()
         warning = short_ttl_warning("this view", rollup, ttls_ms, node.settings.timestamp_precision)
@@ -134,10 +133,7 @@ class RollupStatements:
             warning = warning or self._erasure_warning(view, plan.source)
         if old is not None:
             warning = f"{warning} {await self._saved_queries.review_readers(old)}".strip()
-        doubt = inherited.warning and f"Warning: {inherited.warning}."
-        warning = " ".join(
-            filter(None, [orphans, warning, *mistakes, doubt, await view_warning(node.meta.state, statement.table)])
-        )
+        warning = " ".join(filter(None, [orphans, warning, *mistakes]))
         return Completion(warning or EXECUTED, warnings=unconverted(warnings)) if warning or warnings else None
 
     async def _with_orphans_frozen(

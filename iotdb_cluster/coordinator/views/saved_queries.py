@@ -13,7 +13,6 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.warning_text import unconverted
-from iotdb_cluster.coordinator.access.grant_warnings import view_warning
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -93,7 +92,6 @@ class SavedQueryStatements:
         await change_catalog(node, changes.DefineView(database, name, columns, query, *options), deadline)
         await node.meta.settle(deadline)
         warning = "" if old is None else await self.review_readers(old)
-        warning = f"{warning} {await view_warning(node.meta.state, statement.table)}".strip()
         return (
             Completion(warning or EXECUTED, warnings=unconverted(plan.warnings)) if warning or plan.warnings else None
         )

@@ -365,6 +365,7 @@ class GrantRoleToUser(Statement, frozen=True):
     role: str
     user: str
     repeatable: bool = False  # it succeeds if the user already has the role
+    is_forced: bool = False  # it runs even if a grant by tag then limits nothing
 
 
 class RevokeRoleFromUser(Statement, frozen=True):

@@ -120,9 +120,12 @@ class AccountRules:
         if user == "root" and not SOURCE.get().grammar.legacy_keywords:
             raise_syntax_error()
 
-    def grant_role(self, role: Token, user: Token) -> st.GrantRoleToUser:
+    def force(self, *words: Token) -> bool:
+        return bool(words)
+
+    def grant_role(self, role: Token, user: Token, is_forced: bool) -> st.GrantRoleToUser:
         self._check_holder(unquote(user))
-        return st.GrantRoleToUser(unquote(role), unquote(user), not SOURCE.get().grammar.legacy_keywords)
+        return st.GrantRoleToUser(unquote(role), unquote(user), not SOURCE.get().grammar.legacy_keywords, is_forced)
 
     def revoke_role(self, role: Token, user: Token, behavior: DropBehavior) -> st.RevokeRoleFromUser:
         self._check_holder(unquote(user))

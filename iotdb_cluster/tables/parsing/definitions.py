@@ -256,11 +256,14 @@ class DefinitionRules:
         return partial(changes.SetTableTtl, ttl_ms=ttl_ms), ()
 
     def alter_table(
-        self, kind: RelationKind | None, if_exists: bool, table: ObjectName, alteration: Alteration
+        self, kind: RelationKind | None, if_exists: bool, table: ObjectName, alteration: Alteration, is_forced: bool
     ) -> Define:
         change, columns = alteration
         target = change(table.database, table=table.table, if_exists=if_exists, only_view=kind is RelationKind.VIEW)
-        return Define(target, columns, kind=kind)
+        return Define(target, columns, kind=kind, is_forced=is_forced)
+
+    def force(self, *words: Token) -> bool:
+        return bool(words)
 
     def drop_table(self, kind: RelationKind | None, if_exists: bool, table: ObjectName) -> Define:
         change = changes.DropTable(

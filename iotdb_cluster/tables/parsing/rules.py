@@ -347,8 +347,10 @@ class PrivilegeRules:
         condition: TagCondition,
         holder: tuple[bool, str],
         option: bool,
+        is_forced: bool,
     ) -> st.Grant:
-        return _with_condition(_grant(True, words, scope, holder, option), words, condition)
+        statement = _with_condition(_grant(True, words, scope, holder, option), words, condition)
+        return structs.replace(statement, is_forced=is_forced)
 
     def revoke(
         self,

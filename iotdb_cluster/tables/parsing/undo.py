@@ -28,5 +28,5 @@ class UndoRules:
     def show_undo(self) -> st.ShowUndo:
         return st.ShowUndo()
 
-    def purge_undo(self, number: Token | None = None) -> st.PurgeUndo:
-        return st.PurgeUndo(None if number is None else _number(number))
+    def purge_undo(self, number: Token | None = None, is_forced: bool = False) -> st.PurgeUndo:
+        return st.PurgeUndo(None if number is None else _number(number), is_forced)

@@ -163,7 +163,7 @@ def test_nodes_with_full_disks_free_space_after_a_drop_delete_or_ttl(statement: 
         for number in full:
             trial.disk(number).capacity = trial.disk(number).used_bytes + 128 * KIB
         trial.simulation.run_until(6_000)
-        trial.sql(statement)
+        trial.sql("PURGE UNDO", statement)
         trial.until_at_most(0)
 
 
@@ -175,7 +175,7 @@ def test_a_full_follower_that_is_behind_frees_a_dropped_database() -> None:
         trial.simulation.run_until(6_000)
         trial.fill("root.p.d", days_ago=20, days=10, rows=100)  # inserts that node 2 declines, in all groups
         trial.fill("root.other.d", rows=10)
-        trial.sql("DROP DATABASE root.p")
+        trial.sql("PURGE UNDO", "DROP DATABASE root.p")
         trial.simulation.run_until(10_000)
         assert trial.sizes()[1] == 0
         trial.disk(2).capacity = None

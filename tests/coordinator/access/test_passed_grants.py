@@ -122,7 +122,7 @@ def test_revoke_all_is_refused_as_a_whole(trial: Trial) -> None:
 def test_a_grant_of_two_grantors_lasts_until_both_have_gone(trial: Trial) -> None:
     for user in ("dealer", "agent"):
         run(trial, f"GRANT {READ} TO USER {user} WITH GRANT OPTION", f"{user}: GRANT {READ} TO USER buyer")
-    assert "still has SELECT" in SqlSession(trial, user="agent").message(f"REVOKE {READ} FROM USER buyer")
+    assert "still has SELECT" in SqlSession(trial, user="agent").warnings(f"REVOKE {READ} FROM USER buyer")[0]
     assert "another user has passed this on" in refusal(trial, f"agent: REVOKE {READ} FROM USER buyer")
     run(trial, "DROP USER agent")
     assert flows(trial, "buyer") == [1, 2, 3]

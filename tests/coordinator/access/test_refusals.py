@@ -105,6 +105,6 @@ def test_grant_by_tag_keeps_its_devices_when_a_name_is_reused(trial: Trial, root
     root("INSERT INTO rooms VALUES (1, 'a', 'b', 1), (1, 'b', 'a', 2)")
     root("GRANT SELECT ON DATABASE plant WHERE site = 'a' TO USER anna")
     root("GRANT SELECT ON DATABASE plant WHERE site = 'b' AND place = 'b' TO USER anna")  # the table never has both
-    for rename in ("site TO place", "place TO site", "site TO area", "unit TO site"):
+    for rename in ("site TO place", "place TO site", "site TO area", "unit TO site FORCE"):
         root(f"ALTER TABLE rooms RENAME COLUMN {rename}")
         assert anna("SELECT v FROM rooms") == [(1,)]

@@ -15,6 +15,6 @@ def test_revoke_removes_what_is_granted_and_names_what_remains() -> None:
         root("GRANT SECURITY, READ_DATA ON root.** TO USER anna")
         anna("CREATE ROLE staff")
         root("REVOKE USE_CQ ON root.** FROM USER anna")
-        assert root.message("REVOKE SYSTEM, SECURITY, WRITE ON root.** FROM USER anna") == ""
-        assert root.message("REVOKE READ ON root.mill.** FROM USER anna") == "anna still has READ_DATA on root.**."
+        assert not root.warnings("REVOKE SYSTEM, SECURITY, WRITE ON root.** FROM USER anna")
+        assert root.warnings("REVOKE READ ON root.mill.** FROM USER anna") == ("anna still has READ_DATA on root.**.",)
         assert root("LIST PRIVILEGES OF USER anna") == [("", "root.**", "READ_DATA", False)]

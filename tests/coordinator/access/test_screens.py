@@ -120,13 +120,33 @@ def test_a_chart_of_a_missing_table_gets_a_warning_that_reveals_no_names(trial: 
     root, anna = SqlSession(trial), SqlSession(trial, user="anna")
     root("CREATE TABLE without_sites (paid DOUBLE)")
     create = f"CREATE OR REPLACE SCREEN typo CHARTS ('{ROOMS}', '{PRESSES}', 'database=plant&table={{}}')".format
-    assert "Warning" not in root.message(create("without_sites"))
-    missing = anna.message(create("room"))
+    assert not root.warnings(create("without_sites"))
+    (missing,) = anna.warnings(create("room"))
     assert "'plant.room' does not exist" in missing
-    assert anna.message(create("without_sites")) == missing.replace("room", "without_sites")
+    assert anna.warnings(create("without_sites")) == (missing.replace("room", "without_sites"),)
     anna("DROP SCREEN typo")
     root("DROP SCREEN typo")
     root("DROP TABLE without_sites")
+
+
+@pytest.mark.parametrize(
+    ("freeing", "taking"),
+    [
+        ("ALTER TABLE rooms RENAME COLUMN temp TO celsius", "ALTER TABLE rooms RENAME COLUMN rent TO temp"),
+        ("ALTER TABLE rooms DROP COLUMN temp", "ALTER TABLE rooms RENAME COLUMN rent TO temp"),
+        ("ALTER TABLE rooms RENAME TO halls", "ALTER TABLE wages RENAME TO rooms"),
+    ],
+)
+def test_a_rename_gives_a_link_no_other_values(freeing: str, taking: str) -> None:
+    with Trial(1, nodes=1, replication=1) as trial:
+        root = fill(trial)
+        root("ALTER TABLE rooms ADD COLUMN rent DOUBLE")
+        share(root, "wall", ROOMS)
+        root(freeing)
+        with pytest.raises(CallerError, match="the link of a shared screen"):
+            root(taking)
+        root("UNSHARE SCREEN wall")
+        root(taking)
 
 
 @pytest.mark.parametrize(

@@ -126,10 +126,10 @@ def test_a_second_grant_supports_the_alert(trial: AlertTrial, tenant: SqlSession
     for holder in ("USER tenant", "ROLE tenants"):
         trial.sql(f"GRANT {HOOK_GRANT} TO {holder}")
     tenant(f"{WARM} NOTIFY hook")
-    assert "can still notify hook through a role" in trial.sql.message(f"REVOKE {HOOK_GRANT} FROM USER tenant")
+    assert "can still notify hook through a role" in trial.sql.warnings(f"REVOKE {HOOK_GRANT} FROM USER tenant")[0]
     assert (names(tenant), notified(trial)) == (["hook"], ("hook",))
     trial.sql("REVOKE ROLE tenants FROM tenant CASCADE")
-    assert "Warning" not in trial.sql.message(f"REVOKE {HOOK_GRANT} FROM USER tenant")
+    assert not trial.sql.warnings(f"REVOKE {HOOK_GRANT} FROM USER tenant")
     assert "or is not granted to you" in refusal(tenant, f"{WARM} NOTIFY hook")[1]
 
 
@@ -178,7 +178,7 @@ def test_a_dropped_alert_returns_without_the_receivers_that_it_has_lost(
     for text in (*before, "DROP ALERT warm", *between):
         trial.sql(text)
     trial.restart_all()
-    response = SqlSession(trial).message("UNDO 1")
+    response = "".join(SqlSession(trial).warnings("UNDO 1"))
     assert notified(trial) == (("hook",) if is_kept else ())
     assert ("plant.warm no longer notifies hook" in response) is not is_kept
 

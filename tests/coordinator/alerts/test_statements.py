@@ -242,7 +242,7 @@ def test_alerts_work_on_views_and_on_a_table_without_tags(trial: AlertTrial) -> 
 
 def test_a_failing_old_row_does_not_stop_the_present(trial: AlertTrial) -> None:
     trial.sql("INSERT INTO rooms (time, unit, load) VALUES (now() - 1d, 'a', 0), (now(), 'b', 1)")
-    assert "division by zero" in trial.sql.message("CREATE ALERT warm ON rooms WHEN 100 / load > 50 NOTIFY hook")
+    assert "division by zero" in trial.sql.warnings("CREATE ALERT warm ON rooms WHEN 100 / load > 50 NOTIFY hook")[0]
     trial.until_told(("b", "open"))
     trial.sql("DELETE FROM rooms WHERE unit = 'a'")
     assert episodes(trial.sql) == [("b", 100)]

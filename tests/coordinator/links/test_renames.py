@@ -28,7 +28,7 @@ def pair() -> Iterator[LinkedClusters]:
 
 def rename(cluster: ScriptedCluster, *renames: str) -> None:
     for names in renames:
-        cluster(f"ALTER TABLE m RENAME COLUMN {names}")
+        cluster(f"ALTER TABLE m RENAME COLUMN {names} FORCE")
 
 
 def create_link_again(pair: LinkedClusters) -> None:
@@ -66,7 +66,7 @@ def test_a_new_link_follows_tags_that_were_renamed_at_the_edge(pair: LinkedClust
 
 def test_a_new_tag_cannot_take_the_column_of_a_renamed_one(pair: LinkedClusters) -> None:
     rename(pair.edge, "meter TO id")
-    pair.edge("ALTER TABLE m ADD COLUMN meter TAG")
+    pair.edge("ALTER TABLE m ADD COLUMN meter TAG FORCE")
     create_link_again(pair)
     assert_stops(pair, "both 'id' and 'meter'")
     rename(pair.center, "meter TO id")
@@ -98,7 +98,7 @@ def test_a_site_that_is_created_again_follows_a_tag_that_was_renamed_at_the_cent
 
 def test_a_renamed_tag_whose_name_was_reused_stops_a_site_that_is_created_again(pair: LinkedClusters) -> None:
     rename(pair.center, "meter TO id")
-    pair.center("ALTER TABLE m ADD COLUMN meter TAG")
+    pair.center("ALTER TABLE m ADD COLUMN meter TAG FORCE")
     create_site_again(pair)
     assert_stops(pair, "have the tag 'id', but the edge sends 'meter'")
     rename(pair.center, "meter TO unused", "id TO meter")
@@ -129,7 +129,7 @@ def test_a_site_does_not_reuse_the_earlier_name_of_a_tag(pair: LinkedClusters, c
     south = add_south(pair, columns, "(9, 'y', 'z')")
     with pytest.raises(CallerError, match="add the column 'meter' there"):
         south("FLUSH LINK center")
-    pair.center(f"ALTER TABLE m ADD COLUMN meter STRING {category}")
+    pair.center(f"ALTER TABLE m ADD COLUMN meter STRING {category} FORCE")
     south("FLUSH LINK center")
     assert pair.center("SELECT meter, id FROM m WHERE time = 9") == [("y", "z")]
 
@@ -159,7 +159,7 @@ def test_each_end_can_add_its_own_tags(pair: LinkedClusters) -> None:
 def test_another_site_tag_stops_the_table_until_the_first_is_renamed(pair: LinkedClusters) -> None:
     create_site_again(pair, "origin")
     assert_stops(pair, ": rename 'site' to 'origin'")
-    pair.center("ALTER TABLE m ADD COLUMN origin TAG")
+    pair.center("ALTER TABLE m ADD COLUMN origin TAG FORCE")
     assert_stops(pair, "another name and rename 'site' to 'origin'")
     rename(pair.center, "origin TO unused", "site TO origin")
     assert_continues(pair)
@@ -167,7 +167,7 @@ def test_another_site_tag_stops_the_table_until_the_first_is_renamed(pair: Linke
 
 def test_a_renamed_site_tag_stops_the_table_until_the_site_has_it(pair: LinkedClusters) -> None:
     rename(pair.center, "site TO origin")
-    pair.center("ALTER TABLE m ADD COLUMN site TAG")
+    pair.center("ALTER TABLE m ADD COLUMN site TAG FORCE")
     assert_stops(pair, "was renamed to 'origin'")
     create_site_again(pair, "origin")
     assert_continues(pair)

@@ -1,22 +1,23 @@
-"""Rules and lines follow renamed tags, and other renames lose no message."""
+"""Rules and lines follow renamed tags, and other renames need FORCE and lose no message."""
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import MetaState
 from tests.coordinator.mqtt.fleet import T0, TABLE_FORMATS, Fleet
 from tests.support.line_protocol import send
 from tests.support.simulated_cluster import Trial
 
 
-def rename(fleet: Fleet, old: str, new: str) -> str:
-    return fleet.sql.message(f"ALTER TABLE {fleet.table} RENAME COLUMN {old} TO {new}")
+def rename(fleet: Fleet, old: str, new: str) -> None:
+    fleet.sql(f"ALTER TABLE {fleet.table} RENAME COLUMN {old} TO {new}")
 
 
 @pytest.mark.parametrize("form", TABLE_FORMATS)
 def test_writers_follow_renamed_tags(trial: Trial, form: str) -> None:
     fleet = Fleet(trial, form)
     fleet.publish({"a": 0.5})
-    assert (f"rule '{fleet.name}'" if form == "rule" else "line protocol") in rename(fleet, "site", "place")
+    rename(fleet, "site", "place")
     rename(fleet, "place", "town")
     rename(fleet, "unit", "machine")
     assert fleet.publish({"t": 1, "a": 1.5}, {"t": 2, "a": 2.5, "c": 1.5}) == ["stored", "kept"]
@@ -39,7 +40,7 @@ def test_lines_can_use_the_old_name_the_new_one_or_both(trial: Trial) -> None:
     assert fleet.send((f"{fleet.name}/x", "\n".join(lines))) == ["kept"]
     assert fleet.send(*((f"{fleet.name}/x", line) for line in lines)) == ["stored"] * 4 + ["kept"]
     assert fleet.rows("place") == [("a",), ("b",), ("c",), ("d",)]
-    fleet.add_field("site", "TAG")
+    fleet.add_field("site", "TAG FORCE")
     assert fleet.replay() == (2, 0, 0)
     assert fleet.rows("site, place")[4:] == [("e", "f")]
 
@@ -71,7 +72,7 @@ def test_a_rule_with_both_names_of_a_tag_waits_for_the_second_column(trial: Tria
     topic = f"{fleet.name}/{{site}}/{{unit2}}"
     fleet.sql(f"CREATE OR REPLACE MQTT RULE {fleet.name} TOPIC '{topic}' INTO {fleet.table} WITH (time='ts')")
     assert fleet.publish({"a": 1.5}, user="root") == ["kept"]
-    fleet.add_field("site", "TAG")
+    fleet.add_field("site", "TAG FORCE")
     assert fleet.replay() == (1, 0, 0)
     assert fleet.rows("site, unit2") == [("north", fleet.name)]
 
@@ -79,7 +80,7 @@ def test_a_rule_with_both_names_of_a_tag_waits_for_the_second_column(trial: Tria
 def test_a_rule_follows_a_tag_that_takes_the_name_of_another(trial: Trial) -> None:
     fleet = Fleet(trial, "rule")
     rename(fleet, "site", "place")
-    assert "no longer stands for 'place'" in rename(fleet, "unit", "site")
+    rename(fleet, "unit", "site FORCE")
     assert fleet.publish({"a": 1.5}) == ["stored"]
     assert fleet.rows("place, site") == [("north", fleet.name)]
 
@@ -89,7 +90,10 @@ def test_a_rule_follows_a_tag_that_takes_the_name_of_another(trial: Trial) -> No
 def test_a_renamed_table_or_field_is_created_again_or_waited_for(trial: Trial, form: str, change: str) -> None:
     fleet = Fleet(trial, form)
     fleet.publish({"a": 0.5})
-    assert "REPLAY MQTT MESSAGES" in fleet.sql.message(f"ALTER TABLE {fleet.table} {change}")
+    with pytest.raises(CallerError, match=f"rule '{fleet.name}'" if form == "rule" else "line protocol"):
+        fleet.sql(f"ALTER TABLE {fleet.table} {change}")
+    assert fleet.rows("a") == [(0.5,)]
+    fleet.sql(f"ALTER TABLE {fleet.table} {change} FORCE")
     assert fleet.publish({"t": 1, "a": 1.5}) == ["kept"]
     assert fleet.publish({"t": 2, "a": 2.5}, user="root") == ["stored"]
     assert fleet.replay() == (1, 0, 0)

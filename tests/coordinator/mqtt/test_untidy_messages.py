@@ -24,10 +24,10 @@ def test_lines_wait_while_a_tag_has_the_earlier_name_of_another(trial: Trial) ->
     fleet = Fleet(trial, "lines")
     renames = [("site", "place"), ("unit", "site")]
     for old, new in renames:
-        fleet.sql(f"ALTER TABLE {fleet.table} RENAME COLUMN {old} TO {new}")
+        fleet.sql(f"ALTER TABLE {fleet.table} RENAME COLUMN {old} TO {new} FORCE")
     assert fleet.publish({"a": 1.5}) == ["kept"]
     for old, new in reversed(renames):
-        fleet.sql(f"ALTER TABLE {fleet.table} RENAME COLUMN {new} TO {old}")
+        fleet.sql(f"ALTER TABLE {fleet.table} RENAME COLUMN {new} TO {old} FORCE")
     assert fleet.replay() == (1, 0, 0)
     assert fleet.rows("site, unit, a") == [("north", fleet.name, 1.5)]
 

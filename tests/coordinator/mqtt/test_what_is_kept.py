@@ -36,7 +36,7 @@ def test_a_device_that_has_moved_waits_for_its_grant(trial: Trial, form: str, ha
     if not has_table:
         fleet.create_table()
     assert fleet.replay() == (0, 2, 0)
-    fleet.sql(f"GRANT INSERT ON {fleet.table} TO USER {fleet.name}")
+    fleet.sql(f"GRANT INSERT ON {fleet.table} TO USER {fleet.name} FORCE")
     assert fleet.replay() == (2, 0, 0)
     assert fleet.rows("site, unit, a") == [("east", fleet.name, 1.5), ("east", fleet.name, 2.5)]
 

@@ -65,7 +65,7 @@ def test_only_the_administrator_lists_undoes_and_purges(sql, clerk):
     ((number, row),) = listed(sql).items()
     assert note.startswith(f"The administrator can revert this with UNDO {number} until 20")
     assert (row["user"], row["statement"], row["until"] - row["time"]) == ("clerk", "DELETE FROM meters", 86_400_000)
-    sql("GRANT ALL TO USER clerk")
+    sql("GRANT ALL TO USER clerk FORCE")
     for statement in ("SHOW UNDO", f"UNDO {number}", "PURGE UNDO"):
         with pytest.raises(CallerError, match="only the administrator"):
             clerk(statement)

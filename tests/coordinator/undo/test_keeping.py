@@ -2,6 +2,7 @@
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from tests.coordinator.undo.support import (
@@ -98,9 +99,20 @@ def test_kept_state_goes_before_inserts_are_refused():
         insert(sql, [(1, "a", 1.0)], "time, meter, kw")
         sql(f"UNDO {user}")
         assert slip(sql, "DROP USER visitor") > user  # an account takes no space
+        rows = sql("TABLE meters")
+        for statement in ("DROP TABLE meters", "DELETE FROM meters", "UPDATE meters SET kw = 0", "DROP DATABASE plant"):
+            with pytest.raises(CallerError, match=r"could not be undone, because node 1 is low .* run PURGE UNDO"):
+                sql(statement)
+        assert sql("TABLE meters") == rows
+        sql("PURGE UNDO")
         assert (
-            sql.undo_note("DROP TABLE meters") == "Warning: this cannot be undone, because node 1 is low on disk space."
+            sql.undo_note("UPDATE meters SET kw = 0") == "This cannot be undone, because node 1 is low on disk space."
         )
+        trial.simulation.run_until(11 * 60_000)
+        with pytest.raises(CallerError, match="could not be undone"):
+            sql("DROP TABLE meters")
+        sql("PURGE UNDO")
+        sql("DROP TABLE meters")
         trial.poll(lambda: not data_files(trial))
 
 

@@ -20,8 +20,8 @@ GRANT = f"INSERT ON plant.rooms TO USER {USER}"
 CREATE = "CREATE TABLE plant.rooms (sender TAG, n INT64)"
 MISTAKES = {  # each with its repair
     "DROP TABLE plant.rooms": CREATE,
-    "ALTER TABLE plant.rooms RENAME TO halls": "ALTER TABLE plant.halls RENAME TO rooms",
-    "ALTER TABLE plant.rooms RENAME COLUMN n TO m": "ALTER TABLE plant.rooms RENAME COLUMN m TO n",
+    "ALTER TABLE plant.rooms RENAME TO halls FORCE": "ALTER TABLE plant.halls RENAME TO rooms FORCE",
+    "ALTER TABLE plant.rooms RENAME COLUMN n TO m FORCE": "ALTER TABLE plant.rooms RENAME COLUMN m TO n FORCE",
     f"REVOKE {GRANT.replace(' TO ', ' FROM ')}": f"GRANT {GRANT}",
     "ALTER TABLE plant.rooms RENAME COLUMN sender TO unit": "ALTER TABLE plant.rooms ADD COLUMN co2 INT64",
 }

@@ -143,7 +143,7 @@ def test_first_line_binds_name_case_of_table_created_by_sql(trial: Trial) -> Non
     assert send(trial, 1, "cpu,Host=a Idle=1 0\nCPU,Host=a Idle=2 0\ncpu,Host=a idle=3 0") == []
     assert send(trial, 2, "cpu,host=a Idle=4 0") == []
     assert sql("SELECT host, idle FROM cpu__2") == [("a", 2)]
-    sql("ALTER TABLE cpu RENAME TO old")
+    sql("ALTER TABLE cpu RENAME TO old FORCE")
     assert send(trial, 2, "Old,Host=b Idle=5 0\nCPU idle=6 0") == []
     assert sql("SELECT host, host__2, idle, idle__2 FROM old ORDER BY idle") == [
         ("a", None, 1, 3),

@@ -102,7 +102,7 @@ def test_line_protocol_fast_path_agrees_with_full_parser(
     [
         ["DROP DATABASE plant"],
         ["DROP TABLE m", "CREATE TABLE m (b STRING TAG, a STRING TAG, v DOUBLE)"],
-        ["ALTER TABLE m RENAME TO old"],
+        ["ALTER TABLE m RENAME TO old FORCE"],
         ["ALTER TABLE m DROP COLUMN v"],
         ["ALTER TABLE m ADD COLUMN c STRING TAG", "DELETE FROM m"],
         ["DELETE DEVICES FROM m WHERE a = 'x'"],

@@ -1,4 +1,4 @@
-"""Likely mistakes with grants by tag get a warning, and no error advises a grant that would lift a limit."""
+"""Likely mistakes with grants by tag are refused or get a warning, and no error advises lifting a limit."""
 
 import pytest
 
@@ -12,7 +12,7 @@ HOLDERS = ("USER acme", "ROLE staff")
 
 @pytest.mark.parametrize("unlimited_holder", HOLDERS)
 @pytest.mark.parametrize("limited_holder", HOLDERS)
-def test_lifted_limit_warns_in_either_order(
+def test_lifting_a_limit_needs_force_in_either_order(
     root: SqlSession, acme: SqlSession, limited_holder: str, unlimited_holder: str
 ) -> None:
     root("CREATE VIEW saved AS SELECT * FROM rooms")
@@ -26,35 +26,40 @@ def test_lifted_limit_warns_in_either_order(
             f"GRANT SELECT ON {unlimited} TO {unlimited_holder}",
         ]
         for first, second in (grants, reversed(grants)):
-            assert not root.message(first)
-            assert f"SELECT on all devices of plant.{source}" in root.message(second)
+            assert not root.warnings(first)
+            assert f"SELECT on all devices of plant.{source}" in refusal(root, second)
+            assert len(acme("LIST PRIVILEGES OF USER acme")) == 1
+            root(f"{second} FORCE")
+            root(first)  # a script may repeat a grant
             assert values(acme, source) == EVERY_VALUE
             for holder in HOLDERS:
                 root(f"REVOKE ALL ON ANY FROM {holder}")
 
 
 @pytest.mark.parametrize("holders", [HOLDERS, HOLDERS[::-1]])
-def test_role_that_lifts_a_limit_warns(root: SqlSession, holders: tuple[str, str]) -> None:
+def test_role_that_lifts_a_limit_needs_force(root: SqlSession, holders: tuple[str, str]) -> None:
     root("REVOKE ROLE staff FROM acme")
     root(f"GRANT SELECT {NORTH} TO {holders[0]}")
     root(f"GRANT SELECT ON ANY TO {holders[1]}")
-    assert "acme has SELECT on all devices of plant.*" in root.message("GRANT ROLE staff TO acme")
-    assert not root.message("GRANT ROLE staff TO bolt")
+    assert "acme would have SELECT on all devices of plant.*" in refusal(root, "GRANT ROLE staff TO acme")
+    assert root("LIST ROLE OF USER acme") == []
+    root("GRANT ROLE staff TO acme FORCE")
+    assert not root.warnings("GRANT ROLE staff TO bolt")
 
 
 def test_unrelated_grants_do_not_warn(root: SqlSession) -> None:
     east = NORTH.replace("north", "east")
     for clauses in (f"SELECT {NORTH}", "INSERT ON ANY", "SELECT ON DATABASE other", f"SELECT {east}"):
-        assert not root.message(f"GRANT {clauses} TO USER acme WITH GRANT OPTION")
-    assert not root.message(f"REVOKE GRANT OPTION FOR SELECT {NORTH} FROM USER acme")
-    assert not root.message(f"REVOKE SELECT {NORTH} FROM USER acme")
+        assert not root.warnings(f"GRANT {clauses} TO USER acme WITH GRANT OPTION")
+    assert not root.warnings(f"REVOKE GRANT OPTION FOR SELECT {NORTH} FROM USER acme")
+    assert not root.warnings(f"REVOKE SELECT {NORTH} FROM USER acme")
 
 
 def test_revoke_warns_if_another_grant_has_the_devices(root: SqlSession, acme: SqlSession) -> None:
     root(f"GRANT SELECT {NORTH} TO USER acme")
-    assert "through a grant on plant.*" in root.message("REVOKE SELECT ON rooms FROM USER acme")
+    assert "through a grant on plant.*" in root.warnings("REVOKE SELECT ON rooms FROM USER acme")[0]
     root("GRANT SELECT ON ANY WHERE site IN ('north', 'east') TO ROLE staff")
-    assert "through a grant on *.*" in root.message(f"REVOKE SELECT {NORTH} FROM USER acme")
+    assert "through a grant on *.*" in root.warnings(f"REVOKE SELECT {NORTH} FROM USER acme")[0]
     assert values(acme) == [1, 2, 5]
 
 
@@ -64,7 +69,7 @@ def test_typing_errors_get_advice(root: SqlSession) -> None:
         "plant WHERE site = 'a'": "write ON DATABASE",
         "DATABASE plnat WHERE site = 'a'": "plnat does not exist",
     }.items():
-        assert advice in root.message(f"GRANT SELECT ON {clauses} TO USER acme")
+        assert advice in root.warnings(f"GRANT SELECT ON {clauses} TO USER acme")[0]
     for rest in ("TO USER acme WHERE site = 'a'", "WHERE site LIKE 'a%' TO USER acme", "WHERE (site = 'a') TO acme"):
         assert "docs/tag-grants.md" in refusal(root, f"GRANT SELECT ON rooms {rest}")
     assert "docs/tag-grants.md" not in refusal(root, "GRANT SELECT ON rooms TO acme")

@@ -20,15 +20,14 @@ from tests.tables.tag_grants.test_statements import SWAP
 REVOKE = f"REVOKE SELECT {NORTH} FROM USER acme"
 
 
-def create_hourly(root: SqlSession, name: str, *tags: str) -> str:
+def create_hourly(root: SqlSession, name: str, *tags: str) -> None:
     keys = ", ".join(map(str, range(1, len(tags) + 2)))
     query = f"SELECT date_bin(1h, time) AS time, {', '.join(tags)}, max(v) AS v FROM plant.rooms GROUP BY {keys}"
-    warning = root.message(f"CREATE MATERIALIZED VIEW {name} AS {query}")
+    root(f"CREATE MATERIALIZED VIEW {name} AS {query}")
     root(f"REFRESH MATERIALIZED VIEW {name}")
-    return warning
 
 
-def test_views_in_other_databases_get_safe_advice_and_warnings(root: SqlSession, acme: SqlSession) -> None:
+def test_views_in_other_databases_lift_no_limit_without_force(root: SqlSession, acme: SqlSession) -> None:
     root("CREATE DATABASE reports")
     root("CREATE VIEW saved AS SELECT * FROM rooms")
     root("CREATE VIEW reports.nested AS SELECT * FROM plant.saved")
@@ -38,14 +37,22 @@ def test_views_in_other_databases_get_safe_advice_and_warnings(root: SqlSession,
         assert "add privilege" not in refusal(acme, statement)
     for scope in ("reports.nested", "reports.hourly", "DATABASE reports"):
         root("REVOKE SELECT ON DATABASE reports FROM USER acme")
-        assert "on all devices of reports." in root.message(f"GRANT SELECT ON {scope} TO USER acme")
-    assert "all devices of reports.later" in root.message("CREATE VIEW reports.later AS SELECT * FROM plant.rooms")
-    assert not root.message("CREATE VIEW reports.unrelated AS SELECT 1 AS v")
+        assert "on all devices of reports." in refusal(root, f"GRANT SELECT ON {scope} TO USER acme")
+        assert acme.code("TABLE reports.hourly") == acme.code("TABLE reports.nested") == DENIED
+        root(f"GRANT SELECT ON {scope} TO USER acme FORCE")
+    for source in ("rooms", "saved"):
+        assert "all of it through" in refusal(root, f"CREATE VIEW reports.later AS SELECT * FROM plant.{source}")
+    with pytest.raises(CallerError, match="all of it through"):
+        create_hourly(root, "reports.later", "site")
+    assert "all of it through" in refusal(root, "CREATE ALERT reports.later ON plant.rooms WHEN v > 1")
+    assert "later" not in str(root("SHOW TABLES FROM reports"))
+    root("CREATE OR REPLACE VIEW reports.nested AS SELECT * FROM plant.saved WHERE v > 0")  # shared on purpose
+    assert not root.warnings("CREATE VIEW reports.unrelated AS SELECT 1 AS v")
 
     root("REVOKE SELECT ON DATABASE reports FROM USER acme")
-    assert not root.message("GRANT SELECT ON DATABASE reports WHERE site = 'north' TO USER acme")
+    assert not root.warnings("GRANT SELECT ON DATABASE reports WHERE site = 'north' TO USER acme")
     assert values(acme, "reports.nested") == values(acme, "reports.hourly") == [1, 2]
-    assert "through a grant on reports.*" in root.message(REVOKE)
+    assert "through a grant on reports.*" in root.warnings(REVOKE)[0]
     root("DROP DATABASE reports")
 
 
@@ -54,14 +61,26 @@ def test_revoke_warns_exactly_if_revoked_rows_remain(root: SqlSession, acme: Sql
     conditions = "", "WHERE site = 'north'", "WHERE site = 'south'", "WHERE unit = current_user"
     for kept in product(scopes, conditions):
         root(f"GRANT SELECT {NORTH} TO USER acme")
-        root(f"GRANT SELECT ON {' '.join(kept)} TO ROLE staff")
-        assert bool(root.message(REVOKE)) == bool({1, 2} & set(values(acme))), kept
+        root(f"GRANT SELECT ON {' '.join(kept)} TO ROLE staff FORCE")
+        assert bool(root.warnings(REVOKE)) == bool({1, 2} & set(values(acme))), kept
         root("REVOKE ALL ON ANY FROM ROLE staff")
     root("GRANT SELECT ON rooms TO ROLE staff")
-    assert "all devices of plant.rooms" in root.message("REVOKE SELECT ON ANY FROM USER acme")
-    root(f"GRANT SELECT {NORTH} TO USER acme")
-    assert "acme still has SELECT" in root.message("REVOKE ROLE staff FROM acme")
-    root("GRANT ROLE staff TO acme")
+    assert "all devices of plant.rooms" in root.warnings("REVOKE SELECT ON ANY FROM USER acme")[0]
+    root(f"GRANT SELECT {NORTH} TO USER acme FORCE")
+    assert "acme still has SELECT" in root.warnings("REVOKE ROLE staff FROM acme")[0]
+    assert "acme would have SELECT on all devices" in refusal(root, "GRANT ROLE staff TO acme")
+    assert values(acme) == [1, 2]
+    root("GRANT ROLE staff TO acme FORCE")
+
+
+def test_grants_that_lift_no_limit_need_no_force(root: SqlSession, acme: SqlSession) -> None:
+    root("CREATE TABLE force (force DOUBLE)")
+    root("CREATE DATABASE own")
+    for grant in f"SELECT {NORTH}", "SELECT ON force", "INSERT ON rooms", "SELECT, CREATE ON DATABASE own":
+        assert not root.warnings(f"GRANT {grant} TO USER acme")
+    acme("CREATE VIEW own.mine AS SELECT * FROM plant.rooms")
+    assert values(acme, "own.mine") == [1, 2]
+    root("DROP DATABASE own")
 
 
 def test_revoke_finds_a_grant_with_the_old_name_of_a_tag(root: SqlSession) -> None:
@@ -69,7 +88,7 @@ def test_revoke_finds_a_grant_with_the_old_name_of_a_tag(root: SqlSession) -> No
     root(SWAP[0])
     for scope, place in ("rooms", "north"), ("DATABASE plant", "north"), ("rooms", "south"):
         root(f"GRANT SELECT ON {scope} WHERE place = '{place}' TO USER acme")
-        warning = root.message(f"REVOKE SELECT ON {scope} WHERE place = '{place}' FROM USER acme")
+        warning = "".join(root.warnings(f"REVOKE SELECT ON {scope} WHERE place = '{place}' FROM USER acme"))
         assert ("through a grant on plant.*" in warning) == (place == "north")
 
 
@@ -101,15 +120,18 @@ def test_grants_that_were_passed_on_are_listed_and_revoked(trial: Trial, root: S
 def test_a_grant_by_the_old_name_of_a_tag_warns(root: SqlSession, acme: SqlSession) -> None:
     create_hourly(root, "hourly", "site")
     root(SWAP[0])
-    assert "whose tag site was renamed" in root.message(f"GRANT SELECT {NORTH} TO USER acme")
+    assert "whose tag site was renamed" in root.warnings(f"GRANT SELECT {NORTH} TO USER acme")[0]
     assert acme.code("TABLE rooms") == DENIED
 
 
 def test_a_new_materialized_view_inherits_renamed_tags(root: SqlSession, acme: SqlSession) -> None:
     root(f"GRANT SELECT {NORTH} TO USER acme")
-    assert "may be another tag" in create_hourly(root, "aliased", "unit AS site")
+    with pytest.raises(CallerError, match="may be another tag"):
+        create_hourly(root, "aliased", "unit AS site")
+    assert "aliased" not in str(root("SHOW TABLES"))
     root(SWAP[0])
-    assert "still test place" in root.message(SWAP[1])
+    assert "stands for 'place'" in refusal(root, SWAP[1].removesuffix(" FORCE"))
+    root(SWAP[1])
     create_hourly(root, "hourly", "place", "site")
     create_hourly(root, "by_unit", "site")
     assert (values(acme, "hourly"), acme.code("TABLE by_unit")) == ([1, 2], DENIED)
@@ -130,7 +152,7 @@ def test_restores_reveal_no_other_rows() -> None:
         source.restart_all()
         assert values(SqlSession(source, user="acme")) == [1, 2]
     with target_with(files) as target:
-        surplus = "GRANT SELECT ON ANY TO USER acme", "GRANT SELECT ON ANY WHERE place = 'south' TO ROLE staff"
+        surplus = "GRANT SELECT ON ANY TO USER acme", "GRANT SELECT ON ANY WHERE place = 'south' TO ROLE staff FORCE"
         for statement in (*accounts, *surplus):
             SqlSession(target)(statement)
         assert "privileges of role staff" in portable.differences(expected, target.state().export())

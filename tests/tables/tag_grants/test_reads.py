@@ -105,7 +105,7 @@ def test_saved_queries_have_only_the_readers_devices(root: SqlSession, acme: Sql
     assert [values(sql, "nested") for sql in (root, acme, bolt)] == [[21], [4], [2]]
     assert [row[0] for row in acme("SHOW TABLES")] == ["nested", "rooms", "total"]
     assert acme.code("TABLE costs") == acme.code("TABLE customers") == DENIED
-    root("GRANT SELECT ON nested TO USER acme")
+    root("GRANT SELECT ON nested TO USER acme FORCE")
     assert (values(acme, "nested"), values(acme, "total")) == ([21], [4])
 
 
@@ -114,7 +114,7 @@ def test_a_limited_owners_view_has_only_the_owners_devices(
 ) -> None:
     root("CREATE VIEW whole AS SELECT * FROM rooms")
     root(f"GRANT SELECT {NORTH} TO USER acme")
-    root("GRANT CREATE, SELECT ON mine TO USER acme")
+    root("GRANT CREATE, SELECT ON mine TO USER acme FORCE")
     root("GRANT SELECT ON DATABASE plant WHERE unit = 'acme' TO USER bolt")
     acme("CREATE VIEW mine AS SELECT v FROM rooms UNION ALL SELECT 10 * v FROM whole")
     assert [values(sql, "mine") for sql in (acme, root, bolt)] == [[1, 2, 10, 20], [1, 2, 10, 20], [1, 10]]
@@ -162,7 +162,7 @@ def test_a_large_customer_does_not_keep_a_small_one_off_the_fast_path(monkeypatc
 
 def test_unlimited_users_never_look_up_conditions(root: SqlSession, bolt: SqlSession) -> None:
     root(OWN_UNIT)
-    root("GRANT ALL ON DATABASE plant TO USER bolt")
+    root("GRANT ALL ON DATABASE plant TO USER bolt FORCE")
     with patch("iotdb_cluster.auth.state.AuthState.tag_grants") as lookups:
         bolt("INSERT INTO rooms(time, v) VALUES (1, 7)")
         bolt("UPDATE rooms SET v = 6 WHERE v = 7")

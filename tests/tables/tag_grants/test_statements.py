@@ -10,7 +10,7 @@ from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 from tests.tables.tag_grants.rooms import DENIED, EVERY_VALUE, NORTH, create_rooms, refusal, values
 
-SWAP = ("ALTER TABLE rooms RENAME COLUMN site TO place", "ALTER TABLE rooms RENAME COLUMN unit TO site")
+SWAP = ("ALTER TABLE rooms RENAME COLUMN site TO place", "ALTER TABLE rooms RENAME COLUMN unit TO site FORCE")
 
 
 def listed(sql: SqlSession) -> list[tuple]:
@@ -52,10 +52,10 @@ def test_invalid_and_ineffective_statements_say_so(root: SqlSession, acme: SqlSe
     with patch("iotdb_cluster.auth.tag_grants.TAG_GRANTS_MAX", 2):
         assert "at most" in refusal(root, f"GRANT ALL {NORTH} TO USER acme")
     assert listed(acme) == []
-    assert "has the tags sight" in root.message("GRANT SELECT ON DATABASE plant WHERE sight = 'a' TO USER acme")
-    root("GRANT SELECT ON ANY TO USER acme")
+    assert "has the tags sight" in root.warnings("GRANT SELECT ON DATABASE plant WHERE sight = 'a' TO USER acme")[0]
+    root("GRANT SELECT ON ANY TO USER acme FORCE")
     assert "omit WHERE" in refusal(root, f"REVOKE SELECT {NORTH} FROM USER acme")
-    assert "still has SELECT on all devices" in root.message(f"GRANT SELECT {NORTH} TO USER acme")
+    assert "would have SELECT on all devices" in refusal(root, f"GRANT SELECT {NORTH} TO USER acme")
     assert values(acme) == EVERY_VALUE
 
 
