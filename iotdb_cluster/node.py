@@ -153,8 +153,9 @@ class ClusterNode:
         """Return the Raft replicas that run on this node."""
         return list(self.context.driver.groups.values()) if self.built else []
 
-    def log_exposure(self) -> None:
-        """Log warnings about insecure network settings. Call this once the node is serving."""
+    def log_exposure(self, open_directories: list[str]) -> None:
+        """Report insecure settings, and the directories that other users can access. Call this once it is serving."""
+        self._operations.exposure.open_directories = open_directories
         self.tasks.keep_running("security warnings", self._operations.exposure.log)
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------

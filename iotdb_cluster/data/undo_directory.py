@@ -63,7 +63,7 @@ class UndoDirectory:
                             sizes[link] = info.whole_bytes
                     written[name] = write_copy(self._files, f"{self._path}/{name}{TEMPORARY}", key.undo, old)
                 except SystemFault as error:
-                    logger.warning("this node cannot keep the copy %s for UNDO: %s", name, error)
+                    logger.error("this node cannot keep the copy %s for UNDO: %s", name, error)
                     self.remove([name + TEMPORARY])
             with disk_faults(self._path):
                 if sizes:
@@ -73,7 +73,7 @@ class UndoDirectory:
                     sizes[name] = size
                 self._files.sync_directory(self._path)
         except SystemFault as error:
-            logger.warning("this node cannot keep what a statement has removed for UNDO: %s", error)
+            logger.error("this node cannot keep what a statement has removed for UNDO: %s", error)
             sizes |= {name + TEMPORARY: size for name, size in written.items() if name not in sizes}
         return sizes
 

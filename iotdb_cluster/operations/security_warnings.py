@@ -25,6 +25,7 @@ class SecurityWarnings:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self._checked = ("", False)  # the administrator's password hash, and whether it is that of the default
+        self.open_directories: list[str] = []  # that other users could access at the start
         node.calls.serve(messages.CERTIFICATE_WARNINGS, self._serve_certificate_problems)
 
     async def log(self) -> None:
@@ -42,6 +43,10 @@ class SecurityWarnings:
         settings = self._node.settings
         warnings = [_optional_security_warning(settings)] if settings.internal_security_optional else []
         warnings += settings.credentials.permission_warnings()
+        warnings += [
+            Finding.problem(f"other users can access {path}", "as its owner, run chmod o-rwx on it, and restart")
+            for path in self.open_directories
+        ]
         if _accepts_remote_logins(settings) and await self._has_default_password():
             user = self._node.meta.state.auth.administrator
             what = (

@@ -9,7 +9,7 @@ import logging
 import os
 import stat
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -115,7 +115,7 @@ def _run(configuration: _Configuration) -> int:
     load_all_rules()
     share_library_lookups()
     settings = configuration.loaded.settings
-    _restrict_permissions(Path(path) for path in (settings.system_path, settings.wal_path, *settings.data_paths))
+    _restrict_permissions(settings)
     try:
         import uvloop
 
@@ -294,14 +294,16 @@ def _on_serving(node: ClusterNode, settings: Settings, link: SupervisorLink | No
         node.coordinator.reloader.reload_machine = lambda: link.send(Reload())
         link.send(Serving(state.replication, {member.address.name: member.id for member in state.nodes}))
     gc.freeze()
-    node.log_exposure()
+    node.log_exposure(_restrict_permissions(settings))
 
 
-def _restrict_permissions(directories: Iterable[Path]) -> None:
-    """Remove other users' access to the directories, which an earlier release left world-readable."""
-    for directory in directories:
+def _restrict_permissions(settings: Settings) -> list[str]:
+    """Remove the access of other users that an earlier release left. Return the directories that stay open to them."""
+    open_paths = []
+    for directory in map(Path, (settings.system_path, settings.wal_path, *settings.data_paths)):
         if directory.is_dir() and (mode := stat.S_IMODE(directory.stat().st_mode)) & 0o007:
             try:
                 directory.chmod(mode & ~0o007)
             except PermissionError:  # a mounted volume often belongs to root, and is writable through its group
-                logger.warning("other users can access %s: as its owner, run chmod o-rwx on it", directory)
+                open_paths.append(str(directory))
+    return open_paths

@@ -14,8 +14,12 @@ PACKAGE = Path(__file__).parents[2] / "iotdb_cluster"
 LISTED = tomllib.loads(Path(__file__).with_name("warnings.toml").read_text())
 MECHANISM = "common/warning_text.py"
 NOTICE_ENCODER = "server/postgres/messages.py"
+CONSOLE = PACKAGE / "server/http/console/static"
+CONSOLE_PRINTER = "query/query.js"  # labels the warnings of the server
 REASON_WORDS_MIN = 5
 _LABEL = re.compile(r"\b(?:warning|note|notice|caution|attention|beware|caveat)(?::|!)", re.IGNORECASE)
+_QUOTED_LABEL = re.compile(rf"[\"'`]{_LABEL.pattern}", re.IGNORECASE)
+_WARNING_STYLE = re.compile(r'"[a-z ]*\b(?:warn|banner)\b[a-z ]*"')
 _MENTION = re.compile(r"warn|not(?:e|ice)[:!]|caution|attention|beware|caveat|b\"N\"", re.IGNORECASE)
 _WARNING_NAME = re.compile(r"(?:\w*_)?(?:warn|warnings?)")
 _Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
@@ -125,7 +129,7 @@ def test_the_check_finds_ways_around_the_type(source: str) -> None:
     assert len(bypasses(source)) == 1
 
 
-@pytest.mark.parametrize("kind", ["user"])
+@pytest.mark.parametrize("kind", ["user", "log"])
 def test_each_warning_has_one_reason(kind: str) -> None:
     found = {(module, owner): n for module, text in _sources().items() for owner, n in sites(text, kind).items()}
     listed = {
@@ -148,6 +152,13 @@ def test_no_warning_takes_a_way_around_the_type() -> None:
         for text in bypasses(source)
         if "pending" not in LISTED["user"].get(module, {}) and not (module == NOTICE_ENCODER and "notice" in text)
     ] == []
+
+
+def test_the_console_warns_only_in_listed_scripts() -> None:
+    paths = (path for path in sorted(CONSOLE.rglob("*.js")) if "uplot" not in path.parts)
+    scripts = {path.relative_to(CONSOLE).as_posix(): path.read_text() for path in paths}
+    assert {name for name, text in scripts.items() if _WARNING_STYLE.search(text)} == set(LISTED["console"])
+    assert [name for name, text in scripts.items() if _QUOTED_LABEL.search(text)] == [CONSOLE_PRINTER]
 
 
 def test_the_list_is_sorted_and_gives_reasons() -> None:

@@ -50,7 +50,7 @@ class UndoAdoption:
             for name in await node.world.workers.run(_orphaned_files, sizes, list(listings.values())):
                 await self._copies.receive(name, sizes[name], self._pieces(leaver, name, sizes[name]))
         except (CallerError, SystemFault) as error:
-            logger.warning("some statements may not be undone completely after node %d has left: %s", leaver, error)
+            logger.error("some statements may not be undone completely after node %d has left: %s", leaver, error)
         finally:
             finished.set()
 

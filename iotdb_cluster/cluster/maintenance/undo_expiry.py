@@ -55,7 +55,7 @@ class UndoExpiry:
             self._evictions *= 2
             first, last = records[0].number, records[-1].number
             numbers = f"statement {first}" if first == last else f"the statements {first} to {last}"
-            logger.warning("%s can no longer be undone, because node %d is low on disk space", numbers, short_nodes[0])
+            logger.error("%s can no longer be undone, because node %d is low on disk space", numbers, short_nodes[0])
         return records
 
     async def _forget_steps(self, group_id: int) -> None:

@@ -161,7 +161,7 @@ class UnsentRows:
         reason = "disk space is short" if self._lacks_space else f"they were kept for {HOLD_DAYS} days"
         for link, table, ranges in self.unrecorded_gaps(due):
             await node.meta.propose(commands.RecordLinkGap(link.id, table.id, ranges), node.deadline(PROPOSAL_MS))
-            logger.warning(
+            logger.error(
                 "link %s may not have sent the expired rows of %s from %d to %d, which are erased now because %s: "
                 "see SHOW LINKS",
                 *(link.name, table.full_name, ranges[0][0], ranges[-1][1], reason),
