@@ -306,6 +306,7 @@ def test_report_ends_when_the_data_is_dropped() -> None:
         failures = copy.nodes[copy.receivers[0]].context.copy_failures
         copy.begin()
         copy.poll(lambda: bool(failures.stalled()))
+        copy.sql("PURGE UNDO")
         copy.sql("DROP TABLE m")
         copy.simulation.run_until(4_000)
         assert not failures.stalled()
