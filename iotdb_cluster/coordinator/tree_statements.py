@@ -14,7 +14,6 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.password_masking import without_passwords
-from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.list_statements import list_result
@@ -70,7 +69,7 @@ class TreeStatements:
         continuous: ContinuousQueryRunner,
         before_ttl_change: Callable[[Session, st.SetTtl | st.UnsetTtl], Awaitable[str]],
         delete_warning: Callable[[Session, st.Statement], Completion | None],
-        end_undo: Callable[[Deadline], Awaitable[list[WarningText]]],
+        end_undo: Callable[[Deadline], Awaitable[list[Any]]],
         audit: AuditLog,
     ) -> None:
         self._node = node
