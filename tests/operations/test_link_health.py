@@ -115,6 +115,18 @@ def test_outage_shows_the_lag_and_the_delay_of_expiry(pair: LinkedClusters) -> N
     assert problems(pair, pair.edge) == problems(pair, pair.center) == []
 
 
+@pytest.mark.parametrize("has_other_surplus", [False, True])
+def test_a_verification_of_held_deletes_leaves_no_finding_behind(pair: LinkedClusters, has_other_surplus: bool) -> None:
+    pair.edge("DELETE FROM meters WHERE kw > 0")
+    if has_other_surplus:
+        pair.center("INSERT INTO meters VALUES (now(), 'north', 'c', 3)")
+    pair.wait(70_000)  # the current minute is not compared
+    assert [row[1] for row in pair.edge("VERIFY LINK center")] == ["DIFFERENT"]
+    pair.center("ALTER SITE north ACCEPT DELETES")
+    pair.flush()
+    assert ["that this edge lacks" in text for _, text in problems(pair, pair.edge)] == [True] * has_other_surplus
+
+
 def test_held_deletes_are_shown_until_they_are_decided(pair: LinkedClusters) -> None:
     pair.edge("DELETE FROM meters")
     with pytest.raises(CallerError, match="the center holds"):

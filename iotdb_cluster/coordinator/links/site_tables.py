@@ -20,6 +20,7 @@ from iotdb_cluster.coordinator.links.declarations import Declarations, mapping_o
 from iotdb_cluster.coordinator.links.services import LinkServices
 from iotdb_cluster.coordinator.links.settling import SiteWrites
 from iotdb_cluster.coordinator.links.tables import TableRowStore
+from iotdb_cluster.coordinator.tables.widenings import UnannouncedWidening
 from iotdb_cluster.links import messages
 from iotdb_cluster.links.checksums import cell_checksums, cells_of
 from iotdb_cluster.links.differences import Differences
@@ -272,6 +273,8 @@ def _refusal(error: _Refused | CallerError) -> Refusal:
         return error.refusal
     if isinstance(error, OutdatedColumns):
         return Refusal(Reason.UNDECLARED)
+    if isinstance(error, UnannouncedWidening):  # it passes by itself, and the other tables can continue meanwhile
+        return Refusal(Reason.UNDECLARED, error.message)
     if not is_permanent(error):
         raise error
     return Refusal(Reason.TABLE, error.message)

@@ -113,6 +113,9 @@ class Verification:
             rows = 0 if compared.piece.of_attributes else compared.rows
             kept = repaired.kept + repaired.protected
             verified.counts.update(rows=rows, repaired=repaired.written, surplus=repaired.surplus, kept=kept)
+            if intersect([compared.piece.times, declared.center_ranges(table.unsent_delete_times)]):
+                unexplained = max(0, table.progress.held_rows - verified.counts["held"])
+                verified.counts["held"] += min(repaired.surplus, unexplained)
             verified.resolved_deletes = subtract(
                 verified.resolved_deletes, declared.local_ranges(repaired.protected_times)
             )
@@ -133,7 +136,7 @@ def _finish_table(table: TableBacklog, verified: _VerifiedTable) -> TableVerific
     error = table.progress.error
     if error is None:
         table.progress.repaired_rows = repaired
-        table.progress.surplus_rows = surplus
+        table.progress.surplus_rows = surplus - verified.counts["held"]  # those have a finding that ends by itself
     if repaired or surplus:
         logger.warning("verified %s: %d rows were repaired, and %d are only at the center", name, repaired, surplus)
     return TableVerification(name, rows, repaired, surplus, kept, verified.changing, error, verified.has_uncounted_rows)

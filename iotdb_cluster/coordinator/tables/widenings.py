@@ -19,6 +19,10 @@ ANNOUNCEMENTS_MAX = 1_000
 EXPIRY_FACTOR = 2  # times the statement's timeout, because a proposal can be committed after it has timed out
 
 
+class UnannouncedWidening(CallerError):
+    """A type was not changed, because a node is down. The same change succeeds once that node is back."""
+
+
 class AnnouncedWidenings:
     """The changes of column types that may have been committed, although this node has not applied them."""
 
@@ -39,7 +43,7 @@ class AnnouncedWidenings:
         request = Widening(change.database, change.table, change.column, change.new_type)
         responses = await node.calls.collect_responses(sorted(nodes), ANNOUNCE_WIDENING, request, deadline)
         if silent := nodes - responses.keys():
-            raise CallerError(
+            raise UnannouncedWidening(
                 Status.EXECUTE_STATEMENT_ERROR,
                 f"the type was not changed, because node {min(silent)} did not respond: try again when all nodes are "
                 "running, or remove that node",

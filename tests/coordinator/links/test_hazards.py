@@ -494,6 +494,24 @@ def test_a_table_that_receives_rows_is_not_passed_on(pair: LinkedClusters) -> No
     assert pair.center("SELECT count(*) FROM meters") == [(20,)]
 
 
+def test_a_flush_waits_for_a_node_that_the_center_needs_for_widening() -> None:
+    with LinkedClusters(center_nodes=3) as pair:
+        create_meters(pair.edge)
+        insert(pair.edge, range(2))
+        pair.link()
+        pair.flush()
+        pair.center.crash(down := pair.center.members[-1])
+        pair.edge("ALTER TABLE meters ALTER COLUMN state SET DATA TYPE INT64")
+        pair.edge(f"INSERT INTO meters VALUES (5, 'a', 1.0, {2**40})")
+        flush = pair.simulation.spawn(pair.edge.execute("FLUSH LINK center"))
+        pair.wait(8_000)
+        assert not flush.done()
+        pair.center.start(down)
+        pair.wait(flush.done)
+        flush.result()
+        assert center_rows(pair) == edge_rows(pair)
+
+
 def test_the_center_widens_and_a_conflict_stops_only_its_table(pair: LinkedClusters) -> None:
     pair.center("CREATE TABLE pumps (site TAG, meter TAG, speed BOOLEAN)")
     pair.edge("CREATE TABLE pumps (meter TAG, speed DOUBLE)")
