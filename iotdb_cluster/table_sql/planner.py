@@ -8,6 +8,7 @@ from typing import TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.table_sql.bind.queries import BoundQuery, TableName, bind_query
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.bind.warnings.counter_ranges import check_counter_ranges
@@ -61,7 +62,7 @@ class Translation:
     used_column_count: int
     is_reusable: bool
     python_functions: Mapping[str, PythonFunction]
-    warnings: tuple[str, ...]
+    warnings: tuple[WarningText, ...]
 
 
 def translate(

@@ -13,7 +13,7 @@ from tests.installation.expressions import Expression, draw_expression
 from tests.installation.model import SITES, TEMPS, Key, Row, States
 from tests.installation.queries import Condition, Result, group_rows
 from tests.installation.times import DAY, FILLED_BEFORE, FILLED_STARTS, HOUR, HOURS, MINUTE, Windows, is_filled
-from tests.support.counter_model import tolerant_steps
+from tests.support.counter_model import plain_step, tolerant_steps
 from tests.table_sql import typed_model
 
 UNKNOWN = "unknown"  # in place of a number that the manual leaves open
@@ -82,7 +82,7 @@ class CounterForm(NamedTuple):
     def step(self, previous: float, temp: float) -> float:
         if self.is_tolerant:
             return list(tolerant_steps((previous, temp), TOLERANCE, len(TEMPS)))[1]
-        return temp - previous if temp >= previous else temp
+        return plain_step(previous, temp)
 
 
 COLUMNS = {name: Expression(f"{{{name}}}", attrgetter(name)) for name in Row._fields[1:]}

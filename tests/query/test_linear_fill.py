@@ -1,4 +1,4 @@
-"""FILL(LINEAR) between rows of equal time, which ALIGN BY DEVICE produces."""
+"""FILL(LINEAR) between rows of equal time, and in rows that are not sorted by time."""
 
 from __future__ import annotations
 

@@ -67,6 +67,37 @@ def test_linear_fill_is_correct_for_any_buffer_size(
 
 
 @pytest.mark.parametrize("buffered", [1, 1 << 25])
+@pytest.mark.parametrize(
+    "order", ["", "ORDER BY DEVICE DESC, TIME DESC", "ORDER BY TIME", "ORDER BY TIME DESC LIMIT 30"]
+)
+@pytest.mark.parametrize("method", ["PREVIOUS", "LINEAR"])
+def test_fill_takes_no_value_from_another_device(
+    monkeypatch: pytest.MonkeyPatch, buffered: int, order: str, method: str
+) -> None:
+    monkeypatch.setattr("iotdb_cluster.query.operators.fill.BUFFERED_BYTES_MAX", buffered)
+    database = sparse(buffered)
+    database.create("root.f.d15.a", DataType.DOUBLE)
+    database.put("root.f.d15.a", 100, 7.0)
+    filled = {}
+    for device in ("d1", "d15", "d2"):
+        direction = "ORDER BY TIME DESC" * ("DESC" in order)
+        for time, *cells in table(database, f"SELECT a, b, c FROM root.f.{device} FILL({method}) {direction}"):
+            filled[time, f"root.f.{device}".encode()] = (*cells, None, None)[:3]
+    select = "SELECT a, b, c FROM root.f.*"
+    expected = [(*row[:2], *filled[row[:2]]) for row in table(database, f"{select} {order} ALIGN BY DEVICE")]
+    assert table(database, f"{select} FILL({method}) {order} ALIGN BY DEVICE") == expected
+
+
+def test_fill_takes_no_value_from_another_group_of_tags() -> None:
+    database = NaiveDatabase()
+    for room, time, value in ("cold", 0, -18.0), ("hot", 10, 180.0):
+        database.execute(f"CREATE TIMESERIES root.k.{room}.t WITH DATATYPE=DOUBLE, ENCODING=PLAIN TAGS(room={room})")
+        database.put(f"root.k.{room}.t", time, value)
+    rows = table(database, "SELECT avg(t) FROM root.k.* GROUP BY ([0, 20), 10ms), TAGS(room) FILL(PREVIOUS)")
+    assert rows == [(0, b"cold", -18), (0, b"hot", None), (10, b"cold", -18), (10, b"hot", 180)]
+
+
+@pytest.mark.parametrize("buffered", [1, 1 << 25])
 def test_previous_until_last_fill_is_correct_for_any_buffer_size(
     monkeypatch: pytest.MonkeyPatch, buffered: int
 ) -> None:

@@ -501,7 +501,12 @@ def build_table(query: Query, rows: list[Row], nodes: list[Node]) -> list[list[A
         table.append([row["time"], *([row["end"]] if query.ends else []), *cells])
     if query.fill is not None:
         kinds = ["INT64", *(["INT64"] if query.ends else []), *(node.kind for node in nodes)]
-        fill(query.fill, kinds, table)
+        for device in {row.get("device") for row in rows}:
+            fill(
+                query.fill,
+                kinds,
+                [cells for cells, row in zip(table, rows, strict=True) if row.get("device") == device],
+            )
     table = table[query.offset :]
     return table if query.limit is None else table[: query.limit]
 

@@ -14,14 +14,14 @@ from tests.support.postgres_port import PostgresNode
 
 pytestmark = pytest.mark.slow
 
-DAILY = "SELECT date_trunc('day', time) AS time, time_weighted_avg(kwh) AS kwh FROM dipping GROUP BY 1"
+DAILY = "SELECT date_trunc('day', time) AS time, count(kwh) / count(*) AS kwh FROM dipping GROUP BY 1"
 TOTAL = "SELECT sum(counter_diff(kwh)) AS kwh FROM dipping"
 
 
 @pytest.fixture(scope="module")
 def node(postgres: PostgresNode) -> PostgresNode:
     tables = (f"CREATE TABLE {name} (kwh DOUBLE)" for name in ("dipping", "means"))
-    postgres.execute(*tables, "INSERT INTO dipping VALUES (1, 100), (2, 99), (3, 104)")
+    postgres.execute(*tables, "INSERT INTO dipping VALUES (1, 100), (2, 95), (3, 104)")
     return postgres
 
 
@@ -36,7 +36,7 @@ def test_the_shell_prints_warnings_to_standard_error(node: PostgresNode) -> None
     command = [sys.executable, "-m", "iotdb_cluster", "sql", *options]
     run = subprocess.run(command, input=script, capture_output=True, text=True, timeout=120, check=False)
     assert (run.returncode, run.stdout.split()) == (0, ["kwh", "104.0", "n", "3", "n", "0", "n", "3"]), run.stderr
-    for line, advice in zip(run.stderr.splitlines(), ("tolerance", "HOLD", "HOLD", "HOLD", "isodow"), strict=True):
+    for line, advice in zip(run.stderr.splitlines(), ("tolerance", "1.0 *", "1.0 *", "1.0 *", "isodow"), strict=True):
         assert line.startswith("Warning: ")
         assert advice in line
 
@@ -53,7 +53,7 @@ def test_rest_responses_have_warnings_only_if_there_are_any(node: PostgresNode) 
     total = post("query", TOTAL)
     assert total["values"] == [[104]]
     assert "tolerance" in total["warnings"][0]
-    assert "warnings" not in post("query", TOTAL.replace("(kwh)", "(kwh, tolerance => 1)"))
+    assert "warnings" not in post("query", TOTAL.replace("(kwh)", "(kwh, tolerance => 5)"))
     written = post("nonQuery", f"INSERT INTO means {DAILY}")
     assert (written["code"], written["message"], len(written["warnings"])) == (200, "SUCCESS_STATUS", 1)
 

@@ -1,27 +1,40 @@
-"""Untidy readings of a counter, and a naive model of the tolerant `counter_diff`."""
+"""Untidy readings of a counter, and a naive model of `counter_diff`."""
 
 import math
 import random
 from collections.abc import Iterable, Iterator
 
 
+def plain_step(previous: float, reading: float) -> float:
+    """Return the step between two readings: a loss of under 1 % is a dip, and no reset ends below 0."""
+    if 100 * (previous - reading) < abs(previous) or reading >= previous:
+        return reading - previous
+    return reading if reading >= 0 else math.nan
+
+
 def tolerant_steps(
     readings: Iterable[float | None], tolerance: float, rollover: float = math.inf
 ) -> Iterator[float | None]:
     """Yield the step of each reading by the rules of docs/counters.md."""
+
+    def is_dip(fall: float, level: float) -> bool:
+        return fall <= tolerance or (tolerance > 0 and 100 * fall < level)
+
     previous = None
     for reading in readings:
         if reading is None or not reading > 0:
-            yield None
+            yield math.nan if reading is not None and reading < 0 and rollover < math.inf else None
             continue
-        if previous is None:
+        if max(reading, previous or 0) > rollover:
+            yield math.nan
+        elif previous is None:
             yield None
-        elif previous < reading <= rollover and previous + rollover - reading <= tolerance:
+        elif previous < reading and is_dip(previous + rollover - reading, rollover):
             yield reading - rollover - previous
-        elif reading >= previous - tolerance:
+        elif is_dip(previous - reading, previous):
             yield reading - previous
         else:
-            yield reading + (rollover - previous if 0.9 * rollover <= previous <= rollover else 0)
+            yield reading + (rollover - previous if 0.9 * rollover <= previous else 0)
         previous = reading
 
 

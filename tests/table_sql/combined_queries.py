@@ -68,7 +68,9 @@ class CombinedQueries(Queries):
             f"ORDER BY time, site, unit) w{number}"
             for number in range(pick((1, 2)))
         ]
-        return f"SELECT * FROM (SELECT *, {', '.join(calls)}{pick(('', ', counter_diff(i) c'))} FROM m){self.where()}"
+        return (
+            f"SELECT * FROM (SELECT *, {', '.join(calls)}{pick(('', ', counter_diff(abs(i)) c'))} FROM m){self.where()}"
+        )
 
     def join(self, condition: str) -> str:
         sides = self.rng.sample((f"{self.source('m')} a", f"{self.source('n')} c"), 2)

@@ -5,6 +5,7 @@ from tests.table_sql.random_queries import NUMBERS
 
 # All but the first two can cover several devices, whose rows interleave and share times.
 PARTITIONS = (("site", "unit"), ("unit", "site"), ("unit",), ("unit",), ("site",), ("model",), ("upper(unit)",))
+INSIDE = "within_group => true"
 ROW_FRAMES = (
     *("ROWS 3 PRECEDING", "ROWS 1 PRECEDING", "ROWS BETWEEN 2 PRECEDING AND 2 FOLLOWING", "ROWS UNBOUNDED PRECEDING"),
     *("ROWS BETWEEN 4 PRECEDING AND 1 PRECEDING", "ROWS BETWEEN 1 FOLLOWING AND 9 FOLLOWING", "ROWS CURRENT ROW"),
@@ -26,6 +27,10 @@ class SeriesQueries(CombinedQueries):
     def number(self) -> str:
         return self.rng.choice((*NUMBERS, *NUMBERS, "abs(i)", "d * f", "CASE WHEN b THEN d END"))
 
+    def counter(self) -> str:
+        """Return a number that seldom falls to below 0, because that fails the query."""
+        return self.rng.choice(("abs({})",) * 7 + ("{}",)).format(self.number())
+
     def grouping(self, calls: list[str], rows: str) -> str:
         pick = self.rng.choice
         keys = [*pick(((), *PARTITIONS)), *pick(((), (), (), (self.bins(),), ("date_trunc('month', time)",), ("b",)))]
@@ -35,11 +40,11 @@ class SeriesQueries(CombinedQueries):
         return f"SELECT {', '.join(keys + calls)} FROM {rows}{group}{pick(('', '', '', ' HAVING count(i) > 1'))}"
 
     def readings(self) -> str:
-        pick, number = self.rng.choice, self.number
+        pick, number, counter = self.rng.choice, self.number, self.counter
         calls = (
-            *(f"sum(counter_diff({number()}))", f"{pick(('max', 'avg', 'count'))}(counter_diff({number()}) * f)"),
-            *(f"increase({number()})", f"1000 / nullif(max(i), 0) * increase({number()})"),
-            *(f"time_weighted_avg({number()})", f"time_weighted_avg({number()}, 'previous')"),
+            *(f"sum(counter_diff({counter()}))", f"{pick(('max', 'avg', 'count'))}(counter_diff({counter()}) * f)"),
+            *(f"increase({counter()}, {INSIDE})", f"1000 / nullif(max(i), 0) * increase({counter()}, {INSIDE})"),
+            *(f"time_weighted_avg({number()}, {INSIDE})", f"time_weighted_avg({number()}, 'previous', {INSIDE})"),
             f"{pick(('sum', 'max'))}(diff({number()}{pick(('', ', false'))}))",
         )
         table = pick(("m", "m", "m", f"(SELECT * FROM m{self.some_where()})"))
@@ -67,7 +72,7 @@ class SeriesQueries(CombinedQueries):
             f"{aggregate} OVER ({by_time}{pick(('', ' RANGE 9d PRECEDING'))})",
             f"{pick(('first_value', 'last_value'))}({number}) OVER ({window} {pick(ROW_FRAMES)})",
             pick((f"row_number() OVER ({window})", f"rank() OVER ({by_time})", f"length(lag(s) OVER ({window}))")),
-            pick((f"counter_diff({number})", f"{aggregate} OVER (PARTITION BY {', '.join(keys)})")),
+            pick((f"counter_diff(abs({number}))", f"{aggregate} OVER (PARTITION BY {', '.join(keys)})")),
         )
         return pick(calls)
 
@@ -87,14 +92,14 @@ class SeriesQueries(CombinedQueries):
         method = pick(("PREVIOUS", "LINEAR", "PREVIOUS TIME_BOUND 9d"))
         table, group = pick((("m", "2, 3"), ("moved", "3")))
         rows = f"SELECT time, site, unit, model, i, d, b FROM {table}{self.some_where()}"
-        filled = f"{rows} FILL METHOD {method} FILL_GROUP {group}"
+        filled = f"{rows} FILL METHOD {method}{pick(('', f' FILL_GROUP {group}'))}"
         return pick((filled, self.grouping(["sum(d)", "count(i)"], f"({filled})")))
 
     def joined_series(self) -> str:
         pick = self.rng.choice
         kind, symbol = pick((("", "="), ("LEFT", "="), ("FULL", "="), ("ASOF", ">"), ("ASOF LEFT", "<=")))
         condition = f"{self.same_keys('a', 'c')} AND a.time {symbol} c.time"
-        call = pick(("sum(a.d - c.d)", "count(c.i)", "increase(a.i, a.time)", "median(c.f)"))
+        call = pick(("sum(a.d - c.d)", "count(c.i)", f"increase(abs(a.i), a.time, {INSIDE})", "median(c.f)"))
         rows = f"m a {kind} JOIN {pick(('m', 'moved', 'n'))} c ON {condition}{self.some_where('a', 'c')}"
         return f"SELECT {pick(('a.site', 'a.unit', 'c.unit', 'a.b'))}, {call}, count(*) FROM {rows} GROUP BY 1"
 
@@ -181,7 +186,7 @@ class SeriesQueries(CombinedQueries):
         pick = self.rng.choice
         rows = f"FROM n c WHERE {self.same_keys('c', 'a')} AND {self.test('c')}"
         latest = f"SELECT DISTINCT ON (site, unit) * FROM n{self.some_where()} ORDER BY site, unit, time DESC"
-        call = pick(("sum(a.d)", "count(*)", "avg(a.i * a.f)", "median(a.d)", "increase(a.i, a.time)"))
+        call = pick(("sum(a.d)", "count(*)", "avg(a.i * a.f)", "median(a.d)", f"increase(abs(a.i), a.time, {INSIDE})"))
         exists = f"{pick(('', '', 'NOT'))} EXISTS (SELECT {pick(('1', '*', 'count(*)'))} {rows})"
         return pick(
             (

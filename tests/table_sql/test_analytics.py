@@ -141,7 +141,8 @@ def deviates(delta, window, row):
         ("VARIATION({}, COL => 'n', DELTA => 0)", partial(deviates, 0)),
     ],
 )
-def test_row_windows_are_formed_before_where(db, call, is_break):
+@pytest.mark.parametrize("data", ["t PARTITION BY (site, unit) ORDER BY time", "t", "(SELECT * FROM t ORDER BY time)"])
+def test_row_windows_are_formed_for_each_device_before_where(db, call, is_break, data):
     expected = []
     for unit in "abc":
         windows = []
@@ -152,7 +153,7 @@ def test_row_windows_are_formed_before_where(db, call, is_break):
         for index, window in enumerate(windows):
             added = (window[0][0], window[-1][0]) if call.startswith("SESSION") else (index,)
             expected += [(*added, *row) for row in window if row[0] > 20]
-    source = call.format("DATA => t PARTITION BY (site, unit) ORDER BY time")
+    source = call.format(f"DATA => {data}")
     assert db.query(f"SELECT * FROM {source} WHERE time > 20 ORDER BY unit, time")[1] == expected
 
 
@@ -177,7 +178,7 @@ ERRORS = {
     "percentile(x, 95) FROM t": "between 0 and 1", "percentile(x, n) FROM t": "constant number",
     "approx_percentile(x, -n, 0.5) FROM t": "negative", "sum(x) WITHIN GROUP (ORDER BY x) FROM t": "WITHIN GROUP",
     "upper(string_agg(repeat(unit, 200), '')) FROM t": "at most 16384", "time_weighted_avg(x, 'odd') FROM t": "method",
-    "increase(n) FROM (SELECT time, n FROM t UNION SELECT 0, 1)": "group the rows by device",
+    "increase(n) FROM (SELECT time, n FROM t UNION SELECT 0, 1)": "select all tags",
     "1 FROM t WHERE counter_diff(n) > 0": "only allowed", "grouping(n) FROM t GROUP BY unit": "keys of GROUP BY",
     "1 FROM t GROUP BY CUBE (n, n, n, n, n, n, n)": "at most 64", "COLUMNS('q') FROM t": "no column",
     "COLUMNS('(') FROM t": "invalid", "COLUMNS('n') + COLUMNS('x') FROM t": "same argument",

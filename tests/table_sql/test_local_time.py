@@ -225,12 +225,13 @@ def test_local_keys_and_filters_in_fragments_match_zoneinfo(name, change, precis
                 groups[name_of(local)].append(second)
         rows = "FROM t WHERE extract(hour FROM time) <> 3 GROUP BY 1"
         assert dict(query(f"SELECT {key}, count(*) {rows}")[1]) == {each: len(groups[each]) for each in groups}, key
-        increases = f"SELECT {key}, increase(v) {rows}"
+        increases = f"SELECT {key}, increase(v, within_group => true) {rows}"
         assert dict(query(increases)[1]) == dict(query(increases, pushdown=False)[1]), key
 
 
 @pytest.mark.parametrize("key", ["to_char(time, 'YYYY-MM')", "date_trunc('month', time)::date", "time::date"])
 def test_data_groups_compute_the_increase_of_each_named_period(key):
     tables = MemoryTables().create("t", "v INT64", [(0, 1)])
-    _, lines = tables.postgres_query(f"EXPLAIN SELECT {key}, increase(v) FROM t GROUP BY 1", zone=BERLIN)
+    text = f"EXPLAIN SELECT {key}, increase(v, within_group => true) FROM t GROUP BY 1"
+    _, lines = tables.postgres_query(text, zone=BERLIN)
     assert "Pushed aggregates" in str(lines)

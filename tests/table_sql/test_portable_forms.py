@@ -40,10 +40,10 @@ def test_asof_is_still_a_name_on_the_postgres_port(db):
     assert db.postgres_query("SELECT n FROM a asof WHERE n = (SELECT max(a.n) FROM a)")[1] == [(6,)]
 
 
-def test_asof_as_an_unused_alias_gets_a_warning(db):
+def test_asof_as_an_unused_alias_is_refused(db):
     text = "WITH h AS (SELECT time AS t FROM a) SELECT count(*) FROM h ASOF JOIN b ON t >= b.time"
-    assert db.postgres_query(text)[1] == [(3,)]
-    assert ["ordinary join" in warning for warning in db.warnings] == [True]
+    with pytest.raises(CallerError, match="put an alias before it"):
+        db.postgres_query(text)
 
 
 @pytest.mark.parametrize(

@@ -95,7 +95,8 @@ def test_increase_and_weighted_mean_count_a_reading_once_in_each_group(db, sourc
         for time, kwh in readings:
             for part in SOURCES[source](meter, time) if kwh is not None else ():
                 groups[part][meter][time] = kwh
-    _, rows = db.query(f"SELECT part, increase(kwh), time_weighted_avg(kwh) FROM {source} GROUP BY 1")
+    option = ", within_group => true" if "window_" in source else ""
+    _, rows = db.query(f"SELECT part, increase(kwh{option}), time_weighted_avg(kwh{option}) FROM {source} GROUP BY 1")
     assert {part for part, increase, _ in rows if increase is not None} == groups.keys()
     for part, increase, mean in (row for row in rows if row[0] in groups):
         pairs = [pair for series in groups[part].values() for pair in pairwise(series.items())]

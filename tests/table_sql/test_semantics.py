@@ -113,7 +113,7 @@ QUERIES = {
     "SELECT count(*) OVER (ORDER BY time GROUPS BETWEEN 1 PRECEDING AND CURRENT ROW) FROM m ORDER BY time":
         [(2,), (2,), (3,), (2,), (2,)],
     "SELECT diff(v), diff(diff(v)) FROM m ORDER BY k, time":
-        [(None, None), (None, None), (6.0, None), (-2.0, -8.0), (-3.0, -1.0)],
+        [(None, None), (None, None), (6.0, None), (None, None), (-3.0, None)],
     "SELECT time FROM m WHERE k = 'b' AND time > 10 AND diff(v) < 0": [(30,)],
     "SELECT sum(diff(v)) FROM m WHERE k = 'a'": [(6.0,)],
     "SELECT diff(max(v)) FROM m GROUP BY date_bin(20ms, time) ORDER BY 1": [(-3.0,), (5.0,), (None,)],

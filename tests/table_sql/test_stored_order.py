@@ -39,8 +39,9 @@ AT_DATA_GROUPS = [
     "SELECT meter, increase(kwh), increase(n), count(*), last(kw, time) FROM readings GROUP BY 1",
     "SELECT increase(kwh) FILTER (WHERE state = 'on'), time_weighted_avg(kw) FROM readings",
     "SELECT increase(kwh) FROM readings WHERE kw > 99",
-    "SELECT date_trunc('hour', time), increase(kwh), time_weighted_avg(n, 'previous') FROM readings GROUP BY 1",
-    "SELECT upper(site), CAST(time AS DATE), time_weighted_avg(kw) FROM readings GROUP BY 1, 2",
+    "SELECT date_trunc('hour', time), increase(kwh, within_group => true), "
+    "time_weighted_avg(n, 'previous', within_group => true) FROM readings GROUP BY 1",
+    "SELECT upper(site), CAST(time AS DATE), time_weighted_avg(kw, within_group => true) FROM readings GROUP BY 1, 2",
     by_meter(f"kw - lag(kw) OVER ({WINDOW})"),
     by_meter(f"lead(n, 3, -1) OVER ({WINDOW} DESC) * n", "WHERE state <> 'off' OR site = 's1'"),
     by_meter(f"lag(state) OVER ({WINDOW}) || site"),
@@ -71,10 +72,11 @@ IN_BATCHES = [
     "table: " + by_meter(f"lag(kw) IGNORE NULLS OVER ({WINDOW})"),
     f"SELECT site, max(x) FROM (SELECT site, {RUNNING} AS x FROM readings) s GROUP BY 1",
     f"SELECT meter, max(x) FROM (SELECT meter, {RUNNING} AS x FROM readings) s GROUP BY ROLLUP (meter)",
-    "SELECT meter, state, increase(kwh) FROM readings GROUP BY 1, 2",
-    "SELECT meter, extract(minute FROM time), increase(kwh) FROM readings GROUP BY 1, 2",
+    "SELECT meter, state, increase(kwh, within_group => true) FROM readings GROUP BY 1, 2",
+    "SELECT meter, extract(minute FROM time), increase(kwh, within_group => true) FROM readings GROUP BY 1, 2",
     f"SELECT meter, {P90.format('kw')}, {P90.format('n DESC')}, median(odd), count(*) FROM readings GROUP BY 1",
-    f"SELECT site, state, {P90.format('odd')} FILTER (WHERE n > 8), increase(kwh) FROM readings GROUP BY 1, 2",
+    f"SELECT site, state, {P90.format('odd')} FILTER (WHERE n > 8), increase(kwh, within_group => true) "
+    "FROM readings GROUP BY 1, 2",
     "SELECT meter, percentile_disc(0.3) WITHIN GROUP (ORDER BY time), "
     "percentile_disc(0) WITHIN GROUP (ORDER BY n DESC),"
     " percentile_disc(1) WITHIN GROUP (ORDER BY state) FROM readings GROUP BY 1",
@@ -104,7 +106,7 @@ FROM_COUNTS = [
     "SELECT median(kw) FROM readings WHERE kw > 99",
 ]
 SORTED_AT_ONCE = [
-    "SELECT state, median(kw), increase(kwh) FROM readings GROUP BY 1",
+    "SELECT state, median(kw), increase(kwh, within_group => true) FROM readings GROUP BY 1",
     "SELECT meter, median(DISTINCT kw) FROM readings GROUP BY ROLLUP (meter)",
     by_meter(f"{RUNNING} / sum(kw) OVER (PARTITION BY site)"),
     f"SELECT time, {RUNNING} FROM (SELECT * FROM readings ORDER BY kwh, time OFFSET 9) s",
@@ -210,7 +212,8 @@ def test_a_day_that_resumes_after_a_clock_change_spans_all_its_readings(zone, ke
     for time, _, kwh in rows:
         days[(datetime.fromtimestamp(time / 1_000, ZoneInfo(zone)) - timedelta(hours=first_hour)).date()].append(kwh)
     db = MemoryTables().create("readings", "meter STRING TAG, kwh DOUBLE", rows)
-    query = f"SELECT increase(kwh) FROM readings WHERE time > '{change[:4]}-01-01' GROUP BY {key} ORDER BY min(time)"
+    query = "SELECT increase(kwh, within_group => true) FROM readings"
+    query += f" WHERE time > '{change[:4]}-01-01' GROUP BY {key} ORDER BY min(time)"
     for run, text in in_dialects(db, query):
         assert run(text, zone=ZoneInfo(zone))[1] == [(day[-1] - day[0],) for day in days.values()]
         assert ("Pushed window" in str(run(f"EXPLAIN {text}", zone=ZoneInfo(zone)))) == is_pushed

@@ -30,7 +30,9 @@ def meters(kind, *series):
         ("INT32", [65534, 65535, 0, 2], "rollover => 65536", 4),
         ("INT32", [65534, 1, 65535, 2], "rollover => 65536, tolerance => 2", 4),
         ("INT32", [50000, 50001, 3], "rollover => 65536", 4),
-        ("INT32", [70000, 70001, 3], "rollover => 65536", 4),
+        ("INT32", [50000, 49600, 50004], "rollover => 65536", 4),
+        ("INT32", [50000, 49600, 50004], "tolerance => 1", 4),
+        ("INT32", [50000, 49999, 50004], "tolerance => 0", 50004),
         ("INT64", [2**62 - 3, 2**62 - 2, 1], f"rollover => {2**62}", 4),
     ],
 )
@@ -38,8 +40,7 @@ def meters(kind, *series):
 def test_dips_zeros_rollovers_and_resets(port, kind, readings, options, total):
     db = meters(kind, readings)
     assert getattr(db, port)(f"SELECT sum(counter_diff(kwh, {options})) FROM m")[1] == [(pytest.approx(total),)]
-    is_impossible = -9999 in readings or 70000 in readings
-    assert ["above its rollover" in warning for warning in db.warnings] == [True] * is_impossible
+    assert any("below 0" in warning for warning in db.warnings) == (-9999 in readings)
 
 
 @pytest.mark.parametrize("kind", ["DOUBLE", "INT32"])
@@ -47,7 +48,7 @@ def test_dips_zeros_rollovers_and_resets(port, kind, readings, options, total):
 def test_steps_equal_the_model_and_windows_add_up_to_the_consumption(port, pushdown, kind):
     rng = random.Random(port + kind)
     series, consumed = zip(*(untidy_meter(rng, 120) for _ in range(8)), strict=True)
-    noise = [rng.choice((None, 0, -1, 1, 2, 3, 500, 899, 900, 998, 999, 1000, 1001)) for _ in range(400)]
+    noise = [rng.choice((None, 0, 1, 2, 3, 500, 850, 891, 899, 900, 989, 998, 999, 1000)) for _ in range(400)]
     db = meters(kind, *series, noise)
     steps = [list(tolerant_steps(values, 2, 1000)) for values in (*series, noise)]
     call = "counter_diff(kwh, tolerance => 2, rollover => 1000)"
@@ -65,22 +66,21 @@ def test_steps_equal_the_model_and_windows_add_up_to_the_consumption(port, pushd
         text = f"SELECT meter, date_trunc('{unit}', time), coalesce(sum({call}), 0) FROM m GROUP BY 1, 2 ORDER BY 1, 2"
         assert run(text) == list(expected.values())
         assert not pushdown or db.requests[-1].fragment.neighbors
-        dips, impossible = db.warnings  # of the noise
+        (dips,) = db.warnings  # of the noise
         assert "counted as a reset" in dips
-        assert "above its rollover" in impossible
 
 
 @pytest.mark.parametrize("source", ["m", "HOLD(m)"])
 @pytest.mark.parametrize(
-    ("options", "total"), [("tolerance => 1", 504), ("rollover => 1000", 504), ("tolerance => 2", 4)]
+    ("options", "total"), [("tolerance => 19", 504), ("rollover => 1000", 504), ("tolerance => 20", 4)]
 )
 @BOTH_PORTS
 def test_a_dip_beyond_the_tolerance_gets_a_warning(port, source, options, total):
-    db = meters("INT32", [500, 0, -(2**31), 498, 504])
+    db = meters("INT32", [500, 0, 480, 504])
     db.now = 9 * HOUR
     text = f"SELECT sum(counter_diff(kwh, {options})) FROM {source}"
     assert getattr(db, port)(text)[1] == [(pytest.approx(total),)]
-    assert ["counted as a reset" in warning for warning in db.warnings] == [True] * (total != 4) + [False]
+    assert ["counted as a reset" in warning for warning in db.warnings] == [True] * (total != 4)
 
 
 STEP = "counter_diff(kwh, tolerance => 1, rollover => 65536)"
@@ -102,27 +102,48 @@ COUNTER_QUERIES = [
 @pytest.mark.parametrize("source", ["m", "HOLD(m)"])
 @pytest.mark.parametrize("query", COUNTER_QUERIES)
 @pytest.mark.parametrize(("port", "pushdown"), [("query", True), ("postgres_query", False)])
-def test_an_impossible_reading_is_reported_and_changes_nothing_else(port, pushdown, query, source):
+def test_an_impossible_reading_is_refused(port, pushdown, query, source):
     cases = (STEP, SIGNED), (STEP, ERROR_CODE), ("counter_diff(kwh)", SIGNED), (STEP, (65000, 0, 65536, 3))
     for call, readings in cases:
         db = meters("INT64", readings)
         db.now = 9 * HOUR
         text = query.format(call, source)
-        unchecked = db.query(text, checks_resets=False)[1]
-        assert not any("above its rollover" in warning for warning in db.warnings)
-        assert getattr(db, port)(text, pushdown=pushdown)[1] == unchecked
-        assert any("above its rollover" in warning for warning in db.warnings) == (readings in (SIGNED, ERROR_CODE))
+        if readings in (SIGNED, ERROR_CODE):
+            with pytest.raises(CallerError, match="above its rollover"):
+                getattr(db, port)(text, pushdown=pushdown)
+        else:
+            assert getattr(db, port)(text, pushdown=pushdown)[1] == db.query(text, checks_resets=False)[1]
+
+
+@pytest.mark.parametrize("call", ["increase(kwh)", "sum(counter_diff(kwh))"])
+def test_an_impossible_reading_after_the_first_rows_is_refused(call):
+    rows = [(time, f"m{n:04}", -7 if (n, time) == (4_999, 1) else time) for n in range(5_000) for time in range(2)]
+    with pytest.raises(CallerError, match="below 0"):
+        MemoryTables().create("m", "meter STRING TAG, kwh INT32", rows).query(f"SELECT meter, {call} FROM m GROUP BY 1")
+
+
+@pytest.mark.parametrize("source", ["m", "HOLD(m)"])
+@pytest.mark.parametrize("pushdown", [True, False])
+def test_a_negative_reading_is_skipped_without_a_rollover(source, pushdown):
+    db = meters("INT32", [500, -(2**31), 504])
+    db.now = 9 * HOUR
+    assert db.query(f"SELECT sum(counter_diff(kwh, tolerance => 1)) FROM {source}", pushdown=pushdown)[1] == [(4,)]
+    assert ["skipped a reading below 0" in warning for warning in db.warnings] == [True]
 
 
 @pytest.mark.parametrize("call", ["increase(kwh)", "rate(kwh)", "irate(kwh)", "sum(counter_diff(kwh))"])
 @pytest.mark.parametrize(("port", "pushdown"), [("query", True), ("postgres_query", False)])
 def test_a_plain_counter_may_be_negative_while_it_grows(port, pushdown, call):
-    for readings, warning_count in (SIGNED, 1), ((-9, -5, math.nan, 2), 0):
+    for readings in SIGNED, (-900, -901, -5, math.nan, 2):
         db = meters("DOUBLE", readings)
         db.create_view("saved", f"SELECT {call} AS growth FROM m")
         for text in (f"SELECT {call} FROM m", "SELECT growth FROM saved"):
-            getattr(db, port)(text, pushdown=pushdown)
-            assert ["below 0" in warning for warning in db.warnings] == [True] * warning_count
+            if readings is SIGNED:
+                with pytest.raises(CallerError, match="below 0"):
+                    getattr(db, port)(text, pushdown=pushdown)
+            else:
+                assert getattr(db, port)(text, pushdown=pushdown)[1][0][0] > 0
+                assert not db.warnings
 
 
 @pytest.mark.parametrize(

@@ -36,10 +36,6 @@ WARNED = {
         f"WITH p AS MATERIALIZED (SELECT * FROM m WHERE {PEAK}) SELECT counter_diff(kwh, tolerance => 1) FROM p "
         "UNION ALL SELECT kwh FROM p",
     ],
-    "Use sum(counter_diff(x))": [f"SELECT increase(kwh) FROM m GROUP BY {key}" for key in (DAY, "time::date", "state")],
-    "avg(x) over HOLD": [
-        f"SELECT time_weighted_avg(kwh, 'previous') FROM (SELECT *, {DAY} AS d FROM m) s GROUP BY meter, d"
-    ],
     "sum(seconds) over HOLD": [f"SELECT sum(extract(epoch FROM d)) FROM {SPANS} GROUP BY {DAY}"],
     "time_bucket(width, time, zone, offset)": [
         "SELECT date_bin(INTERVAL '8 hours', time, TIMESTAMP '2025-03-28 06:00:00') FROM m"
@@ -133,10 +129,10 @@ def test_a_series_of_local_times_is_reported_only_where_it_has_instants(db):
 
 @pytest.mark.parametrize("call", ["sum(counter_diff(kwh))", "increase(kwh)"])
 @pytest.mark.parametrize(("port", "pushdown"), [("query", True), ("postgres_query", False)])
-def test_a_dip_or_zero_that_counts_as_a_reset_is_reported(port, pushdown, call):
-    for third, is_doubtful in (25000.5, True), (3, False), (0, True):
+def test_a_large_dip_or_zero_that_counts_as_a_reset_is_reported(port, pushdown, call):
+    for third, total, is_doubtful in (25000.5, 4, False), (24000, 25005, True), (3, 25005, False), (0, 25005, True):
         db = MemoryTables().create("m", "kwh DOUBLE", enumerate((25000, 25001, third, 25004)))
-        assert getattr(db, port)(f"SELECT {call} FROM m", pushdown=pushdown)[1] == [(25005,)]
+        assert getattr(db, port)(f"SELECT {call} FROM m", pushdown=pushdown)[1] == [(total,)]
         assert ["tolerance" in warning for warning in db.warnings] == [True] * is_doubtful
 
 
@@ -154,7 +150,7 @@ def test_a_dip_or_zero_that_counts_as_a_reset_is_reported(port, pushdown, call):
         "SELECT * FROM (SELECT meter, {} FROM m GROUP BY 1) WHERE meter LIKE 'a%'",
     ],
 )
-@pytest.mark.parametrize("call", ["sum(counter_diff(kwh))", "increase(kwh)"])
+@pytest.mark.parametrize("call", ["sum(counter_diff(kwh))", "increase(kwh, within_group => true)"])
 def test_the_search_for_dips_changes_neither_rows_nor_scans(call, text):
     rows = [(time, meter, kwh) for meter in "ab" for time, kwh in enumerate((100, 99, 0, 104))]
     outcomes = []
@@ -162,5 +158,5 @@ def test_the_search_for_dips_changes_neither_rows_nor_scans(call, text):
         db = MemoryTables().create("m", "meter STRING TAG, kwh DOUBLE", rows)
         result = db.query(text.format(call), checks_resets=checks_resets)
         outcomes.append((result, [(type(scan), len(scan.devices.selection.rows)) for scan in db.requests]))
-        assert any("fell slightly" in warning for warning in db.warnings) == checks_resets
+        assert any("counted as a reset" in warning for warning in db.warnings) == checks_resets
     assert outcomes[0] == outcomes[1]

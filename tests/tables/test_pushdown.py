@@ -15,6 +15,7 @@ from iotdb_cluster.storage.read import device_scan
 from iotdb_cluster.table_sql.execute import fragment_execution, inputs
 from iotdb_cluster.tables.scans import fragment_scans, state_scans
 from iotdb_cluster.tables.scans.fragments import FragmentConditions
+from tests.support.counter_model import plain_step
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 
@@ -76,7 +77,7 @@ def full_scans(rows):
 
 def counter_steps(rows):
     steps = [
-        (time, site, unit, a - previous if a >= previous else a)
+        (time, site, unit, plain_step(previous, a))
         for site, unit, readings in grouped([(row[1:3], (row[0], row[3])) for row in rows if row[4] is not None], list)
         for (_, previous), (time, a) in pairwise(readings)
     ]
@@ -237,8 +238,9 @@ def test_conditions_on_grouped_tags_exclude_devices_before_they_are_aggregated(p
         f"{ratios} HAVING k > 'a' AND count(*) > 1": [("b", 7)],
         f"SELECT total FROM ({ratios}) WHERE k = 'c'": [(1,)],
         "SELECT k FROM ratios GROUP BY k HAVING k = 'a' OR max(v) > 5 ORDER BY k": [("a",), ("c",)],
-        "SELECT sum(diff(v)) FROM ratios GROUP BY k HAVING k = 'c'": [(5,)],
-        "SELECT n FROM (SELECT k, diff(sum(v)) AS n FROM ratios GROUP BY k) WHERE k = 'c'": [(3,)],
+        "SELECT sum(diff(v)) FROM ratios GROUP BY k HAVING k > 'a' ORDER BY k": [(3,), (None,)],
+        "SELECT n FROM (SELECT k, diff(sum(v)) AS n FROM ratios GROUP BY k) WHERE k = 'c'": [(None,)],
+        "SELECT n FROM (SELECT k, lag(sum(v)) OVER (ORDER BY k) AS n FROM ratios GROUP BY k) WHERE k = 'c'": [(7,)],
         "SELECT n FROM (SELECT k, count(*) OVER () AS n FROM ratios GROUP BY k) WHERE k = 'c'": [(3,)],
         "SELECT k FROM (SELECT k FROM ratios GROUP BY k ORDER BY k LIMIT 2) WHERE k > 'a'": [("b",)],
     }.items():

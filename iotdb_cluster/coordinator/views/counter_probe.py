@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.views.services import RefreshServices
 
@@ -20,9 +21,9 @@ PROBE_MS = 2_000  # the statement must not wait for a long history
 
 async def impossible_reading_warnings(
     services: RefreshServices, call: StatementCall, plan: RollupPlan
-) -> tuple[str, ...]:
+) -> tuple[WarningText, ...]:
     """Run a view's query, which is the text of the call, for a short time. Return its warning about such readings."""
-    from iotdb_cluster.table_sql.functions.aggregates.readings import IMPOSSIBLE_READING_WARNING
+    from iotdb_cluster.table_sql.functions.aggregates import readings
 
     is_tolerant = plan.counters is not None and any(counter.is_tolerant for counter in plan.counters.counters)
     if not (is_tolerant or (plan.hold is not None and any(track.only_positive for track in plan.hold.interpolated))):
@@ -33,8 +34,11 @@ async def impossible_reading_warnings(
     )
     try:
         result = await services.queries.execute(probe)
-    except CallerError as error:  # usually the timeout; any other error also shows in the view's status
+    except CallerError as error:
+        if readings.IMPOSSIBLE_READING_ERROR in error.message:
+            return (readings.IMPOSSIBLE_READING_WARNING,)
+        # This is usually the timeout. Any other error also shows in the view's status.
         logger.info("the counters of a new view over %s were not checked: %s", plan.source.full_name, error.message)
         return ()
     await result.close()
-    return tuple(warning for warning in result.header.warnings if warning == IMPOSSIBLE_READING_WARNING)
+    return tuple(warning for warning in result.header.warnings if warning == readings.NEGATIVE_READING_WARNING)

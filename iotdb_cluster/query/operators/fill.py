@@ -1,4 +1,7 @@
-"""The operators for FILL, which replaces nulls in the rows of a result. Every fill method streams."""
+"""The operators for FILL, which replaces nulls in the rows of a result. Every fill method streams.
+
+The first `labels` columns of a result name a device or a group of tags. No value is taken from rows with other labels.
+"""
 
 from __future__ import annotations
 
@@ -23,6 +26,7 @@ from iotdb_cluster.query.operators.basic import (
     SlicingOperator,
     rows_for_width,
 )
+from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema.cells import read_date
@@ -41,10 +45,30 @@ def reread_all(source: Callable[[], Operator]) -> Reread:
     return lambda count, _, columns: Pick(Limit(source(), None, count), columns)
 
 
-def _copy_cell(times: Int64Array, column: Column, row: int) -> RowBatch:
-    """Copy one row, so that it does not keep its batch in memory."""
+def _copy_cell(rows: RowBatch, column: int, row: int, labels: int) -> RowBatch:
+    """Copy one cell, followed by the labels of its row, so that it does not keep its batch in memory."""
     index = np.array([row])
-    return RowBatch(times[index], [column[index]])
+    return RowBatch(rows.times[index], [rows.columns[each][index] for each in (column, *range(labels))])
+
+
+def _if_same_series(cell: RowBatch | None, rows: RowBatch, row: int) -> RowBatch | None:
+    """Return a copied cell without its labels if they are those of a row, and otherwise None."""
+    if cell is None:
+        return None
+    value, *labels = cell.columns
+    is_same = all(
+        label.tolist() == own[row : row + 1].tolist() for label, own in zip(labels, rows.columns, strict=False)
+    )
+    return RowBatch(cell.times, [value]) if is_same else None
+
+
+def _series_numbers(rows: RowBatch, labels: int) -> Int64Array:
+    """Return a number for each row, which starts at 0 and grows where the labels change."""
+    changes = np.zeros(len(rows), bool)
+    for column in rows.columns[:labels]:
+        names = np.array(column.tolist(), object)
+        changes[1:] |= names[1:] != names[:-1]
+    return np.cumsum(changes)
 
 
 def _max_string_length(column: Column) -> int:
@@ -55,9 +79,10 @@ def _max_string_length(column: Column) -> int:
 class FillPrevious(SlicingOperator):
     """Replaces each null with the column's previous value in row order, if that is at most `bound` away in time."""
 
-    def __init__(self, source: Operator, columns: Sequence[int], bound: int | None) -> None:
+    def __init__(self, source: Operator, columns: Sequence[int], bound: int | None, labels: int = 0) -> None:
         super().__init__(source)
         self._bound = bound
+        self._labels = labels
         self._previous: dict[int, RowBatch | None] = dict.fromkeys(columns)
         self._string_columns = [index for index in columns if self.types[index] is DataType.TEXT]
 
@@ -77,20 +102,23 @@ class FillPrevious(SlicingOperator):
 
     def _fill_rows(self, rows: RowBatch) -> RowBatch:
         columns = list(rows.columns)
+        series = _series_numbers(rows, self._labels)
         for index in self._previous:
-            columns[index] = self._fill_column(index, rows.times, columns[index])
+            columns[index] = self._fill_column(index, rows, series)
         return RowBatch(rows.times, columns)
 
-    def _fill_column(self, index: int, times: Int64Array, column: Column) -> Column:
-        previous = self._previous[index]
+    def _fill_column(self, index: int, rows: RowBatch, series: Int64Array) -> Column:
+        times, column = rows.times, rows.columns[index]
+        previous = _if_same_series(self._previous[index], rows, 0)
+        if len(own := np.flatnonzero(column.mask())):
+            self._previous[index] = _copy_cell(rows, index, int(own[-1]), self._labels)
         if previous is not None:
+            series = np.concatenate([series[:1], series])
             times = np.concatenate([previous.times, times])
             column = concat_columns([previous.columns[0], column])
         present = column.mask()
         last = np.maximum.accumulate(np.where(present, np.arange(len(present)), -1))
-        if last[-1] >= 0:
-            self._previous[index] = _copy_cell(times, column, int(last[-1]))
-        valid = last >= 0
+        valid = (last >= 0) & (series[last] == series)
         if self._bound is not None:
             valid &= present | (np.abs(times - times[last]) <= self._bound)
         values = take_within_budget(Column(column.type, column.values), np.maximum(last, 0), "FILL").values
@@ -106,8 +134,9 @@ class _WithNextValues(SingleSourceOperator):
     Batches wait in a queue until the gap ends. If the queue grows too long, `reread` finds the end without buffering.
     """
 
-    def __init__(self, source: Operator, columns: Sequence[int], reread: Reread | None) -> None:
+    def __init__(self, source: Operator, columns: Sequence[int], reread: Reread | None, labels: int = 0) -> None:
         super().__init__(source)
+        self.labels = labels
         self._reread = reread
         self._queue: deque[RowBatch] = deque()
         self._reservation = Reservation("the rows in a gap that FILL spans")
@@ -163,7 +192,7 @@ class _WithNextValues(SingleSourceOperator):
             self._ended = True
             return
         self._reservation.add(self._bytes_of(rows))
-        for index, first in _first_values(rows, list(self._queued_first_values)).items():
+        for index, first in _first_values(rows, list(self._queued_first_values), self.labels).items():
             self._queued_first_values[index].append((self._batches_read, first))
             self._first_batch.setdefault(index, self._batches_read)
             self._values_after_queue.pop(index, None)
@@ -173,12 +202,13 @@ class _WithNextValues(SingleSourceOperator):
 
     def _look_beyond(self, reread: Reread, columns: list[int]) -> Steps[None]:
         """Find the next value of these columns after the queued rows, with a second read that buffers nothing."""
-        self._second_read = reread(self._rows_read, int(self._queue[-1].times[-1]), columns)
+        read = [*range(self.labels), *columns]
+        self._second_read = reread(self._rows_read, int(self._queue[-1].times[-1]), read)
         self._values_after_queue |= dict.fromkeys(columns)
-        missing = set(range(len(columns)))
+        missing = set(range(self.labels, len(read)))
         while missing and (rows := (yield from self._second_read.pull())) is not None:
-            for position, first in _first_values(rows, sorted(missing)).items():
-                self._values_after_queue[columns[position]] = first
+            for position, first in _first_values(rows, sorted(missing), self.labels).items():
+                self._values_after_queue[read[position]] = first
                 missing.remove(position)
         yield from self._close_second()
 
@@ -195,14 +225,14 @@ class _WithNextValues(SingleSourceOperator):
         yield from self._source.close()
 
 
-def _first_values(rows: RowBatch, columns: Sequence[int]) -> dict[int, RowBatch]:
+def _first_values(rows: RowBatch, columns: Sequence[int], labels: int) -> dict[int, RowBatch]:
     """Return the first non-null cell of each given column, by column index. All-null columns are omitted."""
     firsts = {}
     for index in interruptible(columns):
         present = rows.columns[index].mask()
         row = int(np.argmax(present))
         if present[row]:
-            firsts[index] = _copy_cell(rows.times, rows.columns[index], row)
+            firsts[index] = _copy_cell(rows, index, row, labels)
     return firsts
 
 
@@ -210,17 +240,18 @@ class _FillUntilLast(FillPrevious):
     """A `FillPrevious` that leaves the nulls after a column's last value unfilled."""
 
     def __init__(self, source: _WithNextValues, columns: Sequence[int], bound: int | None) -> None:
-        super().__init__(source, columns, bound)
+        super().__init__(source, columns, bound, source.labels)
         self._lookahead = source
 
-    def _fill_column(self, index: int, times: Int64Array, column: Column) -> Column:
-        filled, rest = super()._fill_column(index, times, column), self._slicer.rest
-        if self._lookahead.following.get(index, column) is not None:
-            return filled
-        if rest is not None and rest.columns[index].mask().any():
-            return filled
-        value_follows = np.logical_or.accumulate(column.mask()[::-1])[::-1]
-        return Column(filled.type, filled.values, filled.mask() & value_follows)
+    def _fill_column(self, index: int, rows: RowBatch, series: Int64Array) -> Column:
+        filled, rest = super()._fill_column(index, rows, series), self._slicer.rest
+        in_rest = _first_values(rest, [index], self._labels) if rest is not None and len(rest) else {}
+        following = _if_same_series(in_rest.get(index, self._lookahead.following.get(index)), rows, len(rows) - 1)
+        # Series are numbered in ascending order, so the least number among the later values is that of the next one.
+        none = series[-1] + (following is None)
+        next_series = np.minimum.accumulate(np.where(rows.columns[index].mask(), series, none)[::-1])[::-1]
+        valid = filled.mask() & (next_series == series)
+        return Column(filled.type, filled.values, None if valid.all() else valid)
 
 
 class FillLinear(SingleSourceOperator):
@@ -236,31 +267,38 @@ class FillLinear(SingleSourceOperator):
         if rows is None:
             return None
         columns = list(rows.columns)
-        for index, previous in interruptible(self._previous.items()):
+        labels = self._lookahead.labels
+        series = _series_numbers(rows, labels)
+        for index, cell in interruptible(self._previous.items()):
             column = columns[index]
             present = np.flatnonzero(column.mask())
             if len(present):
-                self._previous[index] = _copy_cell(rows.times, column, int(present[-1]))
+                self._previous[index] = _copy_cell(rows, index, int(present[-1]), labels)
             if len(present) < len(rows):
-                parts = [previous, RowBatch(rows.times, [column]), self._lookahead.following.get(index)]
+                previous = _if_same_series(cell, rows, 0)
+                following = _if_same_series(self._lookahead.following.get(index), rows, len(rows) - 1)
+                parts = [previous, RowBatch(rows.times, [column]), following]
                 span = concat_rows([part for part in parts if part is not None])
                 first = int(previous is not None)
                 interpolate = _interpolate_dates if self._kinds[index] == DATE else interpolate_nulls
-                columns[index] = interpolate(span.times, span.columns[0])[first : first + len(rows)]
+                numbers = np.pad(series, (first, int(following is not None)), "edge") if labels else None
+                columns[index] = interpolate(span.times, span.columns[0], numbers)[first : first + len(rows)]
         return RowBatch(rows.times, columns)
 
 
-def interpolate_nulls(times: Int64Array, column: Column) -> Column:
-    """Return the column with each null between two values replaced by the point on the line between them."""
+def interpolate_nulls(times: Int64Array, column: Column, series: Int64Array | None = None) -> Column:
+    """Return the column with each null between two values of one series replaced by the point on their line."""
     present = column.mask()
     positions = np.arange(len(present))
     before = np.maximum.accumulate(np.where(present, positions, -1))
     after = np.minimum.accumulate(np.where(present, positions, len(present))[::-1])[::-1]
     gaps = np.flatnonzero(~present & (before >= 0) & (after < len(present)))
+    if series is not None:
+        gaps = gaps[series[before[gaps]] == series[after[gaps]]]
     if not len(gaps):
         return column
     numbers, low, high = doubles(column), before[gaps], after[gaps]
-    spans = times[high] - times[low]  # zero between devices that report at the same time: take the previous value
+    spans = times[high] - times[low]  # zero between windows with the same time: take the previous value
     fraction = np.divide(times[gaps] - times[low], spans, out=np.zeros(len(gaps)), where=spans != 0)
     values, valid = np.array(column.values), present.copy()
     valid[gaps] = (fraction >= 0) & (fraction <= 1)  # do not extrapolate if rows are not in time order
@@ -269,9 +307,9 @@ def interpolate_nulls(times: Int64Array, column: Column) -> Column:
     return Column(column.type, values, valid)
 
 
-def _interpolate_dates(times: Int64Array, column: Column) -> Column:
+def _interpolate_dates(times: Int64Array, column: Column, series: Int64Array | None) -> Column:
     """Interpolate a DATE column via timestamps, because a number between two yyyymmdd values need not be a date."""
-    timestamps = interpolate_nulls(times, cast(column, DATE, TIMESTAMP, "ms"))
+    timestamps = interpolate_nulls(times, cast(column, DATE, TIMESTAMP, "ms"), series)
     dates = cast(timestamps, TIMESTAMP, DATE, "ms")
     values = np.where(column.mask(), np.asarray(column.values), np.asarray(dates.values))
     return Column(column.type, values, dates.valid)
@@ -328,21 +366,50 @@ def _fill_value(constant: Constant, kind: ValueKind) -> Any:
     return number if number is not None and -limit <= number < limit else None
 
 
+class _Numbered(SingleSourceOperator):
+    """Appends a column with the position of each row."""
+
+    def __init__(self, source: Operator) -> None:
+        super().__init__(source)
+        self.types = (*source.types, DataType.INT64)
+        self._count = 0
+
+    def pull(self) -> Steps[RowBatch | None]:
+        rows = yield from self._source.pull()
+        if rows is None:
+            return None
+        positions = np.arange(self._count, self._count + len(rows))
+        self._count += len(rows)
+        return RowBatch(rows.times, [*rows.columns, Column(DataType.INT64, positions)])
+
+
+def fill_interleaved(source: Operator, fill: Fill | None, kinds: Sequence[ValueKind], labels: int) -> Operator:
+    """Apply FILL to sorted rows in which different labels alternate, and keep their order."""
+    if fill is None or fill.method == "value":
+        return apply_fill(source, fill, kinds)
+    width = len(source.types)
+    by_labels = Sort(_Numbered(source), [SortKey(column) for column in range(labels)])
+    return Pick(Sort(apply_fill(by_labels, fill, kinds, labels=labels), [SortKey(width)]), range(width))
+
+
 def apply_fill(
-    source: Operator, fill: Fill | None, kinds: Sequence[ValueKind], reread: Reread | None = None
+    source: Operator, fill: Fill | None, kinds: Sequence[ValueKind], reread: Reread | None = None, labels: int = 0
 ) -> Operator:
-    """Apply FILL to the first columns, which have these kinds. Without `reread` every gap must fit in memory."""
+    """Apply FILL to the first columns, which have these kinds. Rows with equal labels must be consecutive.
+
+    Without `reread` every gap must fit in memory.
+    """
     if fill is None:
         return source
     columns = [index for index, kind in enumerate(kinds) if fill.only_type in (None, kind.name)]
     bound = None if fill.bound is None else fill.bound.total
     if fill.method == "previous":
-        return FillPrevious(source, columns, bound)
+        return FillPrevious(source, columns, bound, labels)
     if fill.method == "until_last":
-        return _FillUntilLast(_WithNextValues(source, columns, reread), columns, bound)
+        return _FillUntilLast(_WithNextValues(source, columns, reread, labels), columns, bound)
     if fill.method == "linear":
         interpolable = {
             index: kinds[index] for index in columns if kinds[index].is_number or kinds[index] in (DATE, TIMESTAMP)
         }
-        return FillLinear(_WithNextValues(source, list(interpolable), reread), interpolable)
+        return FillLinear(_WithNextValues(source, list(interpolable), reread, labels), interpolable)
     return source if fill.value is None else FillValue(source, {index: kinds[index] for index in columns}, fill.value)

@@ -17,7 +17,7 @@ from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.expressions.values import TEXT, ValueKind, invalid_query
 from iotdb_cluster.query.operators.basic import Chained, Operator, Pick, WithoutNull
-from iotdb_cluster.query.operators.fill import FillValue, apply_fill, reread_all
+from iotdb_cluster.query.operators.fill import FillValue, apply_fill, fill_interleaved, reread_all
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import QueryContext, QueryPlan, header_of, in_memory_plan
 from iotdb_cluster.query.planner.compiler import EXPANSIONS_MAX, NamedSeries, SeriesFinder, too_many_expansions
@@ -111,8 +111,11 @@ def prepare_by_device(query: Query, context: QueryContext, matched: DeviceMatch)
     for column, (item, name) in enumerate(physical, 1):
         if item >= 0 and isinstance(query.items[item].expression, Constant):
             source = FillValue(source, {column: TEXT}, Constant(ConstantKind.STRING, name))
-    reread = reread_all(device_rows) if _is_in_device_order(query) else None
-    source = apply_fill(source, query.fill, [TEXT, *physical.values()], reread)
+    kinds = [TEXT, *physical.values()]
+    if _is_in_device_order(query):
+        source = apply_fill(source, query.fill, kinds, reread_all(device_rows), labels=1)
+    else:
+        source = fill_interleaved(source, query.fill, kinds, labels=1)
     return QueryPlan(header, apply_limit(query, source, labels=1))
 
 

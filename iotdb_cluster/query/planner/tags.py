@@ -12,7 +12,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.query.devices.sets import selection_of_series
 from iotdb_cluster.query.expressions.values import TEXT, invalid_query
 from iotdb_cluster.query.operators.basic import Limit
-from iotdb_cluster.query.operators.fill import apply_fill
+from iotdb_cluster.query.operators.fill import fill_interleaved
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
 from iotdb_cluster.query.plan import QueryContext, QueryPlan, header_of, in_memory_plan
 from iotdb_cluster.query.planner.compiler import ExpressionCompiler, SeriesFinder
@@ -99,7 +99,7 @@ def plan_by_tags(query: Query, context: QueryContext, series_by_pattern: SeriesB
     if query.grouping is not None:
         source = Sort(source, [SortKey(None, descending_by_time(query))], rows_needed(query))
     kinds = [*(TEXT for _ in query.tags), *columns.values()]
-    source = apply_fill(source, query.fill, kinds)
+    source = fill_interleaved(source, query.fill, kinds, labels=len(query.tags))
     return QueryPlan(header, Limit(source, query.limit, query.offset))
 
 

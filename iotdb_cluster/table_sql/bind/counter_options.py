@@ -1,4 +1,4 @@
-"""Binds the named arguments of `counter_diff`, which select its tolerant form."""
+"""Binds the named arguments of `counter_diff`, which select its tolerant form, and that of `increase`."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction
 from iotdb_cluster.table_sql.expressions.types import DOUBLE, INT16, NUMBERS, is_numeric, type_name
 from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import assume
@@ -32,6 +33,15 @@ def counter_options(
         else:
             unnamed.append(argument)
     return unnamed, [_option(workspace, name, named.get(name, NULL)) for name in _OPTIONS if named]
+
+
+def within_group_option(function: SqlAggregateFunction, arguments: list[exp.Expr]) -> tuple[list[exp.Expr], bool]:
+    """Return the other arguments of a call, and whether it has `within_group => true`. Raises CallerError."""
+    if function.grouping_error is None or not arguments or not isinstance(option := arguments[-1], exp.Kwarg):
+        return arguments, False
+    if option.this.name.lower() != "within_group" or not isinstance(option.expression, exp.Boolean):
+        raise semantic_error(f"the only named argument of {function.name} is within_group => true", "42883")
+    return arguments[:-1], bool(option.expression.this)
 
 
 def _option(workspace: Workspace, name: str, value: SqlValue) -> SqlValue:

@@ -10,14 +10,16 @@ from typing import Any, NamedTuple, Protocol
 
 from sqlglot import exp
 
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall
 from iotdb_cluster.table_sql.bind.constants import literal_of, literal_value
-from iotdb_cluster.table_sql.bind.counter_options import counter_options
+from iotdb_cluster.table_sql.bind.counter_options import counter_options, within_group_option
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.hold.calls import aggregate_over_spans, growth_in_span, weight_of
 from iotdb_cluster.table_sql.bind.listed_types import as_operand, translate_over_views
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, CounterStep, Relation, RelationField, Workspace, only_field
+from iotdb_cluster.table_sql.bind.series import series_of
 from iotdb_cluster.table_sql.bind.warnings.weekdays import check_weekdays
 from iotdb_cluster.table_sql.bind.windows import Over, leading_row, ordering, over_clause
 from iotdb_cluster.table_sql.errors import unsupported
@@ -64,7 +66,7 @@ from iotdb_cluster.table_sql.expressions.variables import Late
 from iotdb_cluster.table_sql.functions.aggregates.readings import (
     HAS_DOUBTFUL_RESET,
     IS_DOUBTFUL_RESET,
-    is_impossible_reading,
+    is_impossible_step,
 )
 from iotdb_cluster.table_sql.functions.aggregates.strings import is_result_column, limit_length
 from iotdb_cluster.table_sql.functions.arrays import concatenate_arrays
@@ -145,6 +147,7 @@ class SqlCompiler:
     rows: SqlCompiler | None = None
     matched_column: SqlValue | None = None  # the value of COLUMNS
     written_keys: Mapping[Hashable, SqlValue] | None = None
+    group_series: Sequence[SqlValue] = ()  # the keys within which diff compares groups
 
     @property
     def rules(self) -> TypeRules:
@@ -374,9 +377,8 @@ def _check_ratio(compiler: SqlCompiler, node: exp.Div) -> None:
     if compiler.rows is not None and all(
         has_aggregate(side, compiler.workspace.dialect) for side in (node.expression, node.this)
     ):
-        compiler.workspace.warnings.add(
-            "A division of two integer aggregates drops the fraction. For a ratio, write 1.0 * sum(a) / sum(b)."
-        )
+        text = "A division of two integer aggregates drops the fraction. For a ratio, write 1.0 * sum(a) / sum(b)."
+        compiler.workspace.warnings.add(WarningText(text))
 
 
 def _comparison(compiler: SqlCompiler, node: exp.Binary) -> SqlValue:
@@ -585,9 +587,12 @@ def _aggregate_or_window(
             if visible_fields(compiler.scope.outer):
                 _check_aggregate_level(compiler, [compiler.value(node) for node in arguments if not node.is_star])
             raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}", "42803")
+        arguments, stays_in_group = within_group_option(function, arguments)
         call = _modified_call(compiler, compiler.rows, function, arguments, modifiers, distinct)
         function, call = aggregate_over_spans(compiler.workspace, function, call)
         result = _apply_aggregate(compiler, call, None, function, *call.values)
+        if function.grouping_error and not stays_in_group and (message := function.grouping_error(call)):
+            compiler.workspace.whole_series_calls[result.name] = message
         if name == "sum":
             compiler.workspace.warnings.sums.update(result.sql.columns)
         if compiler.workspace.checks_resets:
@@ -745,7 +750,9 @@ def _counter_diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments:
 
     step = column_of(function)
     workspace.counter_steps[step.name] = CounterStep(values[0], is_tolerant=bool(options))
-    workspace.warnings.impossible_readings[step.name] = [is_impossible_reading(call, values[0], step.sql)]
+    workspace.warnings.impossible_readings[step.name] = [is_impossible_step(step.sql)]
+    if options:
+        workspace.warnings.negative_readings[step.name] = [Sql("({} < 0)", values[0])]
     compiler.select_state.doubtful_resets[step.name] = partial(column_of, IS_DOUBTFUL_RESET)
     return step
 
@@ -771,8 +778,13 @@ def _diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments: Sequenc
         raise semantic_error("the second argument of diff must be true or false")
     nulls = " IGNORE NULLS" if not skip_nulls or skip_nulls[0].constant else ""
     compiler.select_state.has_window = True
-    previous = Sql("lag({}{}) OVER ({})", value, nulls, order_by(compiler.order))
-    return compiler.as_column(computed_value(Sql("{} - {}", value, previous), DOUBLE), "diff")
+    workspace = compiler.workspace
+    series = series_of(workspace, value.sql, compiler.order) if compiler.rows is None else compiler.group_series
+    previous = GroupWindow(Sql("lag({}{})", value, nulls), order_by(compiler.order)).sql([key.sql for key in series])
+    column = compiler.as_column(computed_value(Sql("{} - {}", value, previous), DOUBLE), "diff", series)
+    workspace.device_keys[column.name] = workspace.device_of(value.sql)  # without those of the other sort keys
+    workspace.diff_operands[column.name] = value.sql
+    return column
 
 
 def _operand_values(compiler: SqlCompiler, node: exp.Expr) -> list[SqlValue]:

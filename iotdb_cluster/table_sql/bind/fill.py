@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import takewhile
 
 from sqlglot import exp
@@ -39,13 +39,21 @@ from iotdb_cluster.table_sql.expressions.types import (
 )
 from iotdb_cluster.table_sql.expressions.values import SqlValue, constant
 from iotdb_cluster.table_sql.parse.parser import Fill
+from iotdb_cluster.table_sql.plan.nodes import WindowColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 
 
 def translate_fill(
-    node: Fill, columns: Sequence[SqlValue], order: Sequence[OrderTerm], compiler: SqlCompiler
-) -> tuple[list[Sql], list[OrderTerm]]:
-    """Translate FILL. Return the SQL of each filled result column, and the order in which the rows are filled."""
+    node: Fill,
+    columns: Sequence[SqlValue],
+    order: Sequence[OrderTerm],
+    compiler: SqlCompiler,
+    series_of: Callable[[SqlValue], Sequence[SqlValue]],
+) -> tuple[list[WindowColumn], list[OrderTerm]]:
+    """Translate FILL. Return each filled result column, and the order in which the rows are filled.
+
+    Without FILL_GROUP, a column is filled within the keys that `series_of` returns for it.
+    """
     workspace, method = compiler.workspace, node.this
     if method == "CONSTANT":
         if node.args.get("time") or node.args.get("groups"):
@@ -53,22 +61,29 @@ def translate_fill(
         value = compiler.value(node.args["constant"])
         if not value.is_constant and value.type is not None:
             raise semantic_error("FILL METHOD CONSTANT needs a literal")
-        return [_with_constant(column, value, workspace.calendar) for column in columns], list(order)
-    groups = fill_groups(node, columns, workspace)
+        return [WindowColumn(_with_constant(column, value, workspace.calendar)) for column in columns], list(order)
+    groups = [_column_at(group, columns, "FILL_GROUP", workspace) for group in node.args.get("groups") or ()]
     bound = compiler.value_or_months(node.args["bound"]) if node.args.get("bound") else None
     if bound is not None and bound.type not in (*AS_DURATION, INTERVAL):
         raise semantic_error("TIME_BOUND needs a duration, such as 90m")
     nearest = _next if method == "NEXT" else _previous
+
+    def filled(fill: Callable[[SqlValue, Sql], Sql], terms: Sequence[OrderTerm]) -> list[WindowColumn]:
+        results = []
+        for column in columns:
+            keys = groups or series_of(column)
+            partition = Sql("PARTITION BY {}", joined(keys)) if keys else EMPTY
+            results.append(WindowColumn(fill(column, partition + order_by(terms)), keys))
+        return results
+
     if method != "LINEAR" and not groups and bound is None and not node.args.get("time"):
-        return [nearest(column.sql, order_by(order)) for column in columns], list(order)
+        return filled(lambda column, window: nearest(column.sql, window), order), list(order)
     time = _time_column(node, columns, workspace)
     keys = [ascending(time), *order] if groups or not order else list(order)
-    window = Sql("PARTITION BY {}", joined(groups)) if groups else EMPTY
-    window += order_by(_in_time_order(keys, time) if method == "LINEAR" else keys)
     is_backwards = next((key.descending for key in keys if key.type is TIMESTAMP), False)
     takes_later_time = is_backwards != (method == "NEXT")
 
-    def fill(column: SqlValue) -> Sql:
+    def fill(column: SqlValue, window: Sql) -> Sql:
         if column in groups or (column.sql == time.sql and (bound is not None or method == "LINEAR")):
             return column.sql
         if method == "LINEAR":
@@ -82,12 +97,7 @@ def translate_fill(
         template = "coalesce({column}, CASE WHEN {time} BETWEEN {low} AND {high} THEN {source} END)"
         return Sql(template, column, time, low, high, source)
 
-    return [fill(column) for column in columns], [*map(ascending, groups), *keys]
-
-
-def fill_groups(node: Fill, columns: Sequence[SqlValue], workspace: Workspace) -> list[SqlValue]:
-    """Return the columns of FILL_GROUP."""
-    return [_column_at(group, columns, "FILL_GROUP", workspace) for group in node.args.get("groups") or ()]
+    return filled(fill, _in_time_order(keys, time) if method == "LINEAR" else keys), [*map(ascending, groups), *keys]
 
 
 def _in_time_order(keys: Sequence[OrderTerm], time: SqlValue) -> list[OrderTerm]:

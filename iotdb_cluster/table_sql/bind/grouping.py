@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
 from dataclasses import replace
+from functools import cached_property
 from operator import gt, itemgetter
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
@@ -12,13 +13,13 @@ from iotdb_cluster.table_sql.bind.expressions import SelectState
 from iotdb_cluster.table_sql.bind.grouping_sets import GroupKey
 from iotdb_cluster.table_sql.bind.hold.calls import length_of_single_span
 from iotdb_cluster.table_sql.bind.scopes import GroupedSelect, IndexedFields, Relation, RelationField, Workspace
+from iotdb_cluster.table_sql.bind.series import series_of_groups
 from iotdb_cluster.table_sql.errors import unsupported
 from iotdb_cluster.table_sql.expressions.nodes import Or
 from iotdb_cluster.table_sql.expressions.operators import all_of
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.table_sql.expressions.range_tests import with_operands
 from iotdb_cluster.table_sql.expressions.run_warnings import warning_if
-from iotdb_cluster.table_sql.expressions.temporal.arithmetic import POINTS
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import TIMESTAMP
 from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value
@@ -133,16 +134,18 @@ class GroupByBinder:
             [key._replace(sql=self.resolve(key.sql)) for key in call.order],
         )
 
+    @cached_property
+    def series(self) -> list[SqlValue]:
+        """The keys within which diff and FILL read neighboring groups."""
+        return series_of_groups(self._workspace, self._source.node, self._keys)
+
     def device_keys(self) -> tuple[str, ...]:
-        """Return the keys that identify a series of groups: all tags, or else those that do not depend on time."""
+        """Return the keys that identify the device of a group: all tags, or else those of its series."""
         tags = self._workspace.device_of(joined(self._select_state.aggregates))
         # A further key, such as a state, is not another device.
         if tags and all(ColumnRef(tag) in self._columns for tag in tags):
             return tags
-        times = {field.value.name for field in self._source.fields if field.is_time}
-        return tuple(
-            name for name, key in self._keys.items() if key.type not in POINTS and times.isdisjoint(key.sql.columns)
-        )
+        return tuple(key.name for key in self.series)
 
     def _key_name(self, spelling: Hashable, sql: Sql) -> str:
         """Return the column of an argument of `grouping`. Raises CallerError unless it is a key."""

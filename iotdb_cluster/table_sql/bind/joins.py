@@ -17,6 +17,7 @@ from iotdb_cluster.table_sql.bind.scopes import (
     spelled_field,
     stored_field,
 )
+from iotdb_cluster.table_sql.bind.series import with_unmatched_rows
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions.operators import MIRRORED
 from iotdb_cluster.table_sql.expressions.temporal.conversions import duration_from, micros_of
@@ -33,8 +34,15 @@ def cross_join(left: Relation, right: Relation) -> Relation:
     return Relation(Join(left.node, right.node), [*left.fields, *right.fields], [*left.order, *right.order])
 
 
-def join(left: Relation, right: Relation, node: exp.Join, outer: SqlCompiler) -> Relation:
+def join(left: Relation, right: Relation, node: exp.Join, outer: SqlCompiler, follows_series: bool) -> Relation:
     """Join two relations. The scope of `outer` has the columns of enclosing queries."""
+    result = _join(left, right, node, outer)
+    if follows_series and node.side and isinstance(result.node, Join | AsofJoin):
+        return with_unmatched_rows(outer.workspace, result, result.node, left, right)
+    return result
+
+
+def _join(left: Relation, right: Relation, node: exp.Join, outer: SqlCompiler) -> Relation:
     allow_only(node, "this", "on", "using", "side", "kind", "method", "tolerance")
     if node.kind not in ("", "INNER", "OUTER", "CROSS") or node.method not in ("", "ASOF", "NATURAL"):
         raise unsupported(f"{node.kind or node.method} JOIN")
@@ -49,7 +57,7 @@ def join(left: Relation, right: Relation, node: exp.Join, outer: SqlCompiler) ->
     compiler = replace(outer, scope=ColumnScope(both.fields, outer.scope), clause="a join condition")
     if node.method == "ASOF":
         return replace(both, node=_asof(left, right, node, kind, compiler))
-    _check_asof_alias(left, node, outer)
+    _check_asof_alias(left, node)
     fields = both.fields
     if node.args.get("on"):
         tests = [(test, compiler.condition(test)) for test in operands(node.args["on"], exp.And)]
@@ -60,13 +68,14 @@ def join(left: Relation, right: Relation, node: exp.Join, outer: SqlCompiler) ->
     return Relation(Join(left.node, right.node, kind, conditions), fields, both.order)
 
 
-def _check_asof_alias(left: Relation, node: exp.Join, compiler: SqlCompiler) -> None:
-    """Warn if the word ASOF before a join has become an alias that the query never uses."""
+def _check_asof_alias(left: Relation, node: exp.Join) -> None:
+    """Refuse a join if the word ASOF before it has become an alias that the query never uses."""
     is_named_asof = any(field.qualifier[-1:] == ("asof",) for field in left.fields[-1:])
     if is_named_asof and all(column.table.lower() != "asof" for column in node.root().find_all(exp.Column)):
-        compiler.workspace.warnings.add(
-            "ASOF was read as the name of the left table, so this is an ordinary join. For an ASOF join, put an alias "
-            "before it, as in FROM meters m ASOF JOIN prices p."
+        raise semantic_error(
+            "ASOF would be the name of the left table here: for an ASOF join, put an alias before it, as in "
+            "FROM meters m ASOF JOIN prices p, and for an ordinary join, choose another name",
+            "42601",
         )
 
 

@@ -19,12 +19,12 @@ from iotdb_cluster.table_sql.bind.hold.table import hold_table, is_hold
 from iotdb_cluster.table_sql.bind.joins import cross_join, join
 from iotdb_cluster.table_sql.bind.listed_types import as_listed, unify_over_views
 from iotdb_cluster.table_sql.bind.recursion import recursive_union
-from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, Workspace
+from iotdb_cluster.table_sql.bind.scopes import ColumnScope, LostKeys, Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.bind.selects import SelectBinder
 from iotdb_cluster.table_sql.bind.shared_ctes import SharedCte, may_vary, share, table_references
 from iotdb_cluster.table_sql.bind.table_fields import TableFields, table_fields
 from iotdb_cluster.table_sql.bind.views import view_fields, view_workspace, with_reader_types, with_written_names
-from iotdb_cluster.table_sql.bind.window_tables import window_table
+from iotdb_cluster.table_sql.bind.window_tables import follows_devices, window_table
 from iotdb_cluster.table_sql.errors import shorten, too_complex, unsupported
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
@@ -180,7 +180,11 @@ class _Binder:
         if self._view is not None and self._view.needs_order:
             return True
         is_per_device = any(function.is_per_device for function in self._workspace.functions)
-        return is_per_device or self._workspace.has_diff or bool(self._tree.find(Fill))
+        return is_per_device or self._workspace.has_diff or self._has_series_clause
+
+    @cached_property
+    def _has_series_clause(self) -> bool:
+        return any(isinstance(node, Fill) or follows_devices(node) for node in self._tree.find_all(Fill, WindowTable))
 
     def query(self, node: exp.Expr, context: _Context, *, derived: bool) -> Relation:
         if next(self._workspace.query_numbers) >= QUERIES_MAX:
@@ -200,7 +204,7 @@ class _Binder:
             source = self._values(node, context)
         elif isinstance(node, exp.SetOperation):
             allow_only(node, "this", "expression", "distinct", "with_", *_MODIFIERS)
-            source = self._set_operation(node, context, keeps_devices=derived and self._needs_order)
+            source = self._set_operation(node, context, keeps_devices=(derived or has_modifiers) and self._needs_order)
         elif isinstance(node, exp.Table | exp.Column | exp.Alias):
             raise syntax_error("expected a query")
         else:
@@ -270,7 +274,7 @@ class _Binder:
         for clause in node.args.get("joins") or ():
             right = self._table(clause.this, _join_context(clause, relations, context))
             if any(value for part, value in clause.args.items() if part != "this"):
-                relations[-1] = join(relations[-1], right, clause, self._compiler(context))
+                relations[-1] = join(relations[-1], right, clause, self._compiler(context), self._needs_order)
             else:
                 relations.append(right)
         result = relations[0]
@@ -419,13 +423,16 @@ class _Binder:
             if operation != "UNION ALL":
                 check_comparable(values[0].type)
             columns[fields[-1].value.name] = values[0], values[1]
+        result = SetOperation(left.node, right.node, operation, columns)
         if keeps_devices:
             added = _merge_device_keys(self._workspace, fields, (left, right), may_add=operation == "UNION ALL")
             for keys, name in added.items():
                 first_key, second_key = (SqlValue(Sql("(CAST({} AS VARCHAR))", key), STRING) for key in keys)
                 columns[name] = first_key, second_key
+            if operation != "UNION ALL":
+                self._workspace.lost_keys[result] = _unselected_keys(self._workspace, (left, right))
         order = [ascending(field.value) for field in fields if field.is_time]
-        return Relation(SetOperation(left.node, right.node, operation, columns), fields, order)
+        return Relation(result, fields, order)
 
 
 def _merge_device_keys(
@@ -447,6 +454,15 @@ def _merge_device_keys(
             *(added.setdefault(pair, workspace.names.new()) for pair in zip_longest(*hidden, fillvalue=Sql("NULL"))),
         )
     return added
+
+
+def _unselected_keys(workspace: Workspace, sides: Sequence[Relation]) -> list[LostKeys]:
+    selected = {field.value.name for side in sides for field in side.fields}
+    return [
+        LostKeys(name, keys)
+        for name in selected
+        if (keys := [key for key in workspace.device_keys.get(name, ()) if key not in selected])
+    ]
 
 
 def _join_context(clause: exp.Join, preceding: Sequence[Relation], context: _Context) -> _Context:

@@ -252,6 +252,14 @@ class CounterStep(NamedTuple):
     is_tolerant: bool
 
 
+class LostKeys(NamedTuple):
+    """The device `keys` of a `column` that a node drops, or that it lacks `only_if_null` in an unmatched row."""
+
+    column: str
+    keys: Sequence[str]
+    only_if_null: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class ComparedOperands:
     """The positions in the rows of a comparison that have local times and computed strings. A single value is at 0."""
@@ -275,6 +283,10 @@ class Workspace:
     grouped_selects: list[GroupedSelect] = field(default_factory=list)
     time_keys: TimeKeys = field(default_factory=TimeKeys)
     device_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)  # the columns that identify a column's device
+    lost_keys: dict[PlanNode, list[LostKeys]] = field(default_factory=dict)
+    shared_rows: dict[str, PlanNode] = field(default_factory=dict)  # by the name under which a CTE is read
+    # The columns of the aggregates that are refused if their groups divide a device's readings, and the message.
+    whole_series_calls: dict[str, str] = field(default_factory=dict)
     span_weights: dict[str, str] = field(default_factory=dict)  # for a value of HOLD, the column with its seconds
     group_weights: dict[str, str] = field(default_factory=dict)  # the same for a group that is one span; only for `avg`
     predicate_log: PredicateLog = field(default_factory=PredicateLog)
@@ -290,6 +302,7 @@ class Workspace:
     checks_readings: bool = False  # whether `counter_diff` looks for impossible readings, which a refresh does too
     warnings: WarningNotes = field(default_factory=WarningNotes)
     counter_steps: dict[str, CounterStep] = field(default_factory=dict)  # by the columns of their results
+    diff_operands: dict[str, Sql] = field(default_factory=dict)  # likewise
     rules: TypeRules = field(init=False)
     functions: Sequence[TableSqlFunction] = field(init=False)  # those that the statement may call
     has_diff: bool = field(init=False)  # one of them reads the previous row

@@ -15,7 +15,7 @@ from iotdb_cluster.table_sql.bind.column_patterns import for_column, is_columns_
 from iotdb_cluster.table_sql.bind.conditions import bound_conditions, selects_devices
 from iotdb_cluster.table_sql.bind.constants import integer_literal, position, position_literal
 from iotdb_cluster.table_sql.bind.expressions import SelectState, SqlCompiler, calls_in, has_aggregate
-from iotdb_cluster.table_sql.bind.fill import fill_groups, translate_fill
+from iotdb_cluster.table_sql.bind.fill import translate_fill
 from iotdb_cluster.table_sql.bind.grouping import GroupByBinder, times_last
 from iotdb_cluster.table_sql.bind.grouping_sets import GroupKey, expand_sets, has_grouping_sets
 from iotdb_cluster.table_sql.bind.hold.calls import (
@@ -26,6 +26,7 @@ from iotdb_cluster.table_sql.bind.hold.calls import (
 )
 from iotdb_cluster.table_sql.bind.scopes import (
     ColumnScope,
+    LostKeys,
     Relation,
     RelationField,
     Workspace,
@@ -33,6 +34,7 @@ from iotdb_cluster.table_sql.bind.scopes import (
     qualifier_of,
 )
 from iotdb_cluster.table_sql.bind.select_aliases import EarlierAliases
+from iotdb_cluster.table_sql.bind.series import mixes_devices, series_of
 from iotdb_cluster.table_sql.bind.windows import named_windows, ordering
 from iotdb_cluster.table_sql.errors import shorten, unsupported
 from iotdb_cluster.table_sql.expressions.calls import SqlScalarFunction
@@ -40,7 +42,7 @@ from iotdb_cluster.table_sql.expressions.group_windows import GroupWindow
 from iotdb_cluster.table_sql.expressions.nodes import Compare, Integer
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending, order_by
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, as_sql, joined
-from iotdb_cluster.table_sql.expressions.types import INT64, NUMERIC, STRING_TYPES
+from iotdb_cluster.table_sql.expressions.types import INT64, NUMERIC, STRING_TYPES, TIMESTAMP
 from iotdb_cluster.table_sql.expressions.values import (
     NULL,
     ConditionFacts,
@@ -196,6 +198,7 @@ class SelectBinder:
         if grouping is not None:
             arguments = replace(self._rows, clause="an aggregate function")
             compiler = replace(compiler, order=grouping.order, rows=arguments, written_keys=grouping.written_keys)
+            compiler = replace(compiler, group_series=grouping.series) if self._workspace.has_diff else compiler
         selected = fields = [self._field(item, compiler) for item in items]
         order = self._order(fields, compiler)
         having = self._having(compiler)
@@ -513,7 +516,7 @@ class SelectBinder:
         values = [field.value for field in fields]
         row_order = list(source.order if grouping is None else grouping.order)
         if fill is not None:
-            rows, values, order, row_order = self._apply_fill(fill, rows, values, order, row_order)
+            rows, values, order, row_order = self._apply_fill(fill, rows, values, order, grouping)
         is_filled = fill is not None or self._select_state.gap_filled
         if is_filled and not (order or self._derived or self._distinct):
             order = row_order  # not required, but what a reader of filled rows expects
@@ -523,7 +526,7 @@ class SelectBinder:
         names = {value.sql: name for name, value in reversed(outputs.items())}
         if self._distinct:
             self._check_distinct(values, order, names)
-            row_order = [key._replace(sql=outputs[key.name].sql) for key in times_last(columns)]
+            row_order = self._distinct_order(values)
         kept_order = (
             self._export_keys(outputs, names, order or row_order, fields, grouping) if self._keeps_order else []
         )
@@ -536,6 +539,12 @@ class SelectBinder:
                 for value, column in zip(values, columns, strict=True):
                     record_unweighted_copy(workspace, [value], column)
         select = Select(rows, outputs, order, self._distinct, limit, offset, is_barrier, self._keeps_order)
+        if self._distinct and self._keeps_order:
+            workspace.lost_keys[select] = [
+                LostKeys(column.name, keys)
+                for column, field in zip(columns, fields, strict=True)
+                if (keys := [key for key in self._device_of(field, grouping) if ColumnRef(key) not in names])
+            ]
         results = [
             RelationField(
                 field.label,
@@ -546,6 +555,15 @@ class SelectBinder:
             for field, column in zip(fields, columns, strict=True)
         ]
         return Relation(select, results, kept_order, self._definitions(select))
+
+    def _distinct_order(self, values: Sequence[SqlValue]) -> list[OrderTerm]:
+        """Return the order of distinct rows for diff and FILL: by device and time, before any other column."""
+        if not (device := self._workspace.device_of(joined(values))):
+            return times_last(values)
+        return list(map(ascending, sorted(values, key=lambda each: (each.name not in device, each.type != TIMESTAMP))))
+
+    def _device_of(self, field: RelationField, grouping: GroupByBinder | None) -> tuple[str, ...]:
+        return self._workspace.device_of(field.value.sql) if grouping is None else grouping.device_keys()
 
     def _export_keys(
         self,
@@ -568,8 +586,7 @@ class SelectBinder:
         strings = [field.value.sql for field in fields if field.value.type in STRING_TYPES]
         labels = [sql for sql in strings if sql.is_fixed and not sql.is_volatile]
         for name, field in zip(list(outputs), fields, strict=True):
-            device = workspace.device_of(field.value.sql) if grouping is None else grouping.device_keys()
-            keys = *map(ColumnRef, device), *labels
+            keys = *map(ColumnRef, self._device_of(field, grouping)), *labels
             workspace.device_keys[name] = tuple(export(key) for key in keys if key in names or not self._distinct)
         return [key._replace(sql=ColumnRef(export(key.sql))) for key in order]
 
@@ -599,7 +616,7 @@ class SelectBinder:
             raise semantic_error("with SELECT DISTINCT, the keys of ORDER BY must appear in the select list", "42P10")
 
     def _apply_fill(
-        self, node: Fill, rows: PlanNode, values: list[SqlValue], order: list[OrderTerm], row_order: list[OrderTerm]
+        self, node: Fill, rows: PlanNode, values: list[SqlValue], order: list[OrderTerm], grouping: GroupByBinder | None
     ) -> tuple[PlanNode, list[SqlValue], list[OrderTerm], list[OrderTerm]]:
         """Apply FILL, and return the new rows, result columns, ORDER BY terms and implicit row order.
 
@@ -608,10 +625,23 @@ class SelectBinder:
         new_column = self._workspace.new_column
         unfilled = [new_column(value.type) for value in values]
         rows = Compute(rows, {column.name: value.sql for column, value in zip(unfilled, values, strict=True)})
-        expressions, row_order = translate_fill(node, unfilled, row_order, replace(self._rows, clause="FILL"))
+        source_order = self._source.order if grouping is None else grouping.order
+
+        def series(column: SqlValue) -> Sequence[SqlValue]:
+            if grouping is not None:
+                return grouping.series
+            return series_of(self._workspace, values[unfilled.index(column)].sql, source_order)
+
+        compiler = replace(self._rows, clause="FILL")
+        windows, row_order = translate_fill(node, unfilled, source_order, compiler, series)
+        follows_devices = grouping is None and node.this != "CONSTANT" and not node.args.get("groups")
+        if follows_devices and mixes_devices(self._workspace, rows, joined(values), fills_nulls=True):
+            raise semantic_error(
+                "FILL cannot tell the device of each row, because an outer join, DISTINCT or a set operation leaves "
+                "out some tags: list the columns that identify a series in FILL_GROUP"
+            )
         results = [new_column(value.type) for value in values]
-        groups = fill_groups(node, unfilled, self._workspace)
-        filled = {column.name: WindowColumn(sql, groups) for column, sql in zip(results, expressions, strict=True)}
+        filled = {column.name: window for column, window in zip(results, windows, strict=True)}
         names = {value.sql: result.sql for value, result in zip(values, results, strict=True) if not value.sql.is_fixed}
         rows, order = self._order_of_filled(Window(rows, filled, f"fill {node.this.lower()}"), order, names)
         return rows, results, order, row_order

@@ -55,7 +55,9 @@ class SharedCte(NamedTuple):
 
 
 def share(workspace: Workspace, relation: Relation) -> SharedCte:
-    return SharedCte(f"{workspace.names.new()}_rows", relation)
+    name = f"{workspace.names.new()}_rows"
+    workspace.shared_rows[name] = relation.node
+    return SharedCte(name, relation)
 
 
 def table_references(node: exp.Expr) -> list[str]:

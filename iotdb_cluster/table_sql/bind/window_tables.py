@@ -10,6 +10,7 @@ from sqlglot import exp
 
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, Relation, RelationField, only_field
+from iotdb_cluster.table_sql.bind.series import mixes_devices, series_of
 from iotdb_cluster.table_sql.bind.temporal.binning import window_label
 from iotdb_cluster.table_sql.bind.windows import ordering
 from iotdb_cluster.table_sql.errors import shorten
@@ -18,7 +19,7 @@ from iotdb_cluster.table_sql.expressions.ordering import ascending, order_by
 from iotdb_cluster.table_sql.expressions.temporal.arguments import time_argument
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
 from iotdb_cluster.table_sql.expressions.temporal.conversions import combine, duration_from, micros_of
-from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, SqlText, as_sql
+from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, SqlText, as_sql, joined
 from iotdb_cluster.table_sql.expressions.types import (
     AS_DURATION,
     AS_NUMBER,
@@ -57,6 +58,11 @@ _PARAMETERS = {
     "variation": ("data", "col", "delta", "ignore_null"),
     "capacity": ("data", "size", "slide"),
 }
+
+
+def follows_devices(node: exp.Expr) -> bool:
+    """Return whether a table function forms its windows from the consecutive rows of each device."""
+    return node.name.lower() in ("session", "variation", "capacity")
 
 
 def window_table(node: WindowTable, compiler: SqlCompiler, table: Callable[[exp.Expr], Relation]) -> Relation:
@@ -105,6 +111,7 @@ class _WindowCall:
 
     def session(self) -> Relation:
         time = self._time()
+        self._partition_by_device(time.sql)
         elapsed = Sql("abs({} - {})", time, self._over(Sql("lag({} IGNORE NULLS)", time), time))
         rows, index = self._count_breaks(Sql("{} > {}", elapsed, self._length("gap", least=0)), time)
         start, end = (GroupWindow(Sql("{}({})", side, time)).sql((*self._partition, index)) for side in ("min", "max"))
@@ -112,6 +119,7 @@ class _WindowCall:
 
     def variation(self) -> Relation:
         value = self._column("col")
+        self._partition_by_device(value.sql)
         delta = self._constant("delta").constant if "delta" in self._arguments else 0
         if not isinstance(delta, int | float | Decimal) or not float(delta) >= 0:
             raise semantic_error("the DELTA of VARIATION must be a number that is not negative")
@@ -142,6 +150,7 @@ class _WindowCall:
         return Sql("coalesce(({} IS NULL) <> {}, false)", value, self._over(Sql("lag({} IS NULL)", value)))
 
     def capacity(self) -> Relation:
+        self._partition_by_device(joined(field.value for field in self._source.fields))
         size = self._row_count("size")
         slide = self._row_count("slide") if "slide" in self._arguments else size
         position = Sql("({} - 1)", self._over("row_number()"))
@@ -154,6 +163,18 @@ class _WindowCall:
         is_inside = Sql("({index} >= 0 AND {} - {index} * {} < {})", index, row, slide, size)
         node = Compute(Filter(copies, [Condition(is_inside)]), {column.name: index})
         return Relation(node, self._fields(window_index=column), self._source.order)
+
+    def _partition_by_device(self, value: Sql) -> None:
+        """Keep the devices of a value apart, unless the call has PARTITION BY."""
+        if self._partition:
+            return
+        if mixes_devices(self._workspace, self._source.node, value):
+            raise semantic_error(
+                f"{self._name} cannot tell the devices apart after DISTINCT or a set operation: select all tags, or "
+                "add PARTITION BY"
+            )
+        self._partition_keys = series_of(self._workspace, value, self._source.order)
+        self._partition = tuple(key.sql for key in self._partition_keys)
 
     def _row_count(self, parameter: str) -> int:
         count = self._constant(parameter)

@@ -24,6 +24,7 @@ from duckdb.sqltypes import BIGINT, BLOB, BOOLEAN, DOUBLE, VARCHAR
 from iotdb_cluster.common.errors import CallerError, OverBudget, Status
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.query.budget import QUERY_KEY, Reservation
 from iotdb_cluster.runtime.cancellation import counter_lock, interruptible
 from iotdb_cluster.table_sql.errors import shorten, too_complex
@@ -412,7 +413,7 @@ class EngineConnection:
         self._vectors = Reservation("its arrays and system functions")
         self.vector_count = 1  # expressions that call `reserve_vector`, each of which keeps its last result
         self.python_functions: Mapping[str, PythonFunction] = {}
-        self.warnings: set[str] = set()  # at most one for each call of `warning_if` in the source
+        self.warnings: set[WarningText] = set()  # at most one for each call of `warning_if` in the source
         self.zone_rules: Mapping[str, bytes] = {}  # those of the coordinator, while a fragment runs
         self._nested: set[EngineConnection] = set()  # at most one for each input
         self.has_run = False

@@ -12,6 +12,7 @@ from sqlglot import exp
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, RelationField
@@ -76,7 +77,7 @@ class Execution:
         return self._is_drained and (self._pending is None or not self._pending.num_rows)
 
     @property
-    def warnings(self) -> tuple[str, ...]:
+    def warnings(self) -> tuple[WarningText, ...]:
         """The warnings about the query's text, and about the values that it has met so far."""
         return *(self.query.warnings if self.query else ()), *sorted(self._connection.warnings)
 

@@ -339,9 +339,9 @@ class SqlAggregateFunction(TableSqlFunction):
     keeps_nulls: bool = False
     compares_values: bool = False  # its arguments must have an order
     joins_strings: bool = False  # its result grows with its group
-    reads_counter: bool = False  # it takes a decrease of its argument as a reset
+    reads_counter: bool = False  # it takes a large decrease of its argument as a reset
     is_weighted_mean: bool = False  # it replaces avg over HOLD, and takes the seconds as a second argument
-    grouping_warning: Callable[[SqlCall], str] | None = None  # for groups that divide the readings of a device
+    grouping_error: Callable[[SqlCall], str] | None = None  # for groups that divide the readings of a device
     extreme: Literal["min", "max"] | None = None  # it returns the least or greatest of its values
 
     @property

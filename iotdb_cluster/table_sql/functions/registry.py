@@ -311,8 +311,9 @@ _GENERAL = (
         "of times, such as `%tF`.", "format('%03d %s', n, s) -> '004 pump', '004 Fan', '010 null'", variadic=True,
         fallible=True, repeats=True, result_size=formatted_size(SPECIFIER_BYTES_MAX)),
     SqlScalarFunction("diff", (REAL, Parameter("skip_nulls", (BOOLEAN,), optional=True)), DOUBLE, None,
-        "x minus its value in the [previous row](table-select.md#row-order). By default, rows where x is null "
-        "are skipped.", "diff(n) -> null, 0.0, 6.0", fallible=True, dialects=Dialects.TABLE, reads_previous_row=True),
+        "x minus its value in the device's [previous row](table-select.md#row-order). By default, rows where x is "
+        "null are skipped.", "diff(n) -> null, 0.0, 6.0",
+        fallible=True, dialects=Dialects.TABLE, reads_previous_row=True),
 )
 _WINDOW = (
     SqlWindowFunction("row_number", (), INT64, "row_number", "Position in the partition, from 1.",

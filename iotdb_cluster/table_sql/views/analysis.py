@@ -10,6 +10,7 @@ from sqlglot import exp
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.zone_rules import rules_digest
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.table_sql.bind.hold.table import is_hold
@@ -28,8 +29,8 @@ _OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort", "counter_diff")
 _OPERATIONS_WITHIN_GROUPS = frozenset(("aggregate", "sort", "counter_diff"))  # they read no device of another group
 _OPERATIONS_ON_OWN_ROWS = frozenset(("aggregate", "sort"))  # they read no row of another window
 _OPERATION_NAMES = {"window": "a window function", "gap fill": "gap filling", "diff": "diff"}
-_UNCHECKED_RESETS = (
-    "The view will count every decrease of a counter as a reset, without a further warning. If a meter can dip or "
+_UNCHECKED_RESETS = WarningText(
+    "The view will count each fall of a counter by 1% or more as a reset. If a meter can dip further or "
     "send a passing zero, use counter_diff(x, tolerance => ...); see docs/counters.md."
 )
 

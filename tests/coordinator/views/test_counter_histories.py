@@ -13,7 +13,7 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.coordinator.views import frozen_readings
 from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from tests.coordinator.views.support import DAY, HOUR, WEEK, advance_clocks, refreshed, start_of_next_hour
-from tests.support.counter_model import tolerant_steps
+from tests.support.counter_model import plain_step, tolerant_steps
 from tests.support.simulated_backups import run_job
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -79,7 +79,7 @@ def steps_of(history: Rows) -> Iterator[tuple[Meter, int, tuple[float | None, fl
         for time, energy in zip(times, energies, strict=True):
             starts, step = history[meter, time][0], None
             if starts is not None:
-                step = None if previous is None else starts - previous if starts >= previous else starts
+                step = None if previous is None else plain_step(previous, starts)
                 previous = starts
             yield meter, time, (step, energy)
 

@@ -26,7 +26,7 @@ from tests.coordinator.views.support import (
     status,
 )
 from tests.coordinator.views.test_expiry import wait_for_expiry
-from tests.support.counter_model import tolerant_steps, untidy_meter
+from tests.support.counter_model import plain_step, tolerant_steps, untidy_meter
 from tests.support.memory_tables import MemoryTables
 from tests.support.simulated_backups import run_job
 from tests.support.simulated_cluster import Trial
@@ -47,7 +47,7 @@ def energy_by_site(readings: Readings) -> list[tuple[Any, ...]]:
         for index, value in enumerate(values):
             if value is not None:
                 if (before := previous.get((site, meter, index))) is not None:
-                    row[index] = (row[index] or 0) + (value if value < before else value - before)
+                    row[index] = (row[index] or 0) + plain_step(before, value)
                 previous[site, meter, index] = value
     return [(*key, *totals[key]) for key in sorted(totals)]
 
@@ -123,7 +123,8 @@ def test_devices_and_counters_have_their_own_gaps_of_nan(sql: SqlSession) -> Non
     "query",
     [
         'SELECT date_trunc(\'day\', m.time), model, max("COUNTER_DIFF" /* FROM */ (m."KW")) IS DISTINCT FROM 2 AS x, '
-        "increase(kw) AS i, last(note) AS n -- counter_diff(kw)\nFROM plant.meters m WHERE meter <> 'c' GROUP BY ALL",
+        "increase(kw, within_group => true) AS i, last(note) AS n -- counter_diff(kw)\n"
+        "FROM plant.meters m WHERE meter <> 'c' GROUP BY ALL",
         "SELECT date_bin(1h, time), sum(counter_diff(meters.kw)) FILTER (WHERE extract(hour FROM time) < 1) AS x, "
         "10 / count(note) AS y FROM meters GROUP BY 1 HAVING count(counter_diff(kw)) > 0 ORDER BY 1",
     ],
@@ -215,7 +216,8 @@ def test_views_of_many_forms_can_have_a_counter(sql: SqlSession) -> None:
         "date_bin(1h, time) AS time, meter, avg(kw) AS kw {} GROUP BY 1, 2",
         "date_bin(1d, time), meter, model, count(*) n {} GROUP BY ALL",
         "date_trunc('month', time) AS start, count(*) AS n {} GROUP BY 1 ORDER BY 1",
-        "date_trunc('hour', time), median(kw) AS m, increase(kw) AS i, time_weighted_avg(kw) AS w {} GROUP BY ALL",
+        "date_trunc('hour', time), median(kw) AS m, increase(kw, within_group => true) AS i, "
+        "time_weighted_avg(kw, within_group => true) AS w {} GROUP BY ALL",
         "date_bin(7m, time, 5), note, meter, last(kw) AS l, max(time) AS t {} GROUP BY 1, 2, 3",
         "max(note) AS n, date_bin(1h, time) AS h, min(kw) > 1 AS b {} m WHERE m.meter <> 'a' GROUP BY h",
         "date_bin(1h, time), upper(meter) AS m {} GROUP BY 1, 2 HAVING sum(kw) > 9 ORDER BY 2",

@@ -31,7 +31,8 @@ METERS = ("'a'", "'A'", "'b%2E'", "''", "NULL")
 
 def random_rows(rng: random.Random, times: Sequence[int], count: int) -> str:
     numbers = [*range(-2, 9), "NULL"]
-    cells = times, SITES, METERS, [*numbers, 0.25] * 4 + ["'NaN'"], numbers, ("'on'", "'off'", "NULL")
+    counts = [*range(11), "NULL"]  # a counter must not fall to below 0
+    cells = times, SITES, METERS, [*numbers, 0.25] * 4 + ["'NaN'"], counts, ("'on'", "'off'", "NULL")
     rows = (f"({', '.join(str(rng.choice(values)) for values in cells)})" for _ in range(count))
     return f"INSERT INTO t (time, site, meter, kw, n, note) VALUES {', '.join(rows)}"
 

@@ -1,8 +1,12 @@
-"""A view of a counter reports the readings below 0 or above its rollover: to its creator, and later in the log."""
+"""A view of a counter stores no wrong growth after a dip, or after a reading below 0 or above its rollover."""
+
+import math
 
 import pytest
 
-from tests.coordinator.views.support import HOUR, insert, refreshed
+from iotdb_cluster.common.cache import clear_caches
+from iotdb_cluster.common.errors import CallerError
+from tests.coordinator.views.support import HOUR, insert, refreshed, status
 from tests.support.simulated_sessions import SqlSession
 
 GROWTH = "sum(counter_diff(kw, rollover => 65536)) AS growth"
@@ -27,8 +31,34 @@ def test_a_signed_register_is_reported(sql: SqlSession, caplog: pytest.LogCaptur
     for time, reading in (3, -32000), (HOUR, -31000):
         insert(sql, [(time, "a", reading)])
         refreshed(sql)
+    assert math.isnan(refreshed(sql)[0][1])
     assert reports(caplog.messages) == 1
     assert reports(sql.warnings(f"CREATE MATERIALIZED VIEW other AS {query}")) == 1
 
     sql("UPDATE meters SET kw = kw + 65536 WHERE kw < 0")
     assert sum(growth for _, growth in refreshed(sql)) == pytest.approx(2536)
+
+
+def test_a_dip_is_offset_and_an_error_code_affects_only_its_device(sql: SqlSession) -> None:
+    insert(sql, [(1, "a", 8000), (2, "a", 8002), (3, "a", 7990), (HOUR, "a", 8009), (1, "b", 70), (2, "b", -9999)])
+    query = "SELECT date_bin(1h, time) AS time, meter, sum(counter_diff(kw)) AS growth FROM meters GROUP BY 1, 2"
+    sql(f"CREATE MATERIALIZED VIEW hourly AS {query}")
+    assert refreshed(sql) == [(0, "a", -10), (0, "b", pytest.approx(math.nan, nan_ok=True)), (HOUR, "a", 19)]
+    sql("UPDATE meters SET kw = 72 WHERE kw < 0")
+    assert refreshed(sql) == [(0, "a", -10), (0, "b", 2), (HOUR, "a", 19)]
+
+
+def test_a_stored_view_of_increase_stops_until_it_is_replaced(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    create = "CREATE OR REPLACE MATERIALIZED VIEW hourly AS SELECT date_bin(1h, time), {} AS kwh FROM meters GROUP BY 1"
+    insert(sql, [(hour * HOUR, "a", 7 * hour) for hour in range(3)])
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr("iotdb_cluster.table_sql.planner.check_readings", lambda *_: None)
+        sql(create.format("increase(kw)"))
+        assert [kwh for _, kwh in refreshed(sql)] == [0, 0, 0]
+    clear_caches()  # the plans of the earlier release
+    insert(sql, [(3 * HOUR, "a", 21)])
+    with pytest.raises(CallerError, match="counter_diff"):
+        refreshed(sql)
+    assert status(sql)["state"] == "FAILING"
+    sql(create.format("sum(counter_diff(kw))"))
+    assert [kwh for _, kwh in refreshed(sql)] == [None, 7, 7, 7]

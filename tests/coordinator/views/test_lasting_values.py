@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.common.cache import clear_caches
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.tables import view_binding
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from tests.coordinator.views.support import (
@@ -128,15 +129,15 @@ def test_view_follows_attributes_and_survives_renamed_and_clashing_columns(sql: 
     assert refreshed(sql) == [(0, "x", 6), (HOUR, "x", 6)]
 
 
-def test_a_filter_cuts_each_window_or_its_creator_is_warned(sql: SqlSession) -> None:
+def test_a_filter_cuts_each_window_or_is_refused(sql: SqlSession) -> None:
     insert(sql, [(0, "a", 0), (7 * HOUR, "a", 6), (17 * HOUR, "a", 0)])
     peak = "sum(kw * seconds) FILTER (WHERE time >= window_start + 6h AND {} < window_start + 9h) / 3600"
     assert not sql.warnings(create(peak.format("time"), "SIZE => 1d, MAX_AGE => 1d"))
     assert by_hour(sql) == {0: 12, 24: 0}
     insert(sql, [(8 * HOUR, "a", 2)])
     assert by_hour(sql) == {0: 8, 24: 0}
-    (warning,) = sql.warnings(create(peak.format("span_end"), "SIZE => 1d, MAX_AGE => 1d"))
-    assert "counts as a whole" in warning
+    with pytest.raises(CallerError, match="would count as a whole"):
+        sql(create(peak.format("span_end"), "SIZE => 1d, MAX_AGE => 1d"))
 
 
 def test_the_upgrade_corrects_windows_that_counted_whole_spans(sql: SqlSession) -> None:

@@ -98,7 +98,8 @@ def test_calendar_windows_are_in_the_zone_of_the_creator(
 @pytest.mark.slow
 def test_views_of_many_forms_equal_their_queries_after_random_changes(sql: SqlSession) -> None:
     queries = [
-        "SELECT date_trunc('hour', time), median(kw) AS m, increase(kw) AS i FROM meters GROUP BY ALL",
+        "SELECT date_trunc('hour', time), median(kw) AS m, increase(kw, within_group => true) AS i "
+        "FROM meters GROUP BY ALL",
         "SELECT date_bin(7m, time, 5), note, meter, last(kw) AS l, max(time) AS t FROM meters GROUP BY 1, 2, 3",
         "SELECT max(note) AS n, date_bin(1h, time) AS h, min(kw) > 1 AS b FROM meters m WHERE m.kw < 8 GROUP BY h",
         "SELECT date_bin(1h, time), upper(meter) AS m FROM meters GROUP BY 1, 2 HAVING sum(kw) > 9 ORDER BY 2",

@@ -188,7 +188,8 @@ class Case:
             tick[name] = None
             if step := self._step([each for each in readings["kwh"] if each[1] > least], time):
                 (begin, first), (end, second) = step
-                tick[name] = (second if second < first - tolerance else second - first) * TICK / (end - begin)
+                is_reset = second < first - tolerance and second <= 0.99 * first
+                tick[name] = (second if is_reset else second - first) * TICK / (end - begin)
         return tick
 
     def _held(self, readings, time):

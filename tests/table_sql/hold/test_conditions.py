@@ -1,6 +1,7 @@
-"""Generated conditions on the times of spans give the result of a model that tests each instant, or get a warning."""
+"""Generated conditions on the times of spans give the result of a model that tests each instant, or are reported."""
 
 import operator
+import re
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from random import Random
@@ -9,6 +10,7 @@ from zoneinfo import ZoneInfo
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from tests.support.memory_tables import MemoryTables
 from tests.table_sql.hold.model import DAY, TICK, TICK_S, literal, midnight, windows_by_tick
 from tests.table_sql.hold.test_generated import small_batches
@@ -273,8 +275,14 @@ def check(plant, is_postgres):
     text = form.format(f=function, x=value, h=spans, r=bounds, c=condition.sql, j=rng.choice(BATCH_JOINS))
 
     run = plant.tables.postgres_query if is_postgres else plant.tables.query
-    ((result,),) = run(text, zone=plant.zone, pushdown=rng.random() < 0.8)[1]
+    try:
+        ((result,),) = run(text, zone=plant.zone, pushdown=rng.random() < 0.8)[1]
+    except CallerError as error:
+        if condition.is_cut or function != "sum" or not re.search("HOLD cannot cut|choose a SIZE", error.message):
+            raise
+        return False
     warnings = [warning for warning in plant.tables.warnings if "is an instant" not in warning]
+    assert not (warnings and function == "sum" and "{f}({x})" in form), text  # a wrong total is refused
     assert not (warnings and condition.is_cut), text
     assert warnings or result == pytest.approx(expected, abs=1e-5), text
     return not warnings
@@ -282,7 +290,7 @@ def check(plant, is_postgres):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
-def test_a_condition_equals_the_model_or_gets_a_warning(seed):
+def test_a_condition_equals_the_model_or_is_reported(seed):
     plant = Plant(seed)
     with small_batches(plant.rng):
         compared = [check(plant, is_postgres=number % 2 == 1) for number in range(40)]

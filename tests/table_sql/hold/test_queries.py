@@ -160,7 +160,24 @@ def test_error(db, run, text):
 
 CHANGES = "(SELECT *, lag(kw) OVER (ORDER BY time) AS earlier FROM HOLD(fans)) c"
 LOOKUP = "fans f JOIN HOLD(fans) h ON h.time < f.time AND h.span_end >= f.time"
+REFUSED = {
+    f"SELECT sum(kw) FROM {DAYS}": "even samples",
+    f"SELECT stddev(x) FROM (SELECT kw AS x FROM {DAYS}) s": "even samples",
+    f"SELECT avg(kw) FROM {DAYS} GROUP BY date_trunc('day', time - INTERVAL '6 hours')": "choose a SIZE",
+    "SELECT avg(kw) FROM HOLD(fans) GROUP BY date_trunc('day', time)": "choose a SIZE",
+    f"SELECT avg(kw) FROM {DAYS} WHERE extract(hour FROM time) = 17": "choose a SIZE",
+    f"SELECT sum(seconds * f.kw) FROM {DAYS} h ASOF JOIN fans f ON h.time >= f.time": "cannot cut",
+    f"SELECT sum(seconds) FROM {DAYS} h WHERE EXISTS (SELECT 1 FROM fans f WHERE h.time > f.time)": "cannot cut",
+    f"SELECT sum(seconds) FROM {CHANGES} WHERE time >= {NOON}": "cannot cut",
+    f"SELECT sum(seconds) FROM {DAYS} WHERE span_end <= {NOON}": "cannot cut",
+    "SELECT avg(kw) FROM HOLD(fans) WHERE time > (SELECT min(time) FROM jobs)": "cannot cut",
+    f"SELECT avg(h.kw) FROM {LOOKUP}": "cannot cut",
+}
 WARNINGS = {
+    f"SELECT sum(kw) FILTER (WHERE time = window_start) FROM {DAYS}": "each span of HOLD once",
+    f"SELECT sum(kw) FROM {DAYS} WHERE span_end = window_end": "each span of HOLD once",
+    f"SELECT sum(CASE WHEN kw > 0 THEN 1 END) FROM {DAYS}": "each span of HOLD once",
+    f"SELECT sum(span_end - time) FROM {DAYS} WHERE extract(hour FROM time) = 17": "in which it starts",
     f"SELECT count(kw) FROM {DAYS}": "each span of HOLD once",
     f"WITH s AS MATERIALIZED (SELECT * FROM {DAYS}) SELECT count(*) FROM s UNION SELECT 1 FROM s": "of HOLD once",
     f"SELECT sum(kw) OVER (ORDER BY time) FROM {DAYS}": "each span of HOLD once",
@@ -171,9 +188,6 @@ WARNINGS = {
     f"SELECT max(seconds) FROM {DAYS} WHERE {SECOND_DAY}": "not that of a state",
     f"SELECT avg(counter_diff(kwh)) FROM {DAYS}": "not that of a state",
     f"SELECT max(counter_diff(kwh) / seconds), max(span_end), count(DISTINCT fan), last(kw, time) FROM {DAYS}": None,
-    f"SELECT sum(seconds) FROM {CHANGES} WHERE time >= {NOON}": "only at constant times",
-    f"SELECT sum(seconds) FROM {DAYS} WHERE span_end <= {NOON}": "only at constant times",
-    f"SELECT sum(seconds) FROM {DAYS} h WHERE EXISTS (SELECT 1 FROM fans f WHERE h.time > f.time)": "only at constant",
     f"SELECT kw FROM {DAYS} WHERE time IN (SELECT time FROM fans)": "only at constant times",
     f"SELECT h.kw FROM {DAYS} h JOIN fans USING (time)": "only at constant times",
     f"SELECT time FROM {DAYS} INTERSECT SELECT time FROM fans": "only at constant times",
@@ -196,10 +210,7 @@ WARNINGS = {
     f"SELECT kw FROM (SELECT *, lag(span_end) OVER (ORDER BY time) AS e FROM {DAYS}) s WHERE e < time": None,
     f"SELECT sum(h.kw * extract(epoch FROM least(span_end, f.time) - h.time)) FROM {LOOKUP}": None,
     f"SELECT max(CASE WHEN span_end > f.time THEN f.time ELSE span_end END) FROM {LOOKUP}": None,
-    f"SELECT avg(kw) FROM {DAYS} GROUP BY date_trunc('day', time - INTERVAL '6 hours')": "in which it starts",
     f"SELECT avg(kw) FROM {LINES} GROUP BY date_trunc('day', time - INTERVAL '12 hours')": None,
-    f"SELECT sum(seconds * f.kw) FROM {DAYS} h ASOF JOIN fans f ON h.time >= f.time": "only at constant times",
-    f"SELECT avg(h.kw) FROM {LOOKUP}": "only at constant times",
     f"SELECT count(*), sum(f.kwh * h.kw) FROM {LOOKUP}": None,
     f"SELECT sum(seconds) FROM (SELECT * FROM {DAYS}) s WHERE time BETWEEN {NOON} AND now()": None,
     f"SELECT max(kw) FILTER (WHERE time = window_start) FROM {DAYS}": None,
@@ -217,12 +228,7 @@ WARNINGS = {
     "SELECT avg(kw) FROM HOLD(fans, '1 week') GROUP BY date_trunc('month', window_start)": "smaller SIZE",
     f"SELECT avg(kw) FROM {LINES} WHERE extract(hour FROM window_start) = 12": None,
     f"SELECT avg(kw) FROM {DAYS} WHERE extract(isodow FROM window_start) < 6": None,
-    f"SELECT sum(kw) FROM {DAYS}": "each span of HOLD once",
-    f"SELECT stddev(x) FROM (SELECT kw AS x FROM {DAYS}) s": "each span of HOLD once",
     f"SELECT sum(kw * seconds) / sum(seconds) FROM {DAYS} WHERE {SECOND_DAY}": "unknown as 0",
-    f"SELECT avg(kw) FROM {DAYS} WHERE extract(hour FROM time) = 17": "in which it starts",
-    "SELECT avg(kw) FROM HOLD(fans) GROUP BY date_trunc('day', time)": "in which it starts",
-    "SELECT avg(kw) FROM HOLD(fans) WHERE time > (SELECT min(time) FROM jobs)": "only at constant times",
     f"SELECT sum(counter_diff(kw)) FROM {DAYS}": "counted as a reset",
     f"SELECT sum(counter_diff(kw, tolerance => kw / 10)) FROM {DAYS}": None,
     f"SELECT sum(kw * seconds) / sum(seconds) FROM {DAYS} WHERE kw IS NOT NULL AND {SECOND_DAY}": None,
@@ -237,6 +243,13 @@ def test_warning(db, run, text):
     run(db, text)
     assert len(db.warnings) == bool(WARNINGS[text])
     assert all(WARNINGS[text] in warning for warning in db.warnings)
+
+
+@both_dialects
+@pytest.mark.parametrize("text", REFUSED)
+def test_a_total_with_wrong_weights_is_refused(db, run, text):
+    with pytest.raises(CallerError, match=REFUSED[text]):
+        run(db, text)
 
 
 def test_a_mean_skips_unknown_time(db):

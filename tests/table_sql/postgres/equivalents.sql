@@ -7,7 +7,7 @@ CREATE AGGREGATE last_present(anyelement) (SFUNC = latter, STYPE = anyelement);
 
 CREATE FUNCTION millis(interval) RETURNS int8 RETURN extract(epoch FROM $1) * 1000;
 CREATE FUNCTION growth(earlier float8, later float8) RETURNS float8
-    RETURN CASE WHEN later >= earlier THEN later - earlier WHEN later < earlier THEN later END;
+    RETURN CASE WHEN later >= earlier OR 100 * (earlier - later) < earlier THEN later - earlier WHEN later < earlier THEN later END;
 CREATE FUNCTION joined(VARIADIC text[]) RETURNS text
     RETURN CASE WHEN num_nonnulls(VARIADIC $1) > 0 THEN array_to_string($1, '') END;
 

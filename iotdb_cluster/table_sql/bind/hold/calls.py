@@ -15,7 +15,8 @@ from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value, c
 from iotdb_cluster.table_sql.functions.aggregates.readings import (
     counter_growth,
     is_doubtful_reset,
-    is_impossible_reading,
+    is_impossible_step,
+    unless_negative,
 )
 from iotdb_cluster.table_sql.functions.aggregates.sums import WEIGHTED_MEAN
 from iotdb_cluster.table_sql.plan.held_spans import HeldSpans, Method, SpanColumn, SpanPart, Track
@@ -181,10 +182,10 @@ def growth_in_span(workspace: Workspace, call: SqlCall, reset_tests: dict[str, C
     call = replace(call, values=[later, time, *options])
     reset_tests[share.name] = lambda: computed_value(is_doubtful_reset(call, later.sql, earlier.sql), BOOLEAN)
     step = counter_growth(call, later.sql, earlier.sql)
-    tests = workspace.warnings.impossible_readings.setdefault(share.name, [])
-    tests.append(is_impossible_reading(call, later, Sql("({})", step)))
-    if options:  # the track has no negative readings, and the earlier one can lie before the range
+    growth = Sql("{} * {}", step, share)
+    if options:  # the track has no negative readings
         skipped = span_column(workspace, scan, form, SpanColumn(SpanPart.AT_NEGATIVE, track), BOOLEAN)
-        own_options = [SqlValue(option.sql.with_columns({later.name: earlier.sql}), option.type) for option in options]
-        tests += skipped.sql, is_impossible_reading(replace(call, values=[earlier, time, *own_options]), earlier, step)
-    return computed_value(Sql("{} * {}", step, share), DOUBLE)
+        growth = unless_negative(call, skipped.sql, growth)
+        workspace.warnings.negative_readings[share.name] = [skipped.sql]
+    workspace.warnings.impossible_readings.setdefault(share.name, []).append(is_impossible_step(growth))
+    return computed_value(growth, DOUBLE)

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 from sqlglot import exp
 
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.table_sql.bind.expressions import SqlCompiler
 from iotdb_cluster.table_sql.expressions.temporal.arguments import number_argument, time_argument
 from iotdb_cluster.table_sql.expressions.tree import Sql, joined
@@ -64,8 +65,10 @@ def _check_first_windows(compiler: SqlCompiler, node: exp.Anonymous, value: SqlV
     is_reading = any(each.pick and each.column.name == value.name for each in compiler.select_state.aggregates.values())
     if is_reading and "prev" not in named_arguments(node, ("value", "prev", "treat_null_as_missing")):
         compiler.workspace.warnings.add(
-            "locf does not see the value from before the time range, so the first windows can be null. Pass it as "
-            "prev, or use HOLD; see docs/recipes.md#resampling."
+            WarningText(
+                "locf does not see the value from before the time range, so the first windows can be null. Pass it as "
+                "prev, or use HOLD; see docs/recipes.md#resampling."
+            )
         )
 
 

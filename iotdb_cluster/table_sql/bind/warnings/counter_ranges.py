@@ -1,22 +1,28 @@
-"""Makes a query warn while it runs if a counter has a reading below 0 or above its rollover."""
+"""Makes a query fail if a counter has a reading below 0 or above its rollover.
+
+A refresh of a view only warns, so that one device cannot stop it for the others. That device's growth is NaN.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlAggregateFunction, SqlCall
 from iotdb_cluster.table_sql.expressions.nodes import Or
-from iotdb_cluster.table_sql.expressions.run_warnings import warning_if
+from iotdb_cluster.table_sql.expressions.run_warnings import failure_if, warning_if
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.functions.aggregates.readings import (
     ANY_ROW,
     COUNTER_AGGREGATES,
-    HAS_NEGATIVE_GROWTH,
+    HAS_IMPOSSIBLE_STEP,
+    IMPOSSIBLE_READING_ERROR,
     IMPOSSIBLE_READING_WARNING,
+    NEGATIVE_READING_WARNING,
 )
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, Compute, Filter, PlanNode, Select, Window
@@ -27,8 +33,27 @@ def check_counter_ranges(workspace: Workspace, plan: QueryPlan) -> None:
     """Add the checks to a bound plan. They follow all nodes that the data groups can compute with the counter."""
     if not workspace.checks_readings:
         return
-    tests = workspace.warnings.impossible_readings
-    aggregates = COUNTER_AGGREGATES if workspace.checks_resets else ()
+    notes = workspace.warnings
+    _add_checks(workspace, plan, notes.negative_readings, (), partial(warning_if, text=NEGATIVE_READING_WARNING))
+    if workspace.checks_resets:
+        refusal = partial(failure_if, message=IMPOSSIBLE_READING_ERROR)
+        _add_checks(workspace, plan, notes.impossible_readings, COUNTER_AGGREGATES, refusal)
+    else:
+        _add_checks(
+            workspace, plan, notes.impossible_readings, (), partial(warning_if, text=IMPOSSIBLE_READING_WARNING)
+        )
+
+
+def _add_checks(
+    workspace: Workspace,
+    plan: QueryPlan,
+    tests: Mapping[str, Sequence[Sql]],
+    aggregates: Collection[str],
+    condition_of: Callable[[Sql], Sql],
+) -> None:
+    """Add a condition for the `tests` of some columns, and for impossible steps in the named aggregates."""
+    if not (tests or aggregates):
+        return
     nodes = plan.bottom_up()
     parents = {child: node for node in nodes for child in node.inputs()} if tests else {}
     checks: dict[PlanNode, list[Sql]] = {}
@@ -38,13 +63,13 @@ def check_counter_ranges(workspace: Workspace, plan: QueryPlan) -> None:
             checks.setdefault(checked, []).append(test)
         if isinstance(node, Aggregate):
             for call in [each.call for each in node.calls if each.function.name in aggregates]:
-                test = _add_aggregate(workspace, node, HAS_NEGATIVE_GROWTH, replace(call, values=call.values[:2]))
+                test = _add_aggregate(workspace, node, HAS_IMPOSSIBLE_STEP, replace(call, values=call.values[:2]))
                 checks.setdefault(node, []).append(test)
 
     def with_check(node: PlanNode) -> PlanNode:
         if node not in checks:
             return node
-        return Filter(node, [Condition(warning_if(Or(checks[node]), IMPOSSIBLE_READING_WARNING))])
+        return Filter(node, [Condition(condition_of(Or(checks[node])))])
 
     if checks:
         plan.replace_nodes(with_check)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from sqlglot import exp
 
 from iotdb_cluster.common.time_units import DAY_US, HOUR_US, SECOND_US
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.table_sql.bind.constants import literal_of
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.quoted_literals import is_wall_clock_time
@@ -25,14 +26,18 @@ def check_fixed_windows(workspace: Workspace, width_us: int, *, has_origin: bool
     offsets = {offset_at(workspace.calendar.zone, seconds * SECOND_US) for seconds in _SAMPLE_TIMES_S}
     if has_origin and len(offsets) > 1:
         workspace.warnings.add(
-            "date_bin ignores clock changes, after which its windows start at another local time. For local shifts "
-            "or days, use time_bucket(width, time, zone, offset); see docs/recipes.md#totals-by-shift."
+            WarningText(
+                "date_bin ignores clock changes, after which its windows start at another local time. For local shifts "
+                "or days, use time_bucket(width, time, zone, offset); see docs/recipes.md#totals-by-shift."
+            )
         )
     elif not has_origin and not width_us % DAY_US and any(offsets):
         workspace.warnings.add(
-            "The days of date_bin start at midnight in UTC, not in the session's time zone. Use "
-            "date_trunc('day', time), or time_bucket(width, time, zone); for counters, see "
-            "docs/recipes.md#daily-energy."
+            WarningText(
+                "The days of date_bin start at midnight in UTC, not in the session's time zone. Use "
+                "date_trunc('day', time), or time_bucket(width, time, zone); for counters, see "
+                "docs/recipes.md#daily-energy."
+            )
         )
 
 
@@ -54,6 +59,8 @@ def check_zone_operand(workspace: Workspace, value: SqlValue) -> None:
     """Warn if AT TIME ZONE converts a time of such a series, which it does in the opposite direction on that port."""
     if value.type is TIMESTAMP and not workspace.warnings.zoneless_series.isdisjoint(value.sql.columns):
         workspace.warnings.add(
-            "In a table session, a series of TIMESTAMP values has instants, so AT TIME ZONE does not make local "
-            "shifts of them. Use HOLD or time_bucket with a zone; see docs/recipes.md#states-by-shift."
+            WarningText(
+                "In a table session, a series of TIMESTAMP values has instants, so AT TIME ZONE does not make local "
+                "shifts of them. Use HOLD or time_bucket with a zone; see docs/recipes.md#states-by-shift."
+            )
         )

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from sqlglot import exp
 
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction, SqlCall
 from iotdb_cluster.table_sql.expressions.tree import Sql
 
@@ -18,7 +19,7 @@ class WarningNotes:
     quote nothing from the query, and may depend on a literal only through `assume`.
     """
 
-    texts: list[str] = field(default_factory=list)
+    texts: list[WarningText] = field(default_factory=list)
     sundays: dict[Sql, int] = field(default_factory=dict)  # the number of Sunday, for each day of the week
     weekday_nodes: dict[int, tuple[exp.Expr, int]] = field(default_factory=dict)  # the same, by the identity of syntax
     zoneless_series: set[str] = field(default_factory=set)  # columns of instants that PostgreSQL takes as local times
@@ -27,8 +28,9 @@ class WarningNotes:
     span_calls: list[tuple[SqlAggregateFunction, SqlCall]] = field(default_factory=list)  # over HOLD, as written
     # By the column with a counter's step or a span's share of it, the tests of that row for an impossible reading.
     impossible_readings: dict[str, list[Sql]] = field(default_factory=dict)
+    negative_readings: dict[str, list[Sql]] = field(default_factory=dict)  # likewise, for one that is skipped
 
-    def add(self, text: str) -> None:
+    def add(self, text: WarningText) -> None:
         if text not in self.texts:
             self.texts.append(text)
 

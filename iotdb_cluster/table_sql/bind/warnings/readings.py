@@ -1,4 +1,4 @@
-"""Warns about conditions and groups that separate a reading from the one before it."""
+"""Refuses groups that separate a reading from the one before it, and warns about conditions that do."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from itertools import filterfalse
 
 from sqlglot import exp
 
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.bind.series import mixes_devices
 from iotdb_cluster.table_sql.bind.warnings.lineage import Lineage
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
 from iotdb_cluster.table_sql.expressions.nodes import And, Compare, Not, NullTest, Or
@@ -16,24 +18,26 @@ from iotdb_cluster.table_sql.expressions.tree import Sql, joined
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, AsofJoin, Filter, Join, PlanNode, Window
 from iotdb_cluster.table_sql.plan.query import QueryPlan
+from iotdb_cluster.tables.errors import semantic_error
 
-_REMOVED_READINGS = (
+_REMOVED_READINGS = WarningText(
     "A condition can remove readings of a counter between those that it keeps, and their growth then counts for the "
     "next kept one. To select growth, write sum(counter_diff(x)) FILTER (WHERE ...). To skip bad readings, write "
     "counter_diff(CASE WHEN ... THEN x END). See docs/recipes.md#tariffs."
 )
-_UNDIVIDED_DURATIONS = (
+_UNDIVIDED_DURATIONS = WarningText(
     "A duration from lead or lag counts entirely for the window of its row, even if it reaches into other windows. "
     "To divide it between them, use sum(seconds) over HOLD; see docs/recipes.md#running-hours-by-day."
 )
 
 
 def check_readings(workspace: Workspace, plan: QueryPlan) -> None:
-    """Add the warnings about the counters, time-weighted means and durations of a bound plan."""
+    """Check the differences, counters, time-weighted means and durations of a bound plan. Raises CallerError."""
     nodes = list(plan.top_down())
     calls = [(node, call) for node in nodes if isinstance(node, Aggregate) for call in node.calls]
     steps = workspace.counter_steps
-    if not (steps or workspace.warnings.neighbor_times or any(call.function.is_per_device for _, call in calls)):
+    has_steps = steps or workspace.diff_operands
+    if not (has_steps or workspace.warnings.neighbor_times or any(call.function.is_per_device for _, call in calls)):
         return
 
     checks = _Checks(workspace, Lineage(nodes))
@@ -41,7 +45,10 @@ def check_readings(workspace: Workspace, plan: QueryPlan) -> None:
         checks.aggregate(node, call)
     for window in (node for node in nodes if isinstance(node, Window)):
         for name in window.columns.keys() & steps.keys():
+            checks.require_devices(window, steps[name].value.sql, "counter_diff")
             checks.counter(window, steps[name].value.sql)
+        for name in window.columns.keys() & workspace.diff_operands.keys():
+            checks.require_devices(window, workspace.diff_operands[name], "diff")
 
 
 def _plain_test(condition: Condition) -> Sql:
@@ -55,6 +62,7 @@ class _Checks:
     """Checks the calls of one plan, and adds their warnings to the workspace."""
 
     def __init__(self, workspace: Workspace, lineage: Lineage) -> None:
+        self._workspace = workspace
         self._notes = workspace.warnings
         self._lineage = lineage
         self._scans = [scan for scan in workspace.scans if scan.is_stored]
@@ -67,14 +75,24 @@ class _Checks:
         keys = self._lineage.origins(joined(node.keys.values()))
         if function.reads_counter:
             self.counter(node, call.sql[0], [Condition(call.filter)] if call.filter else [])
-        warning = function.grouping_warning and function.grouping_warning(call)
-        if warning and keys & self._varying_columns(node, call.sql[0]):
-            self._notes.add(warning)
+        if function.is_per_device:
+            self.require_devices(node, call.sql[0], function.name)
+        message = self._workspace.whole_series_calls.get(aggregate.column.name)
+        if message and keys & (self._varying_columns(node, call.sql[0]) | self._joined_bounds(node, call.sql[0])):
+            raise semantic_error(message)
         if aggregate.column.name in self._notes.sums and keys & self._times:
             summed = self._lineage.origins(call.sql[0], skips_comparisons=True)
             # A key from another table is a calendar, to whose periods the query cuts the durations itself.
             if summed & self._notes.neighbor_times and len((summed | keys) & self._times) == 1:
                 self._notes.add(_UNDIVIDED_DURATIONS)
+
+    def require_devices(self, node: Aggregate | Window, value: Sql, function: str) -> None:
+        """Refuse a function of a series if its input no longer says to which device a value belongs."""
+        if mixes_devices(self._workspace, node.input, value):
+            raise semantic_error(
+                f"{function} cannot tell the devices apart after DISTINCT or a set operation: select all tags there, "
+                "or use UNION ALL"
+            )
 
     def counter(self, node: PlanNode, value: Sql, own_conditions: Sequence[Condition] = ()) -> None:
         """Warn unless the conditions before a counter select only devices, one period, and plausible values."""
@@ -97,6 +115,17 @@ class _Checks:
                 origins |= compared if compared & own_times else set()  # such as the price at each reading
         scans = (scan for scan in self._scans if not origins.isdisjoint(scan.columns))
         return set[str]().union(*(self._row_columns[scan.name] for scan in scans))
+
+    def _joined_bounds(self, node: PlanNode, value: Sql) -> set[str]:
+        """Return the columns with which joins compare the time of a value, such as a series of hours."""
+        origins = self._lineage.origins(value)
+        own_times = {scan.time for scan in self._scans if not origins.isdisjoint(scan.columns)}
+        tests = (
+            sql for each in self._lineage.below(node) if isinstance(each, Join | Filter) for sql in each.expressions()
+        )
+        compared = (self._lineage.origins(part) for part in joined(tests).walk() if isinstance(part, Compare))
+        stored = {name for scan in self._scans for name in scan.columns}
+        return set[str]().union(*(columns for columns in compared if columns & own_times)) - stored
 
     def _is_period(self, test: Sql, varying: set[str], *, has_other_bounds: bool) -> bool:
         """Return whether a test that reads `varying` columns keeps a single range of each device's times."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from sqlglot import exp
 
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.table_sql.bind.warnings.notes import WarningNotes
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.expressions.variables import assume
@@ -33,8 +34,10 @@ def check_weekdays(
     for sunday in {weekdays[id(operand)][1] for operand in operands if id(operand) in weekdays}:
         if assume(_has_impossible_day, sunday, *(translate(literal).known for literal in _literals(operands))):
             notes.add(
-                f"The day of the week is compared with a value that it never has: here it is {_NUMBERINGS[sunday]}. "
-                "On both ports, extract(isodow FROM time) IN (6, 7) is the weekend."
+                WarningText(
+                    "The day of the week is compared with a value that it never has: here it is "
+                    f"{_NUMBERINGS[sunday]}. On both ports, extract(isodow FROM time) IN (6, 7) is the weekend."
+                )
             )
 
 

@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 from iotdb_cluster.common.precision import PER_SECOND
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.table_sql.expressions.calls import (
     Parameter,
     Partials,
@@ -33,27 +34,37 @@ from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_
 from iotdb_cluster.tables.errors import semantic_error
 
 ROLLOVER_SHARE_MIN = 0.9  # a counter that falls from a smaller share of its rollover was reset
-DIP_SHARE_MIN = 0.9  # a counter that keeps more of its value was probably not reset
-DOUBTFUL_RESET_WARNING = (
-    "A counter fell slightly or to exactly 0, which counted as a reset. If it was a dip or a passing zero, the "
-    "counter's whole value was added: use sum(counter_diff(x, tolerance => ...)) with a tolerance above the dip; "
-    "see docs/counters.md."
+DIP_DIVISOR = 100  # a fall by less than this part of a counter's value is a dip
+DOUBTFUL_SHARE_MIN = 0.9  # a counter that keeps more of its value may not have been reset
+DOUBTFUL_RESET_WARNING = WarningText(
+    "A counter fell by up to a tenth or to exactly 0, which counted as a reset. If it was a dip or a passing zero, "
+    "use sum(counter_diff(x, tolerance => ...)) with a tolerance above the dip; see docs/counters.md."
 )
-IMPOSSIBLE_READING_WARNING = (
-    "A counter has a reading below 0 or above its rollover, so its growth is probably wrong. If it is a register that "
-    "was read as signed, add the rollover to its negative values. If it is an error code, skip it with "
-    "counter_diff(CASE WHEN x BETWEEN 0 AND ... THEN x END) or correct it with UPDATE; see "
-    "docs/counters.md#impossible-readings."
+IMPOSSIBLE_READING_WARNING = WarningText(
+    "A counter has a reading below 0 or above its rollover, so the growth in that window is NaN. Correct the reading "
+    "with UPDATE; see docs/counters.md#impossible-readings."
+)
+NEGATIVE_READING_WARNING = WarningText(
+    "counter_diff has skipped a reading below 0 as an error code. If the counter is a register that was read as "
+    "signed, add the rollover to its negative values; see docs/counters.md#impossible-readings."
+)
+IMPOSSIBLE_READING_ERROR = (
+    "a counter has a reading below 0 or above its rollover: add the rollover to the negative values of a signed "
+    "register, or skip an error code, as in counter_diff(CASE WHEN x BETWEEN 0 AND 65535 THEN x END); for a value "
+    "that is no counter, use diff or delta"
 )
 COUNTER_AGGREGATES = frozenset(("increase", "rate", "irate"))
 _GROUPED_INCREASE = (
-    "increase sees only the readings of each group, so the growth between two windows is lost, and a group that "
-    "recurs includes the time in between. Use sum(counter_diff(x)); see docs/recipes.md#daily-energy."
+    "increase would lose the growth between these groups, because they divide the readings of a device: use "
+    "sum(counter_diff(x)), or increase(x, within_group => true) for the growth from each group's first reading to "
+    "its last"
 )
 _GROUPED_MEAN = (
-    "time_weighted_avg sees only the readings of each group, so no value lasts from one window into the next. Use "
-    "avg(x) over HOLD; see docs/recipes.md#the-mean-of-irregular-readings."
+    "time_weighted_avg would ignore the time between these groups, because they divide the readings of a device: use "
+    "avg(x) over HOLD(DATA => t, SIZE => '1 hour'), or time_weighted_avg(x, within_group => true) for the mean from "
+    "each group's first reading to its last"
 )
+_NAN = "CAST('nan' AS DOUBLE)"
 _ROUNDING: dict[Type, float] = {FLOAT: 2.0**-23, DOUBLE: 2.0**-52}  # bounds the relative errors of two readings
 _METHODS = ("linear", "previous")
 _VALUE, _TIME = Parameter("x", AS_NUMBER), Parameter("time", (*AS_TIME, MICRO_TIMESTAMP), optional=True)
@@ -103,38 +114,57 @@ def _step(call: SqlCall) -> ReadingStep:
 
 
 def _growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
-    """Return SQL for a counter's increase from one reading to the next. Integers are subtracted exactly."""
-    exact = "DOUBLE" if call.values[0].type in FLOATS else "HUGEINT"
-    step = partial(Sql, "CAST(CASE WHEN {v} < {p} THEN {v} ELSE CAST({v} AS {exact}) - {p} END AS DOUBLE)")
+    """Return SQL for a counter's step from one reading to the next, which is NaN after a fall to below 0.
+
+    Integers are subtracted exactly. A dip is a negative step, which the recovery offsets. Holding the highest reading
+    instead would make a step depend on any number of earlier readings.
+    """
+    template = (
+        f"CASE WHEN {_is_fall(call)} THEN CASE WHEN {{v}} < 0 THEN {_NAN} ELSE CAST({{v}} AS DOUBLE) END"
+        f" ELSE CAST(CAST({{v}} AS {_exact_type(call)}) - {{p}} AS DOUBLE) END"
+    )
+    return _of_readings(template, value, previous)
+
+
+def _of_readings(template: str, value: Sql, previous: Sql) -> Sql:
+    """Fill a template that mentions the reading {v} before the previous one, {p}, and evaluate each once."""
     if value.name and previous.name:
-        return step(value, previous, exact)
-    return bind(step("v", "p", exact), v=value, p=previous)
+        return Sql(template, value, previous)
+    return bind(Sql(template, "v", "p"), v=value, p=previous)
 
 
-def _allowed_dip(kind: Type) -> str:
-    """Return SQL for the tolerance t between the readings p and v. In binary, 25001 - 25000.999 exceeds 0.001."""
-    return f"coalesce(t, 0) + CAST(greatest(v, p) AS DOUBLE) * {_ROUNDING.get(kind, 0)}"
+def _exact_type(call: SqlCall) -> str:
+    return "DOUBLE" if call.values[0].type in FLOATS else "HUGEINT"
+
+
+def _is_fall(call: SqlCall) -> str:
+    """Return a template that tests whether the reading {v} is below {p} by more than a dip."""
+    previous = f"CAST({{p}} AS {_exact_type(call)})"
+    return f"{{v}} < {{p}} AND ({previous} - {{v}}) * {DIP_DIVISOR} >= abs({previous})"
+
+
+def _is_dip(kind: Type, fall: str, level: str) -> str:
+    """Return SQL that tests whether a fall from a level is within the tolerance t, or small if t is not 0."""
+    # In binary, 25001 - 25000.999 exceeds 0.001.
+    allowed = f"coalesce(t, 0) + CAST(greatest(v, p) AS DOUBLE) * {_ROUNDING.get(kind, 0)}"
+    return f"({fall} <= {allowed} OR coalesce(t, 1) > 0 AND ({fall}) * {DIP_DIVISOR} < {level})"
 
 
 def _tolerant_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
-    """Return SQL for a step that can be a dip or a rollover. The last two arguments are the tolerance and rollover.
-
-    A dip is a negative step, which the recovery offsets. Holding the highest reading instead would make a step depend
-    on any number of earlier readings.
-    """
+    """Return SQL for a step that can be a rollover, or NaN above it. The last two arguments are the options."""
     kind = call.values[0].type
-    exact = "DOUBLE" if kind in FLOATS else "HUGEINT"
+    exact = _exact_type(call)
     change = f"CAST(v AS {exact}) - p"
     turn = f"CAST(r AS {exact})"
-    allowed = _allowed_dip(kind)
     step = (
-        f"CASE WHEN v > p AND v <= r AND r - v + p <= {allowed} THEN {change} - {turn}"  # a dip back over the rollover
+        f"CASE WHEN v > p AND v <= r AND {_is_dip(kind, 'r - v + p', 'r')} THEN {change} - {turn}"  # back over it
         f" WHEN v >= p THEN {change}"
-        f" WHEN -({change}) <= {allowed} THEN {change}"
+        f" WHEN {_is_dip(kind, f'-({change})', 'p')} THEN {change}"
         f" WHEN p BETWEEN r * {ROLLOVER_SHARE_MIN} AND r THEN {change} + {turn}"
         f" WHEN v < p THEN CAST(v AS {exact}) END"
     )
-    return bind(f"CAST({step} AS DOUBLE)", v=value, p=previous, t=call.sql[-2], r=call.sql[-1])
+    checked = f"CASE WHEN r > 0 AND v IS NOT NULL AND greatest(v, p) > r THEN {_NAN} ELSE CAST({step} AS DOUBLE) END"
+    return bind(checked, v=value, p=previous, t=call.sql[-2], r=call.sql[-1])
 
 
 def counter_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
@@ -142,28 +172,33 @@ def counter_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
     return (_tolerant_growth if len(call.values) > 2 else _growth)(call, value, previous)
 
 
-def is_doubtful_reset(call: SqlCall, value: Sql, previous: Sql) -> Sql:
-    test = partial(Sql, f"({{v}} < {{p}} AND ({{v}} = 0 OR {{v}} > CAST({{p}} AS DOUBLE) * {DIP_SHARE_MIN}))")
-    if len(call.values) > 2:
-        # Only readings above 0 get here, so their difference cannot overflow.
-        beyond = Sql("{} AND p - v > {}", test("v", "p"), _allowed_dip(call.values[0].type))
-        return bind(beyond, v=value, p=previous, t=call.sql[-2])
-    return test(value, previous) if value.name and previous.name else bind(test("v", "p"), v=value, p=previous)
+def unless_negative(call: SqlCall, is_negative: Sql, step: Sql) -> Sql:
+    """Make the step of a call with options NaN at a negative reading, if its rollover says that there are none."""
+    return Sql(f"(CASE WHEN {{}} AND {{}} > 0 THEN {_NAN} ELSE {{}} END)", is_negative, call.sql[-1], step)
 
 
-def is_impossible_reading(call: SqlCall, reading: SqlValue, step: Sql) -> Sql:
-    """Return whether a reading contradicts a call of `counter_diff`, which has computed this step from it.
-
-    Without options, a counter may be negative as long as it grows. Only a fall to below 0 gives a negative step.
-    """
+def _row_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
+    step = counter_growth(call, value, previous)
     if len(call.values) == 2:
-        return Sql("({} < 0)", step)
-    template = "{x} < 0 OR {} > nullif({}, 0)"
-    return Sql("({})", evaluate_once([reading, call.values[-1]], lambda x, r: Sql(template, x, without_nan(x), r)))
+        return step
+    return unless_negative(call, Sql("{} < 0", call.sql[0]), step)
 
 
-def _is_negative_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
-    return Sql("{} < 0", _growth(call, value, previous))
+def is_doubtful_reset(call: SqlCall, value: Sql, previous: Sql) -> Sql:
+    is_doubtful = f"{{v}} < {{p}} AND ({{v}} = 0 OR {{v}} > CAST({{p}} AS DOUBLE) * {DOUBTFUL_SHARE_MIN})"
+    if len(call.values) == 2:
+        return _of_readings(f"({is_doubtful} AND {_is_fall(call)})", value, previous)
+    is_dip = _is_dip(call.values[0].type, f"CAST(p AS {_exact_type(call)}) - v", "p")
+    return bind(Sql(f"({is_doubtful} AND NOT {is_dip})", "v", "p"), v=value, p=previous, t=call.sql[-2])
+
+
+def is_impossible_step(step: Sql) -> Sql:
+    """Return whether a step comes from a reading that contradicts its counter. Readings of NaN are skipped."""
+    return Sql("isnan({})", step)
+
+
+def _is_impossible_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
+    return _of_readings(f"({_is_fall(call)} AND {{v}} < 0)", value, previous)
 
 
 def _has_step(test: Callable[[SqlCall, Sql, Sql], Sql], call: SqlCall, partials: Partials | None = None) -> Sql:
@@ -343,10 +378,10 @@ _aggregate = partial(SqlAggregateFunction, refuses=("DISTINCT", "OVER"), is_per_
 READING_AGGREGATES = (
     _aggregate("increase", _WINDOWED, DOUBLE, _increase,
                "The growth of a counter from the group's first reading to its last, added up over the devices. A "
-               "decrease is a reset to 0. For periods that add up, see [daily energy](recipes.md#daily-energy). "
-               "For `start` and `end`, see [rates](table-select.md#rates).",
+               "fall of 1% or more is a reset to 0. [Groups by time or by a field](counters.md#groups) need "
+               "`counter_diff`. For `start` and `end`, see [rates](table-select.md#rates).",
                "increase(n) -> 6.0", split=_increase, reads_counter=True,
-               grouping_warning=lambda call: "" if len(call.values) > 2 else _GROUPED_INCREASE),
+               grouping_error=lambda call: "" if len(call.values) > 2 else _GROUPED_INCREASE),
     _of_series("rate", _WINDOWED, _Series.rate, "The growth of one device's counter per second.", "rate(n) -> 2000.0"),
     _of_series("irate", (_VALUE, _TIME), _Series.irate,
                "The growth of one device's counter per second, between its last two readings.", "irate(n) -> 3000.0"),
@@ -355,23 +390,24 @@ READING_AGGREGATES = (
                (replace(_VALUE, converted=DOUBLE), Parameter("method", optional=True, default="linear"), _TIME), DOUBLE,
                _time_weighted_average,
                "The mean over the time between each device's first and last reading in the group. The value changes "
-               "evenly between readings, or is held with the method `'previous'` instead of `'linear'`.",
-               "time_weighted_avg(n) -> 6.0", split=_time_weighted_average, grouping_warning=lambda _: _GROUPED_MEAN),
+               "evenly between readings, or is held with the method `'previous'` instead of `'linear'`. "
+               "[Groups by time or by a field](counters.md#groups) need `HOLD`.",
+               "time_weighted_avg(n) -> 6.0", split=_time_weighted_average, grouping_error=lambda _: _GROUPED_MEAN),
 )
 COUNTER_DIFF = SqlScalarFunction(
-    "counter_diff", (_VALUE, _TIME), DOUBLE, partial(_of_step, counter_growth),
-    "The growth of a counter since the device's previous reading among the rows that pass `WHERE`. A decrease is a "
-    "reset to 0, unless you add [`tolerance => t` or `rollover => r`](counters.md#dips-zeros-and-rollovers). "
+    "counter_diff", (_VALUE, _TIME), DOUBLE, partial(_of_step, _row_growth),
+    "The growth of a counter since the device's previous reading among the rows that pass `WHERE`. A fall of 1% or "
+    "more is a reset to 0; see [`tolerance => t` and `rollover => r`](counters.md#dips-zeros-and-rollovers). "
     "All [copies of a row](table-select.md#counters-in-joins-and-unions) get the same result.",
     "counter_diff(n) -> null, 0.0, 6.0", fallible=True, is_per_device=True,
-    from_neighbors=partial(_of_step, counter_growth))
+    from_neighbors=partial(_of_step, _row_growth))
 # The binder adds these two to a query, for `DOUBTFUL_RESET_WARNING`.
 IS_DOUBTFUL_RESET = replace(COUNTER_DIFF, returns=BOOLEAN, build=partial(_of_step, is_doubtful_reset),
                             from_neighbors=partial(_of_step, is_doubtful_reset))
 HAS_DOUBTFUL_RESET = _aggregate("doubtful_reset", (_VALUE, _TIME), BOOLEAN, partial(_has_step, is_doubtful_reset),
                                 split=partial(_has_step, is_doubtful_reset))
-# And these two for `IMPOSSIBLE_READING_WARNING`.
+# And these two for `IMPOSSIBLE_READING_ERROR`.
 ANY_ROW = SqlAggregateFunction("any_row", (Parameter("test", (BOOLEAN,)),), BOOLEAN, _any_row, split=_any_row)
-HAS_NEGATIVE_GROWTH = _aggregate("negative_growth", (_VALUE, _TIME), BOOLEAN, partial(_has_step, _is_negative_growth),
-                                 split=partial(_has_step, _is_negative_growth))
+HAS_IMPOSSIBLE_STEP = _aggregate("impossible_step", (_VALUE, _TIME), BOOLEAN, partial(_has_step, _is_impossible_growth),
+                                 split=partial(_has_step, _is_impossible_growth))
 # fmt: on
