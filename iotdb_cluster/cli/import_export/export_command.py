@@ -23,6 +23,7 @@ from iotdb_cluster.cli.import_export.connection_options import connection_option
 from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.time_units import DAY_MS
+from iotdb_cluster.common.warning_text import WarningText, labeled
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS_BY_NAME
 from iotdb_cluster.rpc.zones import zone_info
@@ -36,8 +37,8 @@ FETCH_ROWS = 50_000
 TIMEOUT_MS = DAY_MS  # large exports can run for hours
 
 
-def _warn(text: str) -> None:
-    click.echo(text, err=True)
+def _warn(warning: WarningText) -> None:
+    click.echo(labeled(warning), err=True)
 
 
 def _table_pages(
@@ -51,7 +52,7 @@ def _table_pages(
     if isinstance(results, str):
         raise click.UsageError(f"{query} does not return rows")
     for warning in results.warnings:
-        _warn(f"Warning: {warning}")
+        _warn(warning)
     categories = {}
     if has_types:
         categories = stored_categories(connection, table) if table else result_categories(connection, query)
@@ -59,17 +60,17 @@ def _table_pages(
 
 
 def _tree_pages(
-    connection: ServerConnection, sessions: ExitStack, query: str, *, notes_dialect: bool
+    connection: ServerConnection, sessions: ExitStack, query: str, *, checks_dialect: bool
 ) -> Generator[ResultPage, None, None]:
     """Run a query of the tree, or select the series below a path, and return the pages."""
-    from iotdb_cluster.cli.import_export.export_dialects import dialect_note  # slow to load
+    from iotdb_cluster.cli.import_export.export_dialects import dialect_warning  # slow to load
     from iotdb_cluster.cli.import_export.export_types import current_pages
 
     statement, results = _execute(connection, sessions, query)
     if isinstance(results, str):
         raise click.UsageError(f"{query} does not return rows")
-    if notes_dialect and statement == query and (note := dialect_note(connection, query)):
-        _warn(note)
+    if checks_dialect and statement == query and (warning := dialect_warning(connection, query)):
+        _warn(warning)
     return current_pages(connection, statement, results, _warn) if isinstance(results, RemoteResultSet) else results
 
 
@@ -169,7 +170,7 @@ def export_command(
                 connection.use_tables(database)
                 pages, categories = _table_pages(connection, query, has_types=types or file_format == "parquet")
             else:
-                pages, categories = _tree_pages(connection, sessions, query, notes_dialect=not dialect), {}
+                pages, categories = _tree_pages(connection, sessions, query, checks_dialect=not dialect), {}
             with closing(pages):
                 rows, escaped = write_pages(pages, output, file_format, style, categories)
     except (RequestRefused, DataFileError, OSError) as error:
@@ -180,8 +181,10 @@ def export_command(
         sys.exit(UNREACHABLE)
     if escaped:
         _warn(
-            f"Note: {escaped:,} strings that a spreadsheet would run as formulas were escaped with a leading "
-            "apostrophe. iotdb import removes it; --no-formula-escape turns this off."
+            WarningText(
+                f"{escaped:,} strings that a spreadsheet would run as formulas were escaped with a leading "
+                "apostrophe. iotdb import removes it; --no-formula-escape turns this off."
+            )
         )
     if output is not None:
         click.echo(f"{output}: {count_of(rows, 'rows')}")

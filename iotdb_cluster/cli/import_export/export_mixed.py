@@ -19,6 +19,7 @@ from iotdb_cluster.cli.import_export.export_types import quoted_path
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.schema import split_device
 from iotdb_cluster.sql.names import display_node
 from iotdb_cluster.sql.request_names import parse_path
@@ -34,7 +35,7 @@ def has_mixed_types(error: RequestRefused) -> bool:
 
 
 def mixed_pages(
-    current: ServerConnection, scope: str, where: str, warn: Callable[[str], None]
+    current: ServerConnection, scope: str, where: str, warn: Callable[[WarningText], None]
 ) -> Generator[ResultPage, None, None]:
     """Yield a page without rows, for its header, and then the rows of all devices in `scope`."""
     devices = _measurements_by_device(current, scope)
@@ -57,7 +58,7 @@ def mixed_pages(
         for key in sorted(cells.keys() - titles.keys() - omitted):
             if cells[key].mask().any():
                 omitted.add(key)
-                warn(f"Note: {key[0]} ({key[1].name}) got its first points during the export and is left out.")
+                warn(WarningText(f"{key[0]} ({key[1].name}) got its first points during the export and is left out."))
         columns = [
             PageColumn(
                 title, cells[key] if key in cells else Column.nulls(key[1].stored_type, page.rows), declared=key[1]

@@ -10,6 +10,7 @@ from iotdb_cluster.cli.client.connection import RemoteResultSet, RequestRefused,
 from iotdb_cluster.cli.import_export.export_mixed import has_mixed_types, mixed_pages
 from iotdb_cluster.cli.import_export.export_types import parsed_select, quoted_path
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import paths_of
@@ -70,25 +71,25 @@ def _try_parse_select(statement: str) -> Query | None:
 
 
 def execute_by_device(
-    current: ServerConnection, statement: DeviceSelect, warn: Callable[[str], None]
+    current: ServerConnection, statement: DeviceSelect, warn: Callable[[WarningText], None]
 ) -> RemoteResultSet | str | Generator[ResultPage, None, None]:
     """Run the statement with ALIGN BY DEVICE.
 
     If a measurement has several types, run it as it is; if that is too wide as well, return `mixed_pages`.
     """
-    note = "Note: too many series for one column each. Exporting with ALIGN BY DEVICE: one row per device and time."
+    note = "too many series for one column each. Exporting with ALIGN BY DEVICE: one row per device and time."
     try:
         results = current.execute(f"{statement} ALIGN BY DEVICE")
     except RequestRefused as error:
         if not has_mixed_types(error):
             raise
     else:
-        warn(note)
+        warn(WarningText(note))
         return results
     try:
         return current.execute(str(statement))
     except RequestRefused as error:
         if not is_too_wide(error):
             raise
-    warn(f"{note} A measurement with several types has one column for each.")
+    warn(WarningText(f"{note} A measurement with several types has one column for each."))
     return mixed_pages(current, *statement, warn)

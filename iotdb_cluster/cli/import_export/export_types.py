@@ -23,6 +23,7 @@ from iotdb_cluster.common.columns import Column, TextColumn, decode_blobs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import outcome_of_code
 from iotdb_cluster.rpc.zones import zone_info
@@ -40,7 +41,7 @@ _DEVICE = "Device"
 
 
 def current_pages(
-    connection: ServerConnection, statement: str, results: RemoteResultSet, warn: Callable[[str], None]
+    connection: ServerConnection, statement: str, results: RemoteResultSet, warn: Callable[[WarningText], None]
 ) -> Generator[ResultPage, None, None]:
     """Yield an empty header page and then the result's pages, with the names and types of the current dialect."""
     select = None if results.dialect.exact_patterns else parsed_select(statement, connection)
@@ -108,7 +109,7 @@ def _source_path(name: str, select: Query) -> str | None:
 
 
 def _declared_types(
-    current: ServerConnection, select: Query, results: RemoteResultSet, warn: Callable[[str], None]
+    current: ServerConnection, select: Query, results: RemoteResultSet, warn: Callable[[WarningText], None]
 ) -> dict[str, ClientType]:
     """Return the declared types of the columns whose storage type can represent several client types."""
     storage = dict(zip(results.names, results.types, strict=True))
@@ -134,7 +135,7 @@ def _declared_types(
         elif select.by_device and (data_type := _common_type(current, select, sources[batch[0]])) is not None:
             declared_types[batch[0]] = data_type
         else:
-            warn(f"Note: {batch[0]} has no single declared type, so it is written as {storage[batch[0]].name}.")
+            warn(WarningText(f"{batch[0]} has no single declared type, so it is written as {storage[batch[0]].name}."))
     return declared_types
 
 

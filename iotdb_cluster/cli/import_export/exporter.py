@@ -19,13 +19,14 @@ from iotdb_cluster.cli.import_export.files.writers import (
     wrap_compressor,
 )
 from iotdb_cluster.cli.private_files import open_derived
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.tables.catalog import Category
 
 _FORMATS_BY_SUFFIX = {".csv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "jsonl", ".parquet": "parquet"}
 _NEUTRAL_SUFFIXES = ("", ".txt", ".dat", ".tmp")
 
 
-def output_format(requested: str | None, output: Path | None, warn: Callable[[str], None]) -> str:
+def output_format(requested: str | None, output: Path | None, warn: Callable[[WarningText], None]) -> str:
     """Return the requested format, else that of the file extension, else CSV. Warn of a misleading name."""
     if requested or output is None:
         return requested or "csv"
@@ -35,7 +36,7 @@ def output_format(requested: str | None, output: Path | None, warn: Callable[[st
     file_format = known[-1] if known else "csv"
     if last not in (*_FORMATS_BY_SUFFIX, *_NEUTRAL_SUFFIXES):
         text = f"{last} names no format that export writes, so {output} is {file_format.upper()}"
-        warn(f"Warning: {text}; --format selects another.")
+        warn(WarningText(f"{text}; --format selects another."))
     return file_format
 
 

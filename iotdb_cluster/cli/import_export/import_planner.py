@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from iotdb_cluster.cli.import_export.files.column_input import column_inputs
@@ -29,12 +30,15 @@ class ServerTable:
         names = catalog.written_names(database, name)
         self.earlier_names: Mapping[str, str] = names.earlier
         self.spelled_names: Mapping[str, str] = names.spelled
+        self._sees_rows = partial(catalog.privileges.sees_written_rows, self._database, name.lower())
         self._exists = bool(self.columns)
 
     def tag_values(self, name: str) -> Collection[str] | None:
         """Return the values of a tag in the stored rows, or None if the user may not read them."""
         if name not in self.columns:
             return ()
+        if not self._sees_rows():
+            return None
         return self._session.read(
             f"SELECT DISTINCT {quote_name(name)} FROM {self._quoted_name}",
             lambda pages: {

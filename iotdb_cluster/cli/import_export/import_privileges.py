@@ -31,9 +31,8 @@ class ImportPrivileges:
             privilege, _, condition = text.partition(" WHERE ")
             if privilege in conditions and scope in ("*.*", f"{database}.*", f"{database}.{table}"):
                 conditions[privilege].add(condition)
-        if not self._table_grants:
-            return False
-        return "" in conditions["SELECT"] or conditions["INSERT"] <= conditions["SELECT"]
+        reads, writes = conditions["SELECT"], conditions["INSERT"]
+        return "" in reads or (bool(writes) and writes <= reads)
 
     def sees_written_points(self, path: str) -> bool:
         """Return whether the account may read all series below a path that it may write."""

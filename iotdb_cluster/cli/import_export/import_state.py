@@ -22,6 +22,7 @@ class ImportProgress:
     refused: int = 0  # rows with a rejected value
     counts: ValueCounts = field(default_factory=ValueCounts)
     done: bool = False
+    refused_lines: int = 0  # a row can span several lines, and a line can have several rows
 
     def add(self, position: int, rows: int, refused: int, counts: ValueCounts) -> None:
         """Add the counts of a finished batch, and advance the resume position past it."""

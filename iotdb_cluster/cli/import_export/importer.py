@@ -33,6 +33,7 @@ from iotdb_cluster.cli.import_export.new_columns import check_new_columns
 from iotdb_cluster.cli.import_export.stored_changes import check_stored_values
 from iotdb_cluster.cli.import_export.tablet_sender import TabletSender
 from iotdb_cluster.cli.private_files import open_derived
+from iotdb_cluster.common.warning_text import labeled
 from iotdb_cluster.common.wording import count_of
 
 REASONS_SHOWN_MAX = 20
@@ -102,6 +103,7 @@ class _ImportContext:
     screen: ImportReporter
     options: Options
     dry_run: bool
+    quiet: bool
 
 
 def import_files(
@@ -139,7 +141,7 @@ def import_files(
             if dry_run or not (quiet and planned.is_plain):
                 screen.print_lines(*planned.describe())
         for warning in column_warnings:
-            screen.print_lines(warning)
+            screen.print_lines(labeled(warning, lower=True))
         if options.last_wins and (count := overwrites.conflicts + overwrites.duplicates):
             screen.print_lines(
                 f"--last-wins excludes {count:,} values that a later value of the same series and time replaces"
@@ -149,7 +151,7 @@ def import_files(
                 f"{overwrites.duplicates:,} values are exact duplicates: each counts as stored but adds no point"
             )
         context = _ImportContext(
-            TabletSender(writes), TabletSender(rewrites), catalog, overwrites, screen, options, dry_run
+            TabletSender(writes), TabletSender(rewrites), catalog, overwrites, screen, options, dry_run, quiet
         )
         if dry_run:
             results = [_InputImport(context, planned, None).run() for planned in inputs if planned.scans_in_dry_run]
@@ -253,6 +255,8 @@ class _InputImport:
         elif refused:
             self._print_lines(*(refusal.reason for refusal in refused))
         self._progress.add(batch.position, batch.rows - len(refused), len(refused), batch.counts)
+        records = {refusal.line: refusal.record for refusal in refused}
+        self._progress.refused_lines += sum(record.count("\n") + 1 for record in records.values())
         if self._state is not None and time.monotonic() - self._saved_at > SAVE_EVERY_S:
             self._state.save()
             self._saved_at = time.monotonic()
@@ -291,6 +295,8 @@ class _InputImport:
                 f"{count_of(progress.rows, records)}: {count_of(progress.counts.stored, 'points')}, "
                 f"{len(self._series):,} series of {count_of(devices, 'devices')}, {speed}",
             )
+        if not (self._context.quiet and planned.is_plain):
+            self._print_lines(planned.line_summary(progress.rows, progress.refused, progress.refused_lines))
         self._print_lines(str(progress.counts))
 
 

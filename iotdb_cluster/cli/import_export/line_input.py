@@ -27,6 +27,7 @@ from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import WarningText, labeled
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, LineSource, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
@@ -46,6 +47,8 @@ def line_inputs(
     """Survey all line protocol files of an import together, and return an input for each."""
     if options.database is None and options.device is None:
         raise DataFileError("line protocol needs --database for tables, or --device for the tree")
+    if options.block_tag or options.group_column:
+        raise DataFileError("--block-tag and --group-column do not apply to line protocol")
     if options.time_format not in (None, *UNITS_NS):
         raise DataFileError("--time-format must be s, ms, us or ns for line protocol")
     files = []
@@ -57,6 +60,13 @@ def line_inputs(
         may_overwrite = bool(options.rename) or options.database is None or survey.may_overwrite()
     database = (options.database or "").lower()
     main = min(survey.databases, key=lambda name: name.lower() != database, default="")
+    policies = list(survey.declared_policies.get(main, ()))
+    if database and (len(policies) > 1 or options.default_policy) and options.default_policy not in policies:
+        raise DataFileError(
+            f"the export has the retention policies {', '.join(policies) or '(none)'}, and does not say which is the "
+            "default, whose tables senders will write: use --default-policy with the one that SHOW RETENTION POLICIES "
+            "in InfluxDB marks"
+        )
     tables = {writes: LineTables(catalog.table_session, options.precision, not writes) for writes in (False, True)}
     plan = _LineImportPlan(options, survey, LineNames(survey, options), main, tables, may_overwrite)
     return [_LineInput(file, plan) for file in files]
@@ -118,7 +128,13 @@ class _LineInput(PlannedInput):
 
     def describe(self) -> list[str]:
         lines = count_of(self._file.points, "lines")
-        return [f"{self.title}: {lines} of line protocol, with timestamps in {self._file.unit}"]
+        return [
+            f"{self.title}: {lines} of line protocol, with timestamps in {self._file.unit}",
+            *self._file.tally.describe(),
+        ]
+
+    def line_summary(self, _stored_rows: int, _rejected_rows: int, rejected_lines: int) -> str:
+        return self._file.tally.summary(rejected_lines)
 
     @cached_property
     def _targets(self) -> list[tuple[str, dict[LineKey, str], LineTarget]]:
@@ -192,12 +208,8 @@ class _LineInput(PlannedInput):
         plan, database = self._plan, self._plan.options.database
         policy = plan.survey.default_policy(plan.main_database)
         if database and policy and (reason := plan.tables[scan.writes].create_database(database, policy)):
-            self._remark(f"{policy} did not become the default retention policy of {database}: {reason}")
-        elif database and len(plan.survey.declared_policies.get(plan.main_database, ())) > 1:
-            self._remark(
-                f"the export does not say which retention policy is the default, so {policy} was assumed: if that is "
-                "wrong, name the policy in each sender; see docs/influxdb-timescaledb.md"
-            )
+            warning = WarningText(f"{policy} did not become the default retention policy of {database}: {reason}")
+            self._remark(labeled(warning, lower=True))
         for batch, (parsed, rejections) in prefetch_map(self._read(scan), self._parse):
             self._convert(batch, parsed, rejections, scan)
             yield batch

@@ -21,9 +21,11 @@ from iotdb_cluster.cli.import_export.files.sources import (
     InputSource,
     TemporaryCopy,
     check_utf8,
+    count_byte,
     open_decompressed,
     utf8_copy,
 )
+from iotdb_cluster.cli.import_export.files.text_lines import LineTally
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.precision import PER_SECOND
@@ -31,6 +33,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY
 from iotdb_cluster.tables.line_protocol.lines import LineKey, Lines, Rejections
 from iotdb_cluster.tables.line_protocol.parser import CHUNK_BYTES, LineTimeRules, parse_chunk
+from iotdb_cluster.tables.line_protocol.tokens import IGNORED, record_end
 
 BUFFER_BYTES = CHUNK_BYTES + 4 * MIB  # a string with line breaks can extend a chunk by the difference
 CACHED_BYTES_MAX = 128 * MIB  # parsed lines are cached up to this size, so the write pass need not parse them again
@@ -82,6 +85,7 @@ class LineFile:
     measurements: dict[tuple[LineContext, str], None] = field(default_factory=dict)
     spans: dict[str, TimeSpan] = field(default_factory=dict)  # by measurement, in `unit`
     tag_values: dict[str, set[bytes]] = field(default_factory=dict)  # by measurement; empty if there are too many
+    tally: LineTally = field(default_factory=LineTally)
     # without invalid lines; the times are as written
     parsed_cache: dict[LineChunk, list[Lines]] = field(default_factory=dict)
 
@@ -121,12 +125,14 @@ class LineSurvey:
         return not self._has_all_cells or self._cells.has_duplicates()
 
     def default_policy(self, database: str) -> str | None:
-        """Return the likely default retention policy of an exported database, or None if it declares none.
+        """Return the default retention policy of an exported database, or None if it declares none.
 
-        An export declares each of its policies as the default, in a random order.
+        An export declares each of its policies as the default, in a random order. So among several, the option decides
+        for the main database, and for the others the choice only affects the names of their tables.
         """
         declared = self.declared_policies.get(database, {})
-        return DEFAULT_POLICY if DEFAULT_POLICY in declared else next(iter(declared), None)
+        preferred = (self._options.default_policy, DEFAULT_POLICY, *declared)
+        return next((policy for policy in preferred if policy in declared), None)
 
     def policy(self, context: LineContext) -> str:
         return context.policy or self.default_policy(context.database) or DEFAULT_POLICY
@@ -187,6 +193,8 @@ class LineSurvey:
                 if start == len(buffer):
                     return
                 if directive := _DIRECTIVE.match(buffer, start):
+                    lines.tally.read += 1
+                    lines.tally.skip(line, "a directive", directive[0].decode(errors="replace").strip())
                     context, start, line = self._apply_directive(directive, context), directive.end(), line + 1
                     continue
                 following = _NEXT_DIRECTIVE.search(buffer, start, start + CHUNK_BYTES + len("# CONTEXT-"))
@@ -198,6 +206,8 @@ class LineSurvey:
                     raise DataFileError(
                         f"{source.title} is not line protocol: for other formats, name a table with --table"
                     )
+                records = sum(len(each.numbers) for each in parsed) + sum(len(n) for _, n in rejections.groups())
+                _count_lines(buffer[start:end], line, records, lines.tally)
                 if parsed or rejections:
                     yield LineChunk(offset + start, end - start, line, context), parsed, not rejections
                 start, line = end, line + line_count
@@ -210,6 +220,26 @@ class LineSurvey:
             self.databases[name] = None
             return context._replace(database=name)
         return context._replace(policy=name) if kind else context
+
+
+def _count_lines(text: bytes, line: int, records: int, tally: LineTally) -> None:
+    """Count the lines of a chunk that starts at `line` and has this number of valid and invalid points."""
+    count = count_byte(text, b"\n") + (not text.endswith(b"\n"))
+    tally.read += count
+    if count == records:
+        return
+    has_strings, start = b'"' in text, 0
+    while start < len(text):
+        end = text.find(b"\n", start) + 1 or len(text)
+        if not IGNORED.match(text, start):
+            if has_strings and text.find(b'"', start, end) >= 0:
+                end = max(end, record_end(text, start))
+        elif text[start:end].strip():
+            tally.skip(line, "a comment", text[start:end].decode(errors="replace").strip())
+        else:
+            tally.empty += 1
+        line += text.count(b"\n", start, end)
+        start = end
 
 
 def _estimate_bytes(parsed: list[Lines]) -> int:

@@ -7,9 +7,10 @@ from collections.abc import Iterable
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.planned_input import NewColumn, PlannedInput
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
+from iotdb_cluster.common.warning_text import WarningText
 
 
-def check_new_columns(inputs: Iterable[PlannedInput], catalog: ImportCatalog) -> list[str]:
+def check_new_columns(inputs: Iterable[PlannedInput], catalog: ImportCatalog) -> list[WarningText]:
     """Return a warning for each tag that is added to a table with rows. Raise `DataFileError` if a link would stop."""
     by_table: dict[tuple[str, str], dict[str, NewColumn]] = {}
     for planned in inputs:
@@ -27,8 +28,11 @@ def check_new_columns(inputs: Iterable[PlannedInput], catalog: ImportCatalog) ->
         tags = [column for column in columns.values() if column.is_tag]
         if tags and catalog.may_have_rows(database, table):
             warnings += [
-                f"warning: the tag {tag.name} is added to {database}.{table}, and cannot be dropped. It is null in the "
-                f"stored rows, so they belong to other devices than the imported ones. If that is wrong, {tag.remedy}"
+                WarningText(
+                    f"the tag {tag.name} is added to {database}.{table}, and cannot be dropped. It is null in the "
+                    "stored rows, so they belong to other devices than the imported ones. "
+                    f"If that is wrong, {tag.remedy}"
+                )
                 for tag in tags
             ]
     return warnings

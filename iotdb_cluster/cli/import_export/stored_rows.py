@@ -24,6 +24,7 @@ from iotdb_cluster.sql.request_names import parse_path
 from iotdb_cluster.tables.catalog import Category
 
 LISTED_TAGS_MAX = 2_000  # a query selects the range of a tag with more values
+LISTED_CHARS_MAX = 200_000  # or with longer ones
 QUERIED_COLUMNS_MAX = 200
 QUERIED_DEVICES_MAX = 200
 _ROUNDING_ENCODINGS = (b"RLE", b"TS_2DIFF")
@@ -238,7 +239,7 @@ class _StoredTable:
             if values is None:
                 continue
             quoted = quote_name(name)
-            if len(values) <= LISTED_TAGS_MAX:
+            if len(values) <= LISTED_TAGS_MAX and sum(map(len, values)) <= LISTED_CHARS_MAX:
                 condition = f"{quoted} IN ({', '.join(map(quote_string, sorted(values)))})"
             else:
                 condition = f"{quoted} BETWEEN {quote_string(min(values))} AND {quote_string(max(values))}"

@@ -64,7 +64,7 @@ _TEXT_OPTIONS = {
     name: "--" + name.replace("_", "-")
     for name in (
         *("measurement_column", "wide", "time", "time_format", "separator", "decimal", "encoding", "quoting"),
-        *("formula_escape", "sheet", "skip_rows", "names", "rename"),
+        *("formula_escape", "sheet", "skip_rows", "names", "rename", "block_tag", "group_column", "default_policy"),
     )
 }
 

@@ -152,3 +152,9 @@ def test_export_notes_when_its_default_dialect_selects_deeper_series(connection:
         assert (
             ("--dialect current" in default.stderr) == ("root.y.a.b" in default.stdout) == (query != "v from root.y.a")
         )
+
+    total = "select count(*) from root.y.a group by level = 1"
+    refused = CliRunner().invoke(export_command, [total, "-p", port])
+    assert (refused.exit_code, refused.stdout) == (1, "")
+    assert "--dialect current" in refused.stderr
+    assert CliRunner().invoke(export_command, [total, "-p", port, "--dialect", "current"]).stdout.split()[-1] == "1"

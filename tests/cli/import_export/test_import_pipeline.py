@@ -475,11 +475,14 @@ def test_influx_export_import_separates_retention_policies_and_databases(db: Imp
     assert [db.select("v", table) for table in ("m", "m__hourly", "m__2")] == [[(70,)], [(75,), (76,)], [(5,), (6,)]]
 
 
-def test_autogen_stays_the_default_policy_wherever_an_export_lists_it(db: ImportDatabase) -> None:
+def test_an_export_with_several_policies_needs_the_default_one(db: ImportDatabase) -> None:
     lines = [f"CREATE DATABASE plant WITH NAME {policy}" for policy in ("hourly", "autogen")]
     for policy, value in ("autogen", 70), ("hourly", 75):
         lines += ["# CONTEXT-DATABASE:plant", f"# CONTEXT-RETENTION-POLICY:{policy}", f"m v={value} {NS}"]
-    assert "so autogen was assumed" in db.load(write_lines("f.lp", *lines))
+    for options in [], ["--default-policy", "daily"]:
+        assert "use --default-policy" in db.load(write_lines("f.lp", *lines), *options, code=1)
+    assert not db.exists()
+    db.load("f.lp", "--default-policy", "autogen")
     db.load(write_lines("sender.lp", f"m v=71 {NS + 10**9}"))  # mapped like an HTTP write
     assert [db.select("v", table) for table in ("m", "m__hourly")] == [[(70,), (71,)], [(75,)]]
 

@@ -117,15 +117,17 @@ def test_import_asks_about_a_column_that_may_identify_devices(db: ImportDatabase
 
 def test_a_second_plant_does_not_replace_the_first(db: ImportDatabase) -> None:
     files = [write_lines(f"{plant}.csv", "time,plant_id,kw", f"{T0},{plant},1.5") for plant in (41, 42)]
-    assert ["warning" in db.load_table(file) for file in (*files, files[0])] == [False, False, True]
+    assert not any("warning" in db.load_table(file) for file in (*files, files[0]))
     assert db.select("plant_id, kw") == [("41", 1.5), ("42", 1.5)]
 
 
-def test_a_user_who_cannot_read_can_still_import(db: ImportDatabase) -> None:
+def test_a_user_who_cannot_read_can_import_with_replace(db: ImportDatabase) -> None:
     db.create("(v DOUBLE)")
     db.tables.execute("CREATE USER collector 'secret-1234'")
     db.tables.execute(f"GRANT INSERT ON {db.name}.m TO USER collector")
-    db.load_table(write_lines("f.csv", "time,v", f"{T0},1"), "-u", "collector", "-pw", "secret-1234")
+    arguments = write_lines("f.csv", "time,v", f"{T0},1"), "-u", "collector", "-pw", "secret-1234"
+    assert "use --replace" in db.load_table(*arguments, code=1)
+    db.load_table(*arguments, "--replace")
     assert db.select("v") == [(1,)]
 
 

@@ -62,16 +62,16 @@ def readings(loaded):
     ],
 )
 def test_a_named_time_shows_that_the_last_columns_lack_their_names(load, header, form):
-    loaded = load(two_rows(header, form))
     number = header.count(",") + 2
-    assert readings(loaded) == READINGS
-    assert loaded.values[f"root.f.column_{number}"] == [3.6, 3.6]
-    assert f"--rename {number}=NAME" in loaded.warnings[0]
-    assert load(two_rows(header, form), rename={str(number): "volts"}).values["root.f.volts"] == [3.6, 3.6]
+    with pytest.raises(DataFileError, match=f"missing at the end, use --rename {number}=column_{number}") as error:
+        load(two_rows(header, form))
+    rename = dict(re.findall(r"--rename (\d+)=(\w+)", str(error.value)))
+    loaded = load(two_rows(header, form), rename=rename | {str(number): "volts"})
+    assert (readings(loaded), loaded.values["root.f.volts"], loaded.warnings) == (READINGS, [3.6, 3.6], [])
 
 
 @pytest.mark.parametrize(
-    ("header", "form", "warnings"),
+    ("header", "form", "is_guess"),
     [
         ('"time","temp","rh"', '"{n}",{t},{v}', 0),
         ("time,temp,rh", "{n},{unix},{v}", 0),
@@ -83,12 +83,14 @@ def test_a_named_time_shows_that_the_last_columns_lack_their_names(load, header,
         ("temp,rh", "{t},{v}", 1),
     ],
 )
-def test_an_unnamed_first_column_has_a_warning_only_if_it_is_a_guess(load, header, form, warnings):
-    loaded = load(two_rows(header, form))
-    assert (loaded.points, len(loaded.warnings)) == (READINGS, warnings)
-    for warning in loaded.warnings:
-        confirmed = load(two_rows(header, form), **advised_options(warning)[1])
-        assert (confirmed.points, confirmed.warnings) == (READINGS, [])
+def test_an_unnamed_first_column_needs_an_option_only_if_it_is_a_guess(load, header, form, is_guess):
+    options = {}
+    if is_guess:
+        with pytest.raises(DataFileError, match="if they end at the last") as error:
+            load(two_rows(header, form))
+        options = advised_options(str(error.value))[1]
+    loaded = load(two_rows(header, form), **options)
+    assert (loaded.points, loaded.warnings) == (READINGS, [])
 
 
 @pytest.mark.parametrize(
@@ -133,22 +135,28 @@ def test_values_that_may_be_out_of_place_are_not_imported(load, content, cause):
     ],
 )
 def test_readings_with_two_decimals_are_not_taken_for_times_of_day(load, name, times):
-    loaded = load(f"{name},temp,rh\n{times[0]},20.15,41.25,3.6\n{times[1]},20.35,42.25,3.6\n")
+    loaded = load(f"{name},temp,rh\n{times[0]},20.15,41.25,3.6\n{times[1]},20.35,42.25,3.6\n", rename={"4": "column_4"})
     assert loaded.values == {"root.f.temp": [20.15, 20.35], "root.f.rh": [41.25, 42.25], "root.f.column_4": [3.6, 3.6]}
 
 
-def test_a_decimal_that_is_taken_for_a_time_of_day_has_a_warning(load):
-    loaded = load("time,temp\n2026-03-15,12.15,3.6\n2026-03-16,12.35,3.7\n")
-    assert "taken to end at the last column" in loaded.warnings[0]
+def test_a_decimal_that_may_be_a_time_of_day_needs_an_option(load):
+    with pytest.raises(DataFileError, match="if they end at the last"):
+        load("time,temp\n2026-03-15,12.15,3.6\n2026-03-16,12.35,3.7\n")
 
 
 def test_a_counter_without_a_name_is_not_skipped_as_row_numbers(load):
-    assert load(two_rows("time,temp,rh", "{t},{v},12{n}")).values["root.f.column_4"] == [121, 122]
+    assert load(two_rows("time,temp,rh", "{t},{v},12{n}"), rename={"4": "column_4"}).values["root.f.column_4"] == [
+        121,
+        122,
+    ]
 
 
 @pytest.mark.parametrize("name", ["runtime", "cycle_time", "UpTime", "Laufzeit", "hour"])
 def test_a_duration_does_not_name_the_unnamed_times_before_it(load, name):
-    loaded = load(two_rows(f"{name},temp,rh", "{t},7,{v}"))
+    content = two_rows(f"{name},temp,rh", "{t},7,{v}")
+    with pytest.raises(DataFileError, match="if they end at the last") as error:
+        load(content)
+    loaded = load(content, **advised_options(str(error.value))[1])
     assert (readings(loaded), loaded.values[f"root.f.{name}"]) == (READINGS, [7, 7])
 
 
@@ -158,7 +166,7 @@ def test_a_year_does_not_name_the_unnamed_times_before_it(load):
 
 def test_the_existing_table_shows_which_column_lacks_its_name(db):
     db.create("(temp DOUBLE, rh DOUBLE)")
-    db.load_table(write_lines("a.csv", "x,temp,rh", "2026-03-15T00:00Z,20.5,41,3.6"))
+    db.load_table(write_lines("a.csv", "x,temp,rh", "2026-03-15T00:00Z,20.5,41,3.6"), "--rename", "4=column_4")
     assert "warning" not in db.load_table(write_lines("b.csv", "temp,rh", "2026-03-15T01:00Z,20.6,42"))
     assert db.select("time, temp, rh, column_4") == [(TIMES[0], 20.5, 41, 3.6), (TIMES[1], 20.6, 42, None)]
 

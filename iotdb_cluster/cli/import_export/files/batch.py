@@ -19,7 +19,7 @@ ALL_COLUMNS = -1  # instead of a column index
 
 @dataclass(slots=True)
 class ValueCounts:
-    """The numbers of values that an import read, and of each of their four outcomes.
+    """The numbers of values that an import read, and of each of their outcomes.
 
     A value is a cell outside the time and tag columns. `read` is counted independently, as a cross-check.
     """
@@ -29,19 +29,20 @@ class ValueCounts:
     empty: int = 0
     rejected: int = 0
     excluded: int = 0  # left out because of an option
+    skipped: int = 0  # in a column that repeats the time or numbers the rows
 
     def __add__(self, other: ValueCounts) -> ValueCounts:
         return ValueCounts(*(left + right for left, right in zip(astuple(self), astuple(other), strict=True)))
 
     @property
     def is_balanced(self) -> bool:
-        return self.read == self.stored + self.empty + self.rejected + self.excluded
+        return self.read == self.stored + self.empty + self.rejected + self.excluded + self.skipped
 
     def __str__(self) -> str:
         return (
             f"{self.read:,} values read = {self.stored:,} stored + {self.empty:,} empty + {self.rejected:,} rejected"
             f" + {self.excluded:,} excluded by an option"
-        )
+        ) + (f" + {self.skipped:,} skipped" if self.skipped else "")
 
 
 @dataclass(slots=True)

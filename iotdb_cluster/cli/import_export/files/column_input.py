@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import cached_property
 from typing import Protocol, cast
 
@@ -46,6 +47,8 @@ from iotdb_cluster.cli.import_export.files.table_plan import (
 )
 from iotdb_cluster.cli.import_export.files.tag_search import search_tag
 from iotdb_cluster.cli.import_export.files.tags import TagKey
+from iotdb_cluster.cli.import_export.files.text_blocks import parse_block_tag
+from iotdb_cluster.cli.import_export.files.text_lines import LineTally
 from iotdb_cluster.cli.import_export.files.time_field_survey import time_targets, with_time_fields
 from iotdb_cluster.cli.import_export.files.time_tags import no_stored_tags
 from iotdb_cluster.tables.catalog import Category, TableColumn
@@ -72,6 +75,7 @@ def column_inputs(
     table: ImportTable | None = None,
 ) -> list[PlannedInput]:
     """Plan all files of an import together. Without a `table`, they go into the tree."""
+    options = _with_layout_tags(options)
     existing = None if table is None else table.columns
     names = ColumnNames({}, {}) if table is None else ColumnNames(table.earlier_names, table.spelled_names)
     plans = _plan_files(sources, options, screen, table, names)
@@ -104,6 +108,13 @@ def column_inputs(
         _ColumnInput(plan, series_lookup, table, may_overwrite=number in overlapping)
         for number, plan in enumerate(plans)
     ]
+
+
+def _with_layout_tags(options: Options) -> Options:
+    """Add the columns of --block-tag and --group-column to the tags."""
+    names = [options.block_tag and parse_block_tag(options.block_tag)[0], options.group_column]
+    added = (name for name in names if name and name not in options.device_columns)
+    return replace(options, device_columns=(*options.device_columns, *added))
 
 
 def _plan_files(
@@ -219,6 +230,16 @@ class _ColumnInput(PlannedInput):
     def _written_columns(self) -> set[str]:
         keys = {self._plan.layout_key(key): key for key in self._plan.keys}.values()
         return {item.measurement for key in keys for item in self._plan.destinations(key, self._series_lookup) or ()}
+
+    def line_summary(self, stored_rows: int, rejected_rows: int, rejected_lines: int) -> str:
+        if (tally := self._plan.table.lines()) is not None:
+            return tally.summary(rejected_lines)
+        rows = self._plan.rows
+        return LineTally(read=rows, empty=rows - stored_rows - rejected_rows).summary(rejected_rows, "rows")
+
+    def block_start_between(self, line: int, later_line: int) -> int | None:
+        tally = self._plan.table.lines() or LineTally()
+        return next((start for start in tally.block_starts if line < start < later_line), None)
 
     def writes_attributes(self) -> bool:
         columns = () if self._plan.target_table is None else self._plan.target_table.columns.values()

@@ -33,6 +33,7 @@ from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category
 
+_NO_COLUMN = "no column distinguishes the rows: correct the times"
 SHOWN_CHARS_MAX = 60  # of a value in a message
 CANDIDATES_MAX = 12  # columns that are tried as tags, alone and in pairs
 
@@ -55,9 +56,17 @@ def explain_conflict(conflict: ValueConflict, count: int, options: Options) -> s
     second = first._replace(row=conflict.second.row) if is_same_batch else _read_cell(conflict.second)
     line, other_line = (cell.batch.refusal(cell.row, "").line for cell in (first, second))
     location = f"{first.input.title}, line {line}, and {second.input.title}, line {other_line},"
+    last_wins = ", or use --last-wins if each later value corrects the earlier one, which is then discarded"
     if second.input is first.input:
         location = f"{first.input.title}, lines {line} and {other_line},"
         cause = first.input.conflict_cause(first, second)
+        if options.block_tag is None and (start := first.input.block_start_between(line, other_line)):
+            blocks = (
+                f"line {start} starts another block of rows. If the line above each header names its device, use "
+                "--block-tag NAME=REGEX, as in --block-tag 'inverter=^#(INV\\d+)'; otherwise "
+            )
+            cause = blocks + ("split the file" if cause == _NO_COLUMN else cause)
+            last_wins = ""
     elif second.input.source.path == first.input.source.path:
         cause = "use --sheet-tag NAME to keep the sheets apart, --sheet to import only one"
     else:
@@ -70,7 +79,7 @@ def explain_conflict(conflict: ValueConflict, count: int, options: Options) -> s
         f"{count:,} {'value' if count == 1 else 'values'} would be overwritten, so nothing was written: "
         f"{location} give {_series_name(first, conflict.first.target)} "
         f"different values at the same time, {format_utc_time(conflict.time, options.precision)}; "
-        f"{cause}, or use --last-wins to keep only the last value"
+        f"{cause}{last_wins}"
     )
 
 
@@ -198,7 +207,7 @@ def _missing_tags(plan: ImportPlan, parts: Sequence[PartCells]) -> str:
     """Return which columns would distinguish the conflicting rows of these parts as tags, and the remedy."""
     indexes, remaining = _distinguishing_columns(plan, parts)
     if not indexes:
-        return "no column distinguishes the rows: correct the times"
+        return _NO_COLUMN
     names = [plan.layout.names[index] for index in indexes]
     advice = _tag_options(plan, names)
     subject = f"{' and '.join(names)} {'distinguish' if len(names) > 1 else 'distinguishes'}"

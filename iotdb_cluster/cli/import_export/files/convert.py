@@ -240,10 +240,11 @@ def _conversion_reason(
 
 
 def _count_values(plan: ImportPlan, batch: PartBatch, present: BoolArray, filled: Sequence[BoolArray]) -> None:
-    """Count a batch's read, empty, rejected and excluded values. Stored values are counted as tablets are added."""
+    """Count a batch's values, except the stored ones, which are counted as tablets are added."""
     counts, rows = batch.counts, int(np.count_nonzero(present))
     batch.rows = rows + len(batch.cells.malformed)
-    counts.read = rows * (len(plan.targets) + len(plan.excluded))
+    counts.skipped = rows * len(plan.redundant)
+    counts.read = rows * (len(plan.targets) + len(plan.excluded)) + counts.skipped
     for is_filled in filled:
         counts.empty += rows - int(np.count_nonzero(is_filled & present))
         counts.rejected += int(np.count_nonzero(is_filled & batch.is_refused))
@@ -251,7 +252,7 @@ def _count_values(plan: ImportPlan, batch: PartBatch, present: BoolArray, filled
         excluded = int(np.count_nonzero(to_mask(pc.not_equal(trim_cells(batch.cells.columns[column_index]), ""))))
         counts.excluded += excluded
         counts.empty += rows - excluded
-    other_columns = plan.layout.width - len(plan.targets) - len(plan.excluded)
+    other_columns = plan.layout.width - len(plan.targets) - len(plan.excluded) - len(plan.redundant)
     for record, fields, reason in batch.cells.malformed:
         batch.refusals.append(batch.record_refusal(record, f": {reason}"))
         counts.read += max(1, fields - other_columns)

@@ -92,22 +92,17 @@ class _Header:
         last, first = (_names_option(self.layout, self._completed_names(each, filled)) for each in shifts)
         counts = f"the header has {len(self.names)} fields but the records have {filled}"
         advice = f"if the names start at the first column, use {last}; if they end at the last, use {first}"
-        if decision.is_open:
-            is_ragged = sum(len(cells) == len(self.names) for cells in self.layout.sample) > 1
-            if shift > 1 or is_ragged or not self._has_row_names:
-                raise DataFileError(f"{counts}: {advice}")
-        elif decision.basis is Basis.CONVENTION and is_like_r and self._fit_of_likely_times(0) > 0:
-            if self._fit_of_likely_times(0) > self._fit_of_likely_times(shift):
-                raise DataFileError(f"{counts}: {advice}")
-        elif decision.reading == 0:
+        if decision.is_open or (decision.basis is Basis.CONVENTION and is_like_r and self._fit_of_likely_times(0) > 0):
+            raise DataFileError(f"{counts}: {advice}")
+        if decision.reading == 0:
             if cause := self._split_values():
                 raise DataFileError(f"{counts}, perhaps because {cause}: correct the file, or {advice}")
+            self._check_renamed(counts, filled, last)
             # Without a name, a counter among the last columns would be skipped as row numbers.
-            warning = self._unnamed_warning(counts, filled)
-            return replace(self.layout, names=self._completed_names(0, filled), unnamed=0, warning=warning)
-        elif shift == 1 and (decision.basis is not Basis.CONVENTION or has_clock or self._has_row_numbers):
+            return replace(self.layout, names=self._completed_names(0, filled), unnamed=0)
+        if shift == 1 and (decision.basis is not Basis.CONVENTION or has_clock or self._has_row_numbers):
             return self._shifted(shift)
-        return self._shifted(shift, f"{counts}, so the names are taken to end at the last column: {advice}")
+        raise DataFileError(f"{counts}: {advice}")
 
     def check_missing_columns(self) -> None:
         """Raise `DataFileError` unless the times show that it is the last columns that all first records lack."""
@@ -124,22 +119,24 @@ class _Header:
                 f"they lack: use {example} with the names of those that they have"
             )
 
-    def _shifted(self, shift: int, warning: str = "") -> FileLayout:
+    def _shifted(self, shift: int) -> FileLayout:
         names = [""] * shift + self.layout.names[: self.layout.width - shift]
-        return replace(self.layout, names=names, unnamed=0, warning=warning)
+        return replace(self.layout, names=names, unnamed=0)
 
     def _completed_names(self, shift: int, width: int) -> list[str]:
         last = [f"column_{index + 1}" for index in range(shift + len(self.names), width)]
         return [""] * shift + self.names + last + [""] * (self.layout.width - width)
 
-    def _unnamed_warning(self, counts: str, width: int) -> str:
+    def _check_renamed(self, counts: str, width: int, names_option: str) -> None:
+        """Raise `DataFileError` unless an option or the table confirms that it is the last columns that lack names."""
         numbers = [str(index + 1) for index in range(len(self.names), width)]
-        if all(number in self.options.rename for number in numbers):
-            return ""
-        return (
-            f"{counts}, so the names are taken to start at the first column. Check the first values, and name "
-            f"{'the last column with' if len(numbers) == 1 else 'the last columns as in'} --rename {numbers[0]}=NAME"
-        )
+        missing = [n for n in numbers if n not in self.options.rename and f"column_{n}" not in self.existing]
+        if missing:
+            renames = " ".join(f"--rename {number}=column_{number}" for number in missing)
+            raise DataFileError(
+                f"{counts}: if the names are missing at the end, use {renames}; otherwise correct the order in "
+                f"{names_option}"
+            )
 
     def _split_values(self) -> str:
         """Return how one named value may have become two fields, or "" if nothing suggests that."""

@@ -20,6 +20,7 @@ from iotdb_cluster.cli.import_export.files.records import (
     csv_field,
     plain_strings,
 )
+from iotdb_cluster.cli.import_export.files.text_lines import LineTally
 from iotdb_cluster.schema.inference import ValueClass
 
 _HEAD_ROWS = 100
@@ -59,6 +60,7 @@ class InputTable:
     tags: tuple[str, ...] = ()  # columns that the format defines as identifying the device
     schema_classes: tuple[ValueClass, ...] = ()  # if the format has a schema; types the columns without values
     clock_column: int | None = None  # if the time of day comes from the headers; see `day_rows`
+    lines: Callable[[], LineTally | None] = lambda: None  # of a text format, once all its parts have been read
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ import sys
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import pairwise
 
 from iotdb_cluster.cli.import_export.files.decisions import is_majority
@@ -16,6 +17,7 @@ from iotdb_cluster.cli.import_export.files.options import DataFileError, NoRecor
 from iotdb_cluster.cli.import_export.files.records import CsvDialect, RecordBlock, without_quote_padding
 
 SAMPLE_ROWS = 500
+UNIT_ROWS_MAX = 20  # more rows of words below a header may be data
 _SEPARATORS = ("\t", ";", "|", ",")  # the first wins a tie: a comma may be the decimal separator of every value
 _SEPARATOR_WORDS = {"tab": "\t", "\\t": "\t", "space": " ", "blank": " ", "comma": ",", "semicolon": ";", "pipe": "|"}
 _FIELD_WIDTH = re.compile(r"\d+[sdn]")  # USGS tables have a row of these below the header
@@ -31,6 +33,8 @@ _DATE = re.compile(
     rf"|(?:\w+,? )?(?:\d{{1,4}}\.?[-/ ]?{_MONTHS}\w*\.?|{_MONTHS}\w*\.?[- ]\d{{1,2}})[-/, ]+\d\d",
     re.IGNORECASE,
 )
+# A time that starts with a weekday, such as `Mon, 05 Jan 2026 10:00` or `Mon Jan  5 10:00:00 2026`.
+_WORDY_TIME = re.compile(r"[^\W\d]{2,10}\.?,? +(?:[^\W\d]{3,9} +)?\d(?=.*\d\d:\d\d)(?=.*\d{4})")
 _VALUE = re.compile(
     rf"[+\-−(]?[.,]?\d(?!\w*[^\W\d]{{3}})|{_MONTHS}\w*\.?[ -]\d|(?:true|false|n/?a|nan|null|none)\Z"
     r"|#(?:N/?A|[A-Z/0]+[!?])\Z",
@@ -48,7 +52,7 @@ class SampleRow:
     cells: list[str]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class FileLayout:
     """The structure of an input table. `names` has one entry per field; data starts at byte `offset`, on `line`."""
 
@@ -62,11 +66,18 @@ class FileLayout:
     units: Sequence[Sequence[str]] = ()  # the rows between the header and the data
     unnamed: int = 0  # how many empty names were appended to the header; `header_fit` decides where they belong
     quotes_first_fields: bool = False  # the header and the first record start with a quote
-    warning: str = ""  # set if the names may belong to other columns
+    head: Sequence[str] = ()  # the lines above the data
+    header_number: int = 0  # the line on which the header starts, or 0 if there is none
 
     @property
     def width(self) -> int:
         return len(self.names)
+
+    @cached_property
+    def repeatable_lines(self) -> frozenset[str]:
+        """The titles and units, which a file may repeat with its header."""
+        lines = frozenset(line for line in self.head if line.strip(f"{self.dialect.separator} \t"))
+        return lines - {self.header_line}
 
     def headers_of(self, indexes: Sequence[int]) -> list[str]:
         """Return the names of these columns, and their cells in the rows of units."""
@@ -162,9 +173,22 @@ def looks_like_value(cell: str) -> bool:
     return _VALUE.match(cell) is not None
 
 
+def is_header_like(cells: Sequence[str]) -> bool:
+    """Return whether no cell is a value or a time."""
+    return not any(_VALUE.match(cell) or _WORDY_TIME.match(cell) for cell in map(str.strip, cells))
+
+
+def header_names(cells: Sequence[str]) -> list[str]:
+    """Return the names in a header's cells, without a comment sign, quotes, blanks and empty last cells."""
+    names = [cell.strip(' \t"') for cell in cells]
+    names[:1] = [name.lstrip("\ufeff#").strip(' \t"') for name in names[:1]]
+    while names and not names[-1]:
+        names.pop()
+    return names
+
+
 def _is_header_like(row: SampleRow) -> bool:
-    filled = [cell.strip() for cell in row.cells if cell.strip()]
-    return not any(_VALUE.match(cell) for cell in filled)
+    return is_header_like(row.cells)
 
 
 def _is_subheader(row: SampleRow) -> bool:
@@ -172,10 +196,46 @@ def _is_subheader(row: SampleRow) -> bool:
     return _is_header_like(row) or all(_FIELD_WIDTH.fullmatch(cell.strip()) for cell in row.cells)
 
 
+def _cell_kinds(row: SampleRow) -> str:
+    """Return a letter for each cell: date, clock, number or other value, word, or a blank if it is empty."""
+
+    def kind(cell: str) -> str:
+        if _DATE.match(cell) or _WORDY_TIME.match(cell):
+            return "d"
+        return " " if not cell else "w" if not _VALUE.match(cell) else "c" if ":" in cell else "n"
+
+    return "".join(kind(cell.strip()) for cell in row.cells).rstrip()
+
+
+def _check_skipped_rows(above: Sequence[SampleRow], header: SampleRow, body: Sequence[SampleRow]) -> None:
+    """Raise `DataFileError` if a line above the header looks like a row of this table or of another one."""
+    usual = Counter(map(_cell_kinds, body)).most_common(1)[0][0] if body else ""
+    names = set(header_names(header.cells)) - {""}
+    for index, row in enumerate(above):
+        kinds = _cell_kinds(row)
+        if row.cells[0].startswith("#") or len(kinds.replace(" ", "")) < 2 or _is_header_like(row):
+            continue
+        shared = [pair for pair in zip(kinds, usual, strict=False) if " " not in pair]
+        has_readings = kinds.startswith("d") or "n" in kinds
+        fits_table = len(shared) > 1 and has_readings and all(left == right for left, right in shared)
+        recurs = "d" in kinds and has_readings and any(_cell_kinds(other) == kinds for other in above[index + 1 :][:1])
+        shared_names = names.intersection(header_names(above[index - 1].cells)) if index else set()
+        has_own_header = len(shared_names) > 1 or any(
+            time_rank(name) is not None and "d" in kinds for name in shared_names
+        )
+        if fits_table or recurs or has_own_header:
+            raise DataFileError(
+                f"line {row.line} looks like a row, but lies above the header in line {header.line}: split the file "
+                f"there, and import the parts. If the {header.line - 1:,} lines above the header hold no data, use "
+                f"--skip-rows {header.line - 1}"
+            )
+
+
 def _build_layout(dialect: CsvDialect, rows: list[SampleRow], data: bytes, options: Options) -> FileLayout:
     """Build the layout by dividing the sample rows into preamble, header and data."""
     header_index = _find_header(rows, options)
     units: list[list[str]] = []
+    header_number = 0
     if header_index is None:
         body = rows if options.skip_rows is None else [row for row in rows if row.line > options.skip_rows]
         if not options.names or not body:
@@ -185,7 +245,8 @@ def _build_layout(dialect: CsvDialect, rows: list[SampleRow], data: bytes, optio
         preamble = [row.cells for row in rows if row.line < line]
     else:
         row = rows[header_index]
-        preamble = [other_row.cells for other_row in rows[:header_index]]
+        above = rows[:header_index]
+        preamble, header_number = [other_row.cells for other_row in above], row.line
         text = data[row.offset : row.end].decode()
         names = [cell.strip() for cell in row.cells]
         names[0] = names[0].lstrip("#").strip()
@@ -195,13 +256,24 @@ def _build_layout(dialect: CsvDialect, rows: list[SampleRow], data: bytes, optio
         data_offset = rows[header_index].end
         line = 1 + data.count(b"\n" if b"\n" in data else b"\r", 0, data_offset)
         body = rows[header_index + 1 :]
+        if len(units) > UNIT_ROWS_MAX:
+            raise DataFileError(
+                f"the {len(units)} lines below the header in line {row.line} have no number or time: if they are rows, "
+                f"use --skip-rows {row.line - 1} and --time-format; otherwise use --skip-rows {line - 1} and --names"
+            )
+        if options.skip_rows is None:
+            _check_skipped_rows(above, row, body)
     cells = [other_row.cells for other_row in body]
     width = _fitting_width(names, body, dialect)
     unnamed = max(0, width - len(names))
     names = names[:width] + [""] * unnamed
     has_quotes = text.startswith('"') and bool(body) and data.startswith(b'"', body[0].offset)
     header_line = text.rstrip("\r\n")
-    return FileLayout(dialect, names, header_line, data_offset, line, cells, preamble, units, unnamed, has_quotes)
+    head = data[:data_offset].decode().split("\n" if b"\n" in data else "\r")
+    head = [text.removesuffix("\r") for text in (head if head[-1] else head[:-1])]
+    return FileLayout(
+        dialect, names, header_line, data_offset, line, cells, preamble, units, unnamed, has_quotes, head, header_number
+    )
 
 
 def _names_advice(rows: list[SampleRow]) -> str:
@@ -282,17 +354,30 @@ def _find_header(rows: list[SampleRow], options: Options) -> int | None:
             rows, full, needs_time_name=best is not None and len(rows[best].cells) >= usual_width
         )
         best = best if numbered is None else numbered
-    if best is None:  # a header that starts with the comment character
-        widths = {index: len(row.cells) for index, row in enumerate(rows) if row.cells[0].startswith("#")}
-        full_width = max((len(rows[index].cells) for index in uncommented), default=usual_width)
-        header_width = usual_width if usual_width in widths.values() else full_width
-        commented = [index for index, width in widths.items() if width == header_width]
-        while len(commented) > 1 and commented[-2] == commented[-1] - 1 and _unit_count(rows[commented[-1]]):
-            if _unit_count(rows[commented[-2]]) >= _unit_count(rows[commented[-1]]):
-                break
-            commented.pop()
-        best = commented[-1] if commented else None
-    return best
+    if best is None:
+        best = _commented_header(rows, uncommented, usual_width)
+    if best is None:
+        return None
+    names = header_names(rows[best].cells)
+    return next(index for index, row in enumerate(rows) if header_names(row.cells) == names)
+
+
+def _commented_header(rows: list[SampleRow], uncommented: Sequence[int], usual_width: int) -> int | None:
+    """Return the index of a header that starts with the comment character, or None if there is none."""
+    widths = {index: len(row.cells) for index, row in enumerate(rows) if row.cells[0].startswith("#")}
+    full_width = max((len(rows[index].cells) for index in uncommented), default=usual_width)
+    choices = [usual_width, full_width]
+    if usual_width > 2 and not any(rows[index].cells[-1].strip() for index in uncommented):
+        choices.append(usual_width - 1)  # the rows end with a separator
+    header_width = next((width for width in choices if width in widths.values()), None)
+    commented = [index for index, width in widths.items() if width == header_width]
+    first_row = next((index for index in uncommented if len(rows[index].cells) > 1), len(rows))
+    commented = [index for index in commented if index < first_row] or commented
+    while len(commented) > 1 and commented[-2] == commented[-1] - 1 and _unit_count(rows[commented[-1]]):
+        if _unit_count(rows[commented[-2]]) >= _unit_count(rows[commented[-1]]):
+            break
+        commented.pop()
+    return commented[-1] if commented else None
 
 
 def _time_name_columns(row: SampleRow) -> list[int]:

@@ -67,12 +67,15 @@ class Options:
     types: Mapping[str, ClientType] = field(default_factory=dict)  # by column, `*` for all others
     rename: Mapping[str, str] = field(default_factory=dict)  # column -> measurement or path; "" excludes it
     last_wins: bool = False  # keep the last of several values for one series and time
-    replace: bool = False  # replace stored rows even if they seem to be another device's
+    replace: bool = False  # replace stored values that differ from the input's
     precision: str = "ms"  # the server's timestamp precision
     database: str | None = None  # None imports into the tree
     table: str | None = None
     file_tags: tuple[str, ...] = ()  # NAME or NAME=PATTERN
     sheet_tags: tuple[str, ...] = ()
+    block_tag: str | None = None  # NAME=PATTERN, for the line above each block of rows
+    group_column: str | None = None  # starts each group of columns, and names its device
+    default_policy: str | None = None  # of an InfluxDB export with several retention policies
     source_version: str | None = None  # the IoTDB release that wrote the TsFiles
     server: str = ""  # HOST:PORT
 
@@ -121,6 +124,8 @@ class Options:
             "precision": self.precision,
         }
         values |= {label: value for label, value in (("midnight", self.midnight), ("suffixes", self.suffixes)) if value}
+        layouts = ("block_tag", self.block_tag), ("group_column", self.group_column), ("policy", self.default_policy)
+        values |= {label: value for label, value in layouts if value}
         listed = ", ".join(f"{label}={value!r}" for label, value in values.items())
         destination = self.database, self.table, self.file_tags, self.sheet_tags
         suffix = repr((self.server, *destination)) if any(destination) else ""

@@ -95,6 +95,14 @@ class PlannedInput(ABC):
     def separation_advice(self, column: str, /) -> str:
         """Return how to store the input apart from another device's rows. `column` has a changed value."""
 
+    def line_summary(self, _stored_rows: int, _rejected_rows: int, _rejected_lines: int, /) -> str:
+        """Return how many lines had each outcome. Only an input that has a `header` is asked."""
+        return ""
+
+    def block_start_between(self, _line: int, _later_line: int, /) -> int | None:
+        """Return the line of a repeated header or a comment between two lines, or None if there is none."""
+        return None
+
     def writes_attributes(self) -> bool:
         """Return whether a tablet of the input may have an attribute."""
         return False

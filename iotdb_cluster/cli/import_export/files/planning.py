@@ -10,6 +10,7 @@ from functools import cached_property
 from itertools import islice
 
 from iotdb_cluster.cli.import_export.files.cell_formats import FormatChoices
+from iotdb_cluster.cli.import_export.files.column_groups import with_row_per_group
 from iotdb_cluster.cli.import_export.files.column_roles import (
     CellShape,
     classify_columns,
@@ -86,6 +87,7 @@ from iotdb_cluster.cli.import_export.files.time_tags import StoredTags, no_store
 from iotdb_cluster.cli.import_export.files.values import NO_VALUE, NULL_MARKS, CellFormat
 from iotdb_cluster.cli.import_export.files.zones import ZoneChoice, default_zone, find_zone_column
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.schema import ROOT, join_path, split_device
 from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, series_type
 
@@ -115,6 +117,7 @@ def plan_file(
             layout = replace(table.layout, names=unescape_texts(table.layout.names))
             table = replace(table, layout=layout, has_escapes=True)
         table = replace(table, layout=fit_header(table.layout, options, existing or {}))
+        table = with_row_per_group(table, options, existing or ())
         names = shared or ColumnNames({}, {})
         starts_table = existing is not None and not existing and names.is_empty
         planner = _rewritten_planner(table, options, existing, names)
@@ -394,14 +397,15 @@ class _Planner:
                 "to store each 00:00 at the next midnight, or --midnight start"
             )
 
-    def _layout_warnings(self, survey: FileSurvey) -> tuple[str, ...]:
-        warnings = [self.layout.warning]
-        if survey.first_filled_line is not None:
-            warnings.append(
+    def _layout_warnings(self, survey: FileSurvey) -> tuple[WarningText, ...]:
+        if survey.first_filled_line is None:
+            return ()
+        return (
+            WarningText(
                 f"line {survey.first_filled_line} is the first with fewer fields than the table has columns; "
                 "the last cells of such rows are taken to be empty"
-            )
-        return tuple(filter(None, warnings))
+            ),
+        )
 
     def _new_survey(self, cell_formats: dict[int, CellFormat], time_reader: TimeReader | None) -> FileSurvey:
         names, tags = self.layout.names, self.tags

@@ -9,9 +9,9 @@ from dataclasses import replace
 
 from iotdb_cluster.cli.import_export.files.formats.base import DetectionStage, ImportFormat, InputFile
 from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTable, ProgressCallback
-from iotdb_cluster.cli.import_export.files.layout import detect_layout
-from iotdb_cluster.cli.import_export.files.options import Options
-from iotdb_cluster.cli.import_export.files.records import RECORD_BYTES_MAX, RecordBlock, read_blocks
+from iotdb_cluster.cli.import_export.files.layout import FileLayout, detect_layout
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.records import RECORD_BYTES_MAX, read_blocks
 from iotdb_cluster.cli.import_export.files.short_records import ShortRecordFiller
 from iotdb_cluster.cli.import_export.files.sources import (
     SAMPLE_BYTES,
@@ -22,6 +22,8 @@ from iotdb_cluster.cli.import_export.files.sources import (
     TextReader,
     has_backslash_style,
 )
+from iotdb_cluster.cli.import_export.files.text_blocks import TITLES, parse_block_tag, write_with_block_tag
+from iotdb_cluster.cli.import_export.files.text_lines import TextBody
 
 _SEPARATORS = {",": "commas", ";": "semicolons", "\t": "tabs", "|": "bars", " ": "blanks"}
 _SAMPLE_LINES_MIN = 3
@@ -50,26 +52,24 @@ def _sample(source: InputSource | TemporaryCopy, coding: TextCoding) -> str:
     return data.decode("utf-8", "ignore")
 
 
-def _contains(data: bytes, text: bytes) -> bool:
-    """Return whether the data contains a text. Single bytes are found much faster, and usually one is missing."""
-    return all(byte in data for byte in set(text)) and text in data
-
-
-def _text_table(source: InputSource | TemporaryCopy, coding: TextCoding, options: Options) -> InputTable:
+def _text_table(
+    source: InputSource | TemporaryCopy, coding: TextCoding, options: Options, titles: re.Pattern[bytes] | None = None
+) -> InputTable:
     layout = detect_layout(_sample(source, coding), options)
-    separator, header = layout.dialect.separator, layout.header_line.encode()
-    repeated_header = re.compile(rb"(?m)^(?:\xef\xbb\xbf)?" + re.escape(header) + rb"(?=\r?$)")
+    separator = layout.dialect.separator
+    # A file of rejected rows already has the tag's column.
+    if options.block_tag is not None and parse_block_tag(options.block_tag)[0] not in layout.names:
+        return _block_table(source, coding, options, layout)
+    body = TextBody(layout, titles=titles)
     watch_quotes = coding.quoting is CsvQuoting.STANDARD and options.quoting is None
 
     def parts(progress: ProgressCallback) -> Iterator[InputPart]:
         filler = ShortRecordFiller(layout)
         with closing(TextReader(source.path, coding)) as reader:
-            for block in read_blocks(reader, layout.dialect, layout.offset, layout.line):
+            for block in body.rows(read_blocks(reader, layout.dialect, layout.offset, layout.line)):
                 if watch_quotes and has_backslash_style(block.data):
                     raise BackslashQuotes
                 progress(reader.raw_bytes)
-                if header and _contains(block.data, header):  # concatenated files
-                    block = RecordBlock(repeated_header.sub(b"", block.data), block.line, block.dialect)
                 yield filler.fill(block)
 
     format_notes = [f"separated by {_SEPARATORS.get(separator, separator)}"]
@@ -77,9 +77,21 @@ def _text_table(source: InputSource | TemporaryCopy, coding: TextCoding, options
         format_notes.append(f"in {coding.encoding}")
     if coding.quoting is CsvQuoting.IOTDB:
         format_notes.append("with the backslash escapes of Apache IoTDB")
-    return InputTable(
-        layout, parts, tuple(format_notes), is_standard=separator == "," and len(format_notes) == 1, is_csv=True
-    )
+    is_standard = separator == "," and len(format_notes) == 1
+    return InputTable(layout, parts, tuple(format_notes), is_standard, is_csv=True, lines=lambda: body.tally)
+
+
+def _block_table(
+    source: InputSource | TemporaryCopy, coding: TextCoding, options: Options, layout: FileLayout
+) -> InputTable:
+    """Open a copy of the text that has the --block-tag as its first column."""
+    if not layout.header_number:
+        raise DataFileError("--block-tag needs the file's own header: omit --names")
+    copy = TemporaryCopy()
+    with copy.path.open("wb") as output:
+        write_with_block_tag(TextReader(source.path, coding), layout, str(options.block_tag), output)
+    options = replace(options, separator=layout.dialect.separator, quoting="standard", block_tag=None)
+    return _text_table(copy, TextCoding("utf-8"), options, TITLES)
 
 
 FORMAT = ImportFormat(DetectionStage.FALLBACK, (".csv", ".tsv", ".tab", ".txt", ".dat"), lambda _: True, _open)

@@ -15,6 +15,7 @@ from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.records import csv_field
 from iotdb_cluster.cli.import_export.files.sources import TemporaryCopy, line_chunks
+from iotdb_cluster.cli.import_export.files.text_lines import LineTally
 
 TYPE_COLUMN = "_type"  # added to the output: the type of `_value` in this row
 _ANNOTATIONS = ("#datatype", "#group", "#default")
@@ -54,12 +55,17 @@ def _detect(file: InputFile) -> bool:
     return first.startswith(_ANNOTATIONS) or {"_time", "_field", "_value"} <= set(first.split(","))
 
 
-def _write_plain_table(path: Path, encoding: str, output: IO[str]) -> tuple[str, ...]:
-    """Write all tables under one header, keeping the line numbers. Return the names of the tag columns."""
+def _write_plain_table(path: Path, encoding: str, output: IO[str], tally: LineTally) -> tuple[str, ...]:
+    """Write all tables under one header, keeping the line numbers. Return the names of the tag columns.
+
+    The annotations and headers are added to `tally`.
+    """
     headers: dict[str, str] = {}
     tags: dict[str, bool] = {}  # whether it is the measurement, which comes first in the path
     previous = None
-    for section, _ in _records(path, encoding):
+    for line, (section, row) in enumerate(_records(path, encoding), 1):
+        if section is None and any(row):
+            tally.skip(line, "an annotation" if row[0].startswith("#") else "a header", ",".join(row))
         if section is not previous and section is not None:
             previous = section
             for name, index in section.data_columns().items():
@@ -113,14 +119,23 @@ def _records(path: Path, encoding: str) -> Iterator[tuple[_Section | None, list[
 
 
 def _open(file: InputFile) -> InputTable:
-    copy = TemporaryCopy()
+    copy, headers = TemporaryCopy(), LineTally()
     with copy.path.open("w", encoding="utf-8", newline="") as output:
         try:
-            tags = _write_plain_table(file.source.path, file.coding.encoding, output)
+            tags = _write_plain_table(file.source.path, file.coding.encoding, output, headers)
         except csv.Error as error:
             raise DataFileError(f"the annotated CSV is invalid: {error}") from None
     table = converted_table(copy, replace(file.options, skip_rows=0, names=()))
-    return replace(table, format_notes=("InfluxDB annotated CSV",), is_standard=False, decimal=".", tags=tags)
+
+    def lines() -> LineTally | None:
+        """Count the annotations and headers, which the copy has as its own header and as empty lines."""
+        if (tally := table.lines()) is None:
+            return None
+        empty = tally.empty + tally.skipped - headers.skipped
+        return replace(headers, read=tally.read, empty=empty)
+
+    notes = ("InfluxDB annotated CSV",)
+    return replace(table, format_notes=notes, is_standard=False, decimal=".", tags=tags, lines=lines)
 
 
 FORMAT = ImportFormat(DetectionStage.CSV_VARIANT, (".csv",), _detect, _open)

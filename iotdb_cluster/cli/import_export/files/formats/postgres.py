@@ -31,6 +31,7 @@ from iotdb_cluster.cli.import_export.files.sources import (
     count_byte,
     line_chunks,
 )
+from iotdb_cluster.cli.import_export.files.text_lines import LineTally, TextBody
 from iotdb_cluster.cli.import_export.files.values import NO_VALUE, replace_with_null, try_cast
 from iotdb_cluster.common.postgres.copy_escapes import unescape_texts
 
@@ -96,7 +97,9 @@ def _copy_table(source: InputSource | TemporaryCopy, encoding: str, options: Opt
         text = reader.read(SAMPLE_BYTES).decode("utf-8", "ignore")
     layout = _decoded(detect_layout(text.replace('"', "\0"), replace(options, separator=options.separator or "\t")))
 
-    def parts(progress: ProgressCallback) -> Iterator[InputPart]:
+    body = TextBody(layout, lines_above + 1)
+
+    def blocks(progress: ProgressCallback) -> Iterator[RecordBlock]:
         line, offset = lines_above + layout.line, layout.offset
         with closing(TextReader(source.path, TextCoding(encoding))) as reader:
             while not reader.at_end:
@@ -105,10 +108,14 @@ def _copy_table(source: InputSource | TemporaryCopy, encoding: str, options: Opt
                 offset = max(0, offset - len(lines))
                 progress(reader.raw_bytes)
                 if data:
-                    yield _CopyPart(RecordBlock(data, line, layout.dialect))
+                    yield RecordBlock(data, line, layout.dialect)
                     line += count_byte(data, b"\n")
 
-    return InputTable(layout, parts, ("PostgreSQL's COPY text",), nan_is_value=True, has_quotes=False)
+    def parts(progress: ProgressCallback) -> Iterator[InputPart]:
+        return map(_CopyPart, body.rows(blocks(progress)))
+
+    notes = ("PostgreSQL's COPY text",)
+    return InputTable(layout, parts, notes, nan_is_value=True, has_quotes=False, lines=lambda: body.tally)
 
 
 def _decoded(layout: FileLayout) -> FileLayout:
@@ -152,8 +159,11 @@ def _names(identifiers: str) -> list[str]:
     return [name[1:-1].replace('""', '"') if name[0] == '"' else name for name in re.findall(_NAME, identifiers)]
 
 
-def _extract_block(file: InputFile, output: IO[bytes]) -> tuple[list[str], int]:
-    """Write the header and rows of the chosen table. Return all such tables that have rows, and the header's line."""
+def _extract_block(file: InputFile, output: IO[bytes]) -> tuple[list[str], int, int]:
+    """Write the header and rows of the chosen table.
+
+    Return all such tables that have rows, the header's line, and the number of lines in the dump.
+    """
     tables: dict[str, None] = {}
     table, header = "", b""  # of the open block, if it is chosen
     line = header_line = 1
@@ -174,16 +184,16 @@ def _extract_block(file: InputFile, output: IO[bytes]) -> tuple[list[str], int]:
             if table and not tables:
                 header = "\t".join(_names(edge[2].decode(errors="replace"))).replace("\\", "\\\\").encode() + b"\n"
                 header_line = line + chunk.count(b"\n", 0, edge.start())
-        line += count_byte(chunk, b"\n")
+        line += count_byte(chunk, b"\n") + (not chunk.endswith(b"\n") and bool(chunk))
     if table:
         raise DataFileError(f"the dump ends within the rows of {table}, so it is incomplete")
-    return list(tables), header_line
+    return list(tables), header_line, line - 1
 
 
 def _open_dump(file: InputFile) -> InputTable:
     copy = TemporaryCopy()
     with copy.path.open("wb") as output:
-        tables, header_line = _extract_block(file, output)
+        tables, header_line, line_count = _extract_block(file, output)
     if not tables:
         of_table = f" of {file.options.sheet}" if file.options.sheet else ""
         raise NoRecords(f"this PostgreSQL dump has no COPY block with rows{of_table}: use {COPY_COMMAND}")
@@ -193,7 +203,17 @@ def _open_dump(file: InputFile) -> InputTable:
             f"select one with --sheet NAME. For a hypertable or a partitioned table, use {COPY_COMMAND}"
         )
     table = _copy_table(copy, "utf-8", replace(file.options, skip_rows=0, names=(), separator=None), header_line - 1)
-    return replace(table, format_notes=(f"table {tables[0]} of a PostgreSQL dump",), decimal=".")
+
+    def lines() -> LineTally | None:
+        if (tally := table.lines()) is None:
+            return None
+        others = line_count - tally.read
+        shown = [f"{others:,} lines of the dump outside the rows of {tables[0]}", *tally.shown]
+        return replace(
+            tally, read=line_count, skipped=tally.skipped + others, shown=shown, shown_lines=tally.shown_lines + others
+        )
+
+    return replace(table, format_notes=(f"table {tables[0]} of a PostgreSQL dump",), decimal=".", lines=lines)
 
 
 def _detect(file: InputFile) -> bool:
