@@ -207,7 +207,8 @@ def test_interrupted_import_resumes_where_it_stopped(
     connection.execute("delete from root.long")  # the remaining rows then show where the import resumed
     assert run_with(ServerConnection)
     assert any("resuming after" in line for line in output)
-    assert f"{count:,} rows: {2 * count:,} points" in output[-2]
+    assert f"{count:,} rows: {2 * count:,} points" in output[-3]
+    assert output[-2] == f"{count + 1:,} lines read = {count:,} stored + 0 empty + 0 rejected + 1 skipped"
     assert output[-1] == str(ValueCounts(read=2 * count, stored=2 * count))
     result = rows(connection, "select count(n), sum(n) from root.long")
     stored = int(result["count(root.long.n)"][0])
