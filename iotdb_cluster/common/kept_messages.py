@@ -93,11 +93,20 @@ class UnstoredMessage(msgspec.Struct, frozen=True):
     topic: str
     payload: bytes
     error: UnstoredValues
+    is_stored_in_part: bool = False
+
+
+class RejectedMessage(msgspec.Struct, frozen=True):
+    """A published message with a part that no replay can store. The cluster is asked to keep its payload."""
+
+    topic: str
+    payload: bytes
+    error: CallerError
 
 
 class KeepOutcome(Enum):
     """What becomes of a message that the cluster is asked to keep."""
 
     KEPT = auto()
-    REFUSED = auto()  # its sender can store nothing, so it loses nothing by keeping the message itself
+    REFUSED = auto()  # its sender has to keep it, which holds up no other device
     EXCESS = auto()  # there is no room, and refusing it would block other readings

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 from iotdb_cluster.common.kept_messages import KeptRow
+from iotdb_cluster.common.mqtt_counts import Tally
 
 FIELD_LEVEL = "field"  # the level `{field}` names a column; other named levels are tags
 DEVICE_COLUMNS_DEFAULT = 200
@@ -101,9 +102,8 @@ def _covers(outer: list[str], inner: list[str]) -> bool:
 class RuleMessage(msgspec.Struct, gc=False):
     """A published message with the rule that matches its topic.
 
-    The writer reports what is no error in the other fields: `is_ignored` if the rule ignores the topic or finds no
-    value, `replacement` if the message replaces a value of a recent one, and `diversion` if a value goes to a column
-    with the suffix of a type.
+    The writer reports what is no error in the other fields: the `tally` of the lines and values, `replacement` if
+    the message replaces a value of a recent one, and `diversion` if a value goes to a column with the suffix of a type.
 
     In a replay, only the `kept` rows are written, which are given by record. The writer removes what it stores.
     """
@@ -111,7 +111,7 @@ class RuleMessage(msgspec.Struct, gc=False):
     rule: MqttRule
     topic: str
     payload: bytes
-    is_ignored: bool = False
+    tally: Tally | None = None
     replacement: str = ""
     diversion: str = ""
     kept: dict[int, KeptRow] | None = None

@@ -13,7 +13,8 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.chart_requests import ChartCall, ChartQuery, ChartRequest
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage
+from iotdb_cluster.common.kept_messages import KeepOutcome, RejectedMessage, UnstoredMessage
+from iotdb_cluster.common.mqtt_counts import UnstoredLines
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.screens import SharedScreen
@@ -238,13 +239,18 @@ class CoordinatorHandler:
         if any(errors):
             raise CallerError(Status.MULTIPLE_ERROR, "some rows were not completely written", errors)
 
-    async def insert_published_lines(self, session: Session, database: str, payload: bytes) -> None:
+    async def insert_published_lines(
+        self, session: Session, database: str, payload: bytes, unstored: UnstoredLines
+    ) -> None:
         session.require_open()
         self._node.meta.state.check_admits_writers()  # before the database is looked up
-        await self._mqtt.writers.lines.write(session, database, payload)
+        await self._mqtt.writers.lines.write(session, database, payload, unstored)
 
     async def keep_messages(self, session: Session, messages: Sequence[UnstoredMessage]) -> list[KeepOutcome]:
         return await self._mqtt.keeper.keep(session, messages)
+
+    async def keep_payloads(self, session: Session, messages: Sequence[RejectedMessage]) -> list[KeepOutcome]:
+        return await self._mqtt.keeper.keep_payloads(session, messages)
 
     def mqtt_rule(self, topic: str) -> MqttRule | None:
         return self._node.meta.state.mqtt_rules.topics.match(topic)

@@ -8,7 +8,7 @@ from iotdb_cluster.tables.catalog import KEPT_DATABASE, TIME_COLUMN, Category, T
 _COLUMNS = (
     (TIME_COLUMN, ClientType.TIMESTAMP, Category.TIME),
     ("writer", ClientType.STRING, Category.TAG),  # a node and its start number
-    ("sequence", ClientType.STRING, Category.TAG),  # orders the messages that a writer keeps at the same time
+    ("sequence", ClientType.STRING, Category.TAG),  # orders a writer's messages of one time, and marks bare payloads
     ("user_name", ClientType.STRING, Category.FIELD),
     ("account", ClientType.STRING, Category.FIELD),  # see `mqtt_records.account_of`
     ("address", ClientType.STRING, Category.FIELD),

@@ -52,6 +52,8 @@ class Features(NamedTuple):
     kept_readings: bool  # a view with counters has a table of last readings, and records the rows that have stalled
     link_site_tags: bool  # a link records the column in which its center stores the site's name
     backup_histories: bool  # a cluster records each snapshot in advance, and so recognizes those of its copies
+    kept_payloads: bool  # the payloads of MQTT messages that no replay can store are kept too
+    saved_packet_ids: bool  # a persistent MQTT session records its QoS 2 messages until PUBREL
     grantors: bool  # passed-on grants have a grantor, and receivers are granted
     paused_screens: bool  # a restore pauses the links of screens
     conditional_corrections: bool  # a correction leaves the cells that were written after it has read them
@@ -77,6 +79,8 @@ FEATURE_LEVELS: Final = {
     "kept_readings": 11,
     "link_site_tags": 11,
     "backup_histories": 12,
+    "kept_payloads": 12,
+    "saved_packet_ids": 12,
     "grantors": 12,
     "paused_screens": 12,
     "conditional_corrections": 12,

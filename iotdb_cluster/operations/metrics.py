@@ -281,6 +281,8 @@ class MetricsCollector:
         yield Metric("mqtt_messages_total", text, messages, ("outcome",))
         rejections: list[Sample] = [((reason,), count) for reason, count in service.published.rejections.items()]
         yield Metric("mqtt_rejections_total", "MQTT messages with kept or dropped values", rejections, ("reason",))
+        text = "Acknowledged MQTT messages, and their lines and values, by what has become of them"
+        yield Metric("mqtt_inputs_total", text, service.published.fates.samples(), ("unit", "fate"))
         quotas = self._coordinator.mqtt.keeper.quotas
         yield _scalar(
             "mqtt_kept_messages", "MQTT messages of the whole cluster that wait for a replay", quotas.messages

@@ -17,7 +17,8 @@ from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.chart_requests import ChartCall, ChartQuery, ChartRequest
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage
+from iotdb_cluster.common.kept_messages import KeepOutcome, RejectedMessage, UnstoredMessage
+from iotdb_cluster.common.mqtt_counts import UnstoredLines
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.screens import SharedScreen
@@ -431,12 +432,18 @@ class ClientHandler(Protocol):
         """Write rows of MQTT messages. Each succeeds or fails by itself; a CallerError has `parts`, one per row."""
         ...
 
-    async def insert_published_lines(self, session: Session, database: str, payload: bytes) -> None:
-        """Write an MQTT message in line protocol. Each value succeeds or fails by itself."""
+    async def insert_published_lines(
+        self, session: Session, database: str, payload: bytes, unstored: UnstoredLines
+    ) -> None:
+        """Write an MQTT message in line protocol. Each value succeeds or fails by itself, as `unstored` reports."""
         ...
 
     async def keep_messages(self, session: Session, messages: Sequence[UnstoredMessage]) -> list[KeepOutcome]:
         """Keep the MQTT messages whose writes have failed with `UnstoredValues`, and return the outcome of each."""
+        ...
+
+    async def keep_payloads(self, session: Session, messages: Sequence[RejectedMessage]) -> list[KeepOutcome]:
+        """Keep the payloads of MQTT messages that no replay can store, and return the outcome of each."""
         ...
 
     def mqtt_rule(self, topic: str) -> MqttRule | None:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
+
+RECEIPT_BYTES = 14  # what the cluster records of a QoS 2 message before PUBREL
 
 
 class Login(Protocol):
@@ -44,6 +46,18 @@ class MqttClientStore(Protocol):
 
     def close_session(self, login: Login, client_id: str, expiry_s: int) -> None:
         """Register the end of a connection that was opened with an expiry interval above 0."""
+        ...
+
+    async def load_receipts(self, login: Login, client_id: str) -> dict[int, bytes]:
+        """Return the receipts of a persistent session by packet id. Raises CallerError."""
+        ...
+
+    async def save_receipts(self, login: Login, client_id: str, receipts: Mapping[int, bytes]) -> None:
+        """Set receipts, and remove those that are empty. Raises CallerError if that is not durable."""
+        ...
+
+    async def clear_receipts(self, login: Login, client_id: str) -> None:
+        """Remove all receipts of a session. Raises CallerError if that is not durable."""
         ...
 
     def find_repeats(self, login: Login, messages: Sequence[RetainedMessage]) -> list[bool]:

@@ -9,6 +9,7 @@ import msgspec
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.mqtt_counts import Fate, FateCounts
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome
@@ -43,7 +44,8 @@ class RejectedTopic(NamedTuple):
 class RuleCounts(msgspec.Struct):
     """The messages under one version of a rule.
 
-    `ignored` had nothing to store, and `replaced` are the stored ones that replaced a value of a recent message.
+    Each is `stored`, `kept`, `rejected` or `ignored`. The last had nothing to store: they were `empty`, or skipped.
+    `replaced` are the stored ones that replaced a value of a recent message.
     `diverted` are those with a value in a column with the suffix of a type.
     """
 
@@ -57,6 +59,8 @@ class RuleCounts(msgspec.Struct):
     replaced: int = 0
     diverted: int = 0
     last_diversion: str = ""
+    kept: int = 0
+    empty: int = 0
 
 
 class PublishedMessages:
@@ -65,6 +69,7 @@ class PublishedMessages:
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self.outcomes = dict.fromkeys(WriteOutcome, 0)
         self.rejections = dict.fromkeys(("payload", "permission", "path", "value", "ttl", "schema", "quota"), 0)
+        self.fates = FateCounts()
         self.dropped = 0
         self.replays = 0  # retained messages that a bridge sent again, and that were not stored again
         self._wall_ms = wall_ms
@@ -79,11 +84,12 @@ class PublishedMessages:
             counts = self._rules[key] = RuleCounts(*key)
         return counts
 
-    def add_accepted(self, message: RuleMessage) -> None:
+    def add_accepted(self, message: RuleMessage, fate: Fate) -> None:
         """Count a message under a rule that had no error."""
         counts = self.counts_of(message.rule)
-        if message.is_ignored:
+        if fate is not Fate.STORED:
             counts.ignored += 1
+            counts.empty += fate is Fate.EMPTY
             return
         counts.stored += 1
         if message.diversion:
@@ -95,7 +101,7 @@ class PublishedMessages:
             counts.last_error = f"{message.topic[:TEXT_CHARS_MAX]}: {message.replacement[:TEXT_CHARS_MAX]}"
 
     def add_dropped(self, topic: str, payload: bytes, rule: MqttRule | None, sender: str, error: CallerError) -> None:
-        """Record a message that is not stored in full, and that its sender will not repeat with success."""
+        """Record a message that is neither stored nor kept in full, and that no resend would store."""
         self.dropped += 1
         now_ms = self._wall_ms()
         topic = topic[:TEXT_CHARS_MAX]
@@ -105,13 +111,14 @@ class PublishedMessages:
         self._topics[topic] = RejectedTopic(topic, count, now_ms, sender, reason, payload[:SAMPLE_BYTES_MAX])
         if len(self._topics) > TOPICS_MAX:
             del self._topics[next(iter(self._topics))]
-        self.count_error(topic, rule, error)
+        self.count_error(topic, rule, error, is_kept=False)
 
-    def count_error(self, topic: str, rule: MqttRule | None, error: CallerError) -> None:
+    def count_error(self, topic: str, rule: MqttRule | None, error: CallerError, *, is_kept: bool) -> None:
         """Count a message that is not stored in full under its rule, if it has one."""
         if rule is not None:
             counts = self.counts_of(rule)
-            counts.rejected += 1
+            counts.kept += is_kept
+            counts.rejected += not is_kept
             counts.last_error_ms = self._wall_ms()
             counts.last_error = f"{topic[:TEXT_CHARS_MAX]}: {shown_error(error)}"
 

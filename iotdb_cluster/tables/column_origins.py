@@ -2,20 +2,43 @@
 
 from __future__ import annotations
 
+import json
+import re
+
 from msgspec import structs
 
 from iotdb_cluster.tables.catalog import TableColumn
 
 ORIGIN_PREFIX = "added by MQTT"
-# Notes that can follow the device, in this order. They are stored, and 0.6.0 expects `TEXT_ONLY` at the end.
+_KEY_NOTE = re.compile(r' \(key ("(?>[^"\\]|\\.)*+")\)\Z')  # directly after the device
+# Notes that can follow the key, in this order. They are stored, and 0.6.0 expects `TEXT_ONLY` at the end.
 MISFITS_ONLY = " (misfits only)"  # a field with a suffix; without this note, it takes all values of its type
 FROM_TEXT = " (from text)"  # a DOUBLE field whose first value was quoted, so that it may hold codes
 TEXT_ONLY = " (text only)"  # text fields without this note also take quoted numbers
 
 
+def key_note(key: str) -> str:
+    """Return the note that records how the payload spells a field's name."""
+    return f" (key {json.dumps(key, ensure_ascii=False)})"
+
+
+def _without_type_notes(column: TableColumn) -> str:
+    return (column.comment or "").removesuffix(TEXT_ONLY).removesuffix(FROM_TEXT).removesuffix(MISFITS_ONLY)
+
+
 def origin_of(column: TableColumn) -> str:
     """Return a column's comment without its notes."""
-    return (column.comment or "").removesuffix(TEXT_ONLY).removesuffix(FROM_TEXT).removesuffix(MISFITS_ONLY)
+    return _KEY_NOTE.sub("", _without_type_notes(column))
+
+
+def has_key(column: TableColumn, key: str) -> bool:
+    """Return whether a field was added for a key with exactly this spelling."""
+    return _without_type_notes(column).endswith(key_note(key))
+
+
+def has_key_in_other_case(column: TableColumn, key: str) -> bool:
+    """Return whether a field was added for a key that differs from this one only in case."""
+    return _without_type_notes(column).lower().endswith(key_note(key).lower()) and not has_key(column, key)
 
 
 def is_added_by_rule(column: TableColumn) -> bool:
@@ -30,4 +53,4 @@ def without_origin(column: TableColumn) -> TableColumn:
 
 
 def has_note(column: TableColumn, note: str) -> bool:
-    return note in (column.comment or "").removeprefix(origin_of(column))
+    return note in (column.comment or "").removeprefix(_without_type_notes(column))

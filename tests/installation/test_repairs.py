@@ -10,7 +10,7 @@ ROUNDS = {
     "drops": "drop_and_restore_table:1,drop_and_restore_table:2+crash:1",
     "renamed_drops": "rename_table:3,rename_column:1,rename_column:2,rename_column:3,drop_and_restore_table:4",
     "grants": "grant_late:1+forge:1,grant_late:2+crash:1,replace_account:1,replace_account:2",
-    "new_fields": "send_new_field:1+crash:1,restore_waiting_messages:1",
+    "new_fields": "send_new_field:1+crash:1,send_pulse_and_garbage:1+blackout:1,restore_waiting_messages:1",
 }
 
 

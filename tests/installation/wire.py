@@ -101,6 +101,16 @@ async def publish(login: Login, topic: str, payloads: list[str]) -> None:
         write(mqtt_packets.DISCONNECT)
 
 
+async def publish_exactly_once(login: Login, topic: str, payload: str, *, is_resent: bool) -> None:
+    """Publish one message with QoS 2 in a persistent session. The client disappears before its PUBREL."""
+    async with _connect(login) as (reader, write):
+        write(mqtt_packets.connect(user=login.user, client_id=topic, clean=False, password=login.password))
+        if code := (await reader.readexactly(4))[3]:
+            raise RequestFailed(f"the MQTT login was refused with code {code}")
+        write(mqtt_packets.publish(1, payload.encode(), 2, topic, resent=is_resent))
+        assert await reader.readexactly(4) == mqtt_packets.ack(0x50, 1)
+
+
 def _postgres_message(kind: bytes, body: bytes) -> bytes:
     return kind + struct.pack(">I", len(body) + 4) + body
 

@@ -73,7 +73,7 @@ class Node:
         self.bodies.append(body)
         await self.released.wait()
 
-    async def insert_published_lines(self, session: Session, database: str, payload: bytes) -> None:
+    async def insert_published_lines(self, session: Session, database: str, payload: bytes, _: object) -> None:
         await self.insert_lines(session, database, payload, 0)
 
     async def send(self, port: int, data: bytes) -> asyncio.StreamReader:

@@ -51,5 +51,5 @@ class MqttComponents:
 def _writers(
     node: NodeContext, privileges: PrivilegeChecker, tables: TableWriter, lines: LineWriter, writes: WriteService
 ) -> MessageWriters:
-    rules = RuleWriter(node, privileges, tables, writes)
+    rules = RuleWriter(node, privileges, tables, writes, lines.widener)
     return MessageWriters(rules, LineMessageWriter(node, lines), TreeMessageWriter(node, writes))

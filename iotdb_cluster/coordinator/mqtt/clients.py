@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
@@ -12,6 +12,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.mqtt.records import RecordStore
 from iotdb_cluster.coordinator.mqtt.retained import RetainedMessages
 from iotdb_cluster.coordinator.mqtt.sessions import SessionKeeper
+from iotdb_cluster.coordinator.mqtt.unreleased import UnreleasedStore
 from iotdb_cluster.rpc.mqtt_clients import Login, Resumption, RetainedMessage
 from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.tasks import completes_within
@@ -33,6 +34,7 @@ class MqttClients:
         self._store = RecordStore(node)
         self._sessions = SessionKeeper(node, self._store)
         self._retained = RetainedMessages(node, self._store)
+        self._unreleased = UnreleasedStore(node, self._store)
         self.loops = {"MQTT sessions": self._store.run}
         self._is_draining = False
         node.runner.add(MaintenanceJob("mqtt_records", self._sweep, 1000 * SWEEP_INTERVAL_S, share=0.1))
@@ -44,6 +46,16 @@ class MqttClients:
 
     def close_session(self, login: Login, client_id: str, expiry_s: int) -> None:
         self._sessions.close(login.user, client_id, login.id, expiry_s)
+
+    async def load_receipts(self, login: Login, client_id: str) -> dict[int, bytes]:
+        return await self._unreleased.load(login.user, client_id)
+
+    async def save_receipts(self, login: Login, client_id: str, receipts: Mapping[int, bytes]) -> None:
+        login.require_open()
+        await self._unreleased.save(login.user, client_id, receipts)
+
+    async def clear_receipts(self, login: Login, client_id: str) -> None:
+        await self._unreleased.clear(login.user, client_id)
 
     def find_repeats(self, login: Login, messages: Sequence[RetainedMessage]) -> list[bool]:
         return self._retained.find_repeats(login.user, messages)

@@ -49,7 +49,10 @@ PAGE_BYTES = tunable(MIB, tests=(1, 2_000))  # a replay records its progress aft
 PLANNED_TIMES_MAX = tunable(50_000, tests=(3,))  # one query finds the pages among this many timestamps
 WAITING = "bytes > 0"
 SUPERSEDED = "bytes < 0"
+_PAYLOAD_PREFIX = "payload-"  # of the tag `sequence`, if a row has only a payload, which no replay can store
+ONLY_PAYLOAD = f"sequence LIKE '{_PAYLOAD_PREFIX}%'"
 SUPERSEDED_DAYS = 30  # superseded rows can be read for at least this long
+AFTER_DROP = "create the user again and run REPLAY MQTT MESSAGES FOR USER with its name, or discard its messages"
 _WAITING_OR_SUPERSEDED = "bytes <> 0"
 _SCOPE = ObjectName(KEPT_TABLE.database, KEPT_TABLE.name)
 
@@ -117,12 +120,13 @@ class KeptTable:
     def time_of(self, wall_ms: int) -> int:
         return from_ms(wall_ms, self._node.settings.timestamp_precision)
 
-    def new_key(self) -> MessageKey:
+    def new_key(self, *, only_payload: bool = False) -> MessageKey:
         node = self._node
         now = self.time_of(node.world.clock.wall_ms())
         self._last_position = max(self._last_position + 1, now * MESSAGES_PER_TIME)
         time, sequence = divmod(self._last_position, MESSAGES_PER_TIME)
-        return MessageKey(time, f"{node.id}-{node.requests.start}", f"{sequence:02}")
+        prefix = _PAYLOAD_PREFIX if only_payload else ""
+        return MessageKey(time, f"{node.id}-{node.requests.start}", f"{prefix}{sequence:02}")
 
     async def write(self, rows: dict[MessageKey, dict[str, Any]]) -> None:
         """Set the same fields, given by name, in each of these rows. Raises CallerError unless all are durable."""
@@ -164,8 +168,13 @@ class KeptTable:
         latest = {row[0]: row[1:] for row in rows}
         return [WaitingTopic(topic, count, *latest[topic]) for topic, count, _ in totals if topic in latest]
 
+    async def count_payloads(self, condition: str) -> int:
+        """Return the number of waiting messages that meet a condition, and that no replay can store."""
+        return sum(row[0] for row in await self.select("count(*)", f"{condition} AND {ONLY_PAYLOAD}"))
+
     async def pages(self, condition: str) -> AsyncIterator[list[KeptMessage]]:
-        """Yield the waiting messages that meet a condition, newest first."""
+        """Yield the waiting messages that meet a condition and that a replay may store, newest first."""
+        condition = f"{condition} AND NOT ({ONLY_PAYLOAD})"
         remaining = condition
         clauses = f"GROUP BY time ORDER BY time DESC LIMIT {PLANNED_TIMES_MAX}"
         while sizes := await self.select("time, sum(bytes)", remaining, clauses):

@@ -16,6 +16,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat, UnstoredValues
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.mqtt_counts import UnstoredLines
 from iotdb_cluster.common.mqtt_payloads import without_rule
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.lines.request import LineRequest
@@ -49,20 +50,26 @@ class LineMessageWriter:
         # When a message was last kept, by its database and first measurement. Only such sources are sifted.
         self._kept_ms = Cache[tuple[str, bytes], float]("mqtt_line_sources", entries_max=SIFTED_SOURCES_MAX)
 
-    async def write(self, session: Session, database: str, payload: bytes) -> None:
-        """Write a message. Raises `UnstoredValues` or another CallerError unless all its values are stored."""
+    async def write(self, session: Session, database: str, payload: bytes, unstored: UnstoredLines) -> None:
+        """Write a message. Raises `UnstoredValues` or another CallerError unless all its values are stored.
+
+        If that error concerns only some lines, they are added to `unstored`.
+        """
         clock = self._node.world.clock
         source = database[:_SOURCE_BYTES_MAX], payload[:_SOURCE_BYTES_MAX].partition(b" ")[0].partition(b",")[0]
         kept_ms = self._kept_ms.peek(source)
         is_suspect = kept_ms is not None and clock.monotonic_ms() - kept_ms < SIFTED_MS
         try:
-            await self._write(session, database, payload, sifts=is_suspect and len(payload) <= SIFTED_BYTES_MAX)
+            sifts = is_suspect and len(payload) <= SIFTED_BYTES_MAX
+            await self._write(session, database, payload, unstored, sifts=sifts)
         except UnstoredValues as error:
             if error.content.format is PayloadFormat.LINES:
                 self._kept_ms.put(source, clock.monotonic_ms())
             raise
 
-    async def _write(self, session: Session, database: str, payload: bytes, *, sifts: bool) -> None:
+    async def _write(
+        self, session: Session, database: str, payload: bytes, unstored: UnstoredLines, *, sifts: bool
+    ) -> None:
         text, withheld = await self._sift(session, database, payload) if sifts else (payload, [])
         request = await self._lines.attempt(session, f"{database}/", text, UNIT_BY_MAGNITUDE)
         if not request.may_lack_times and not all(part.line.stamp for part in withheld):
@@ -71,8 +78,9 @@ class LineMessageWriter:
             for part in withheld:
                 if not any(part.line.number in numbers for _, numbers in request.rejections.groups()):
                     request.rejections.add(np.array([part.line.number]), part.error)
-            await self._settle(request, database, payload)
+            await self._settle(request, database, payload, unstored)
         elif withheld:
+            unstored.update((part.line.number, len(part.fields)) for part in withheld)
             rows = [part.line.row(part.fields, self._lines.clock(request)) for part in withheld]
             raise UnstoredValues(withheld[0].error, KeptContent(PayloadFormat.LINES, rows, database))
 
@@ -91,14 +99,16 @@ class LineMessageWriter:
         text = "\n".join(line.text_without(fields.get(line.number, [])) for line in lines)
         return text.rstrip("\n").encode(), withheld
 
-    async def _settle(self, request: LineRequest, database: str, payload: bytes) -> None:
+    async def _settle(self, request: LineRequest, database: str, payload: bytes, unstored: UnstoredLines) -> None:
         """Write the rejected lines again value by value, and raise the error for those values that still fail."""
         waiting: list[KeptRow] = []
         cause = None
         numbers, rows, errors = await request.parse(self._take_repairable, request, payload)
+        failed: dict[int, FailedRow] = {}
         if any(errors):
             failed = await self._retry(request, rows, errors)
             waiting, cause = await request.parse(self._waiting_rows, request, numbers, failed)
+        await request.parse(_list_unstored, request, numbers, failed, unstored)
         fault = await report_rejections(request) if request.rejections else None
         if cause is not None:
             raise UnstoredValues(cause, KeptContent(PayloadFormat.LINES, waiting, database), fault)
@@ -159,6 +169,14 @@ class LineMessageWriter:
                 # A replay must not take a time of arrival for a truncated timestamp, which would mark the table.
                 rows.append(structs.replace(row, remainder=0) if (row.time, row.remainder) == arrival else row)
         return rows, cause
+
+
+def _list_unstored(
+    request: LineRequest, numbers: list[int], failed: dict[int, FailedRow], unstored: UnstoredLines
+) -> None:
+    for _, rejected in request.rejections.groups():
+        unstored.update(dict.fromkeys(rejected.tolist()))
+    unstored.update((numbers[index], len(line.errors)) for index, line in failed.items())
 
 
 def _has_table(request: LineRequest, measurement: str) -> bool:

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable
+from iotdb_cluster.coordinator.mqtt.kept_table import ONLY_PAYLOAD, KeptTable
 from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.turns import paced
 
@@ -24,6 +24,8 @@ RESPONSE_MS_MAX = 1_000
 PREPARE_MS_MAX = 10_000  # senders wait this long for a count
 SETTLED_MS = 60_000  # older messages are counted once; a write that takes longer is missed until the next recount
 RECOUNT_INTERVAL_MS = 600_000
+ROOM_MULTIPLE = 2  # a single topic can fill two thirds of a quota, well after the warning at half of it
+SOURCES_MAX = 2_000  # the largest topics are counted; a smaller one is admitted as long as its account has room
 
 
 class AccountKey(NamedTuple):
@@ -33,24 +35,40 @@ class AccountKey(NamedTuple):
     account: str
 
 
+class Source(NamedTuple):
+    """Where a message comes from. Messages of which `only_payload` is kept have quotas of their own."""
+
+    sender: AccountKey
+    topic: str
+    only_payload: bool = False
+
+
 _NOBODY = AccountKey("", "")
 
 
 @dataclass(slots=True)
 class _Usage:
-    """The number and size of some messages. `largest` is the sender with the most bytes."""
+    """The number and size of some messages. The sizes are divided by `Source.only_payload`.
+
+    `largest` is the sender with the most bytes that a replay can store.
+    """
 
     messages: int = 0
-    bytes: int = 0
-    by_sender: Counter[AccountKey] = field(default_factory=Counter)
+    bytes: Counter[bool] = field(default_factory=Counter)
+    by_sender: Counter[tuple[AccountKey, bool]] = field(default_factory=Counter)
+    by_source: Counter[Source] = field(default_factory=Counter)
     largest: AccountKey = _NOBODY
 
-    def add(self, sender: AccountKey, count: int, size: int) -> None:
+    def add(self, sender: AccountKey, only_payload: bool, count: int, size: int) -> None:
         self.messages += count
-        self.bytes += size
-        self.by_sender[sender] += size
-        if self.by_sender[sender] > self.by_sender[self.largest]:
+        self.bytes[only_payload] += size
+        self.by_sender[sender, only_payload] += size
+        if self.by_sender[sender, False] > self.by_sender[self.largest, False]:
             self.largest = sender
+
+    def forget_small_sources(self) -> None:
+        if len(self.by_source) > 2 * SOURCES_MAX:
+            self.by_source = Counter(dict(self.by_source.most_common(SOURCES_MAX)))
 
 
 class KeptQuotas:
@@ -86,24 +104,41 @@ class KeptQuotas:
     def messages(self) -> int:
         return sum(part.messages for part in self._parts)
 
+    def _total_bytes(self, only_payload: bool) -> int:
+        return sum(part.bytes[only_payload] for part in self._parts)
+
+    def _sender_bytes(self, sender: AccountKey, only_payload: bool) -> int:
+        return sum(part.by_sender[sender, only_payload] for part in self._parts)
+
     @property
     def total_share(self) -> float:
         """The used part of the total quota."""
-        return sum(part.bytes for part in self._parts) / self._node.settings.mqtt_kept_bytes_max
+        return self._total_bytes(False) / self._node.settings.mqtt_kept_bytes_max
 
     def share_of(self, sender: AccountKey) -> float:
         """Return the used part of a sender's quota."""
-        return sum(part.by_sender[sender] for part in self._parts) / self._node.settings.mqtt_kept_account_bytes_max
+        return self._sender_bytes(sender, False) / self._node.settings.mqtt_kept_account_bytes_max
 
     @property
     def largest_sender(self) -> AccountKey:
         return max((part.largest for part in self._parts), key=self.share_of)
 
-    def admit(self, sender: AccountKey, size: int, share_max: float) -> bool:
-        """Count a message and return True, unless this share of a quota is used. Call `record_write` afterwards."""
-        if max(self.total_share, self.share_of(sender)) >= share_max:
+    def admit(self, source: Source, size: int, share_max: float) -> bool:
+        """Count a message and return True if it fits into this share of the quotas. Call `record_write` afterwards.
+
+        No topic or account may hold more than `ROOM_MULTIPLE` times the room that it leaves. Those that keep sending
+        thus get equal parts, and one that starts later still finds room.
+        """
+        settings = self._node.settings
+        sender, _, only_payload = source
+        sender_bytes = self._sender_bytes(sender, only_payload) + size
+        topic_bytes = sum(part.by_source[source] for part in self._parts) + size
+        total_room = share_max * settings.mqtt_kept_bytes_max - self._total_bytes(only_payload) - size
+        sender_limit = min(share_max * settings.mqtt_kept_account_bytes_max, ROOM_MULTIPLE * total_room)
+        if topic_bytes > ROOM_MULTIPLE * (sender_limit - sender_bytes):
             return False
-        self._own[-1].add(sender, 1, size)
+        self._own[-1].add(sender, only_payload, 1, size)
+        self._own[-1].by_source[source] += size
         return True
 
     def record_write(self, *, has_failed: bool) -> None:
@@ -153,9 +188,15 @@ class KeptQuotas:
             start = 0 if is_recount else self._settled_time
             end = max(start, self._table.time_of(node.world.clock.wall_ms() - SETTLED_MS))
             self._own = [self._own[0], _Usage()] if len(self._own) == 1 else self._own
-            columns = f"user_name, account, time < {end}, count(*), sum(bytes)"
-            rows = await self._table.select(columns, f"time >= {start}", "GROUP BY 1, 2, 3")
-            await self._apply(rows, _Usage() if is_recount else self._settled)
+            keys = f"user_name, account, {ONLY_PAYLOAD}, time < {end}"
+            totals = await self._table.select(
+                f"{keys}, count(*), sum(bytes)", f"time >= {start}", "GROUP BY 1, 2, 3, 4"
+            )
+            largest = f"GROUP BY 1, 2, 3, 4, 5 ORDER BY 6 DESC LIMIT {SOURCES_MAX}"
+            topics = (
+                await self._table.select(f"{keys}, topic, sum(bytes)", f"time >= {start}", largest) if totals else []
+            )
+            await self._apply(totals, topics, _Usage() if is_recount else self._settled)
 
             self._settled_time = end
             self._counted_writes = writes
@@ -163,10 +204,14 @@ class KeptQuotas:
             if is_recount:
                 self._recounted_ms = now_ms
 
-    async def _apply(self, rows: list[Sequence[Any]], settled: _Usage) -> None:
+    async def _apply(self, totals: list[Sequence[Any]], topics: list[Sequence[Any]], settled: _Usage) -> None:
         recent = _Usage()
-        async for user, account, is_settled, count, size in paced(rows):
-            (settled if is_settled else recent).add(AccountKey(user, account), count, int(size))
+        async for user, account, only_payload, is_settled, count, size in paced(totals):
+            (settled if is_settled else recent).add(AccountKey(user, account), bool(only_payload), count, int(size))
+        async for user, account, only_payload, is_settled, topic, size in paced(topics):
+            source = Source(AccountKey(user, account), topic, bool(only_payload))
+            (settled if is_settled else recent).by_source[source] += int(size)
+        settled.forget_small_sources()
         self._settled = settled
         self._recent = recent
         del self._own[0]

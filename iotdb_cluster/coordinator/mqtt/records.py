@@ -25,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 INTERVAL_MS = 1_000  # between proposals that nobody waits for
 CROWD_PAUSE_MS = 50  # after a proposal that several clients waited for, so that the next one serves many more
-PENDING_MAX = 100_000  # changes that wait for a proposal; beyond it, only sessions, whose clients wait, add more
+PENDING_MAX = 100_000  # changes that wait for a proposal; beyond it, only the clients that wait for theirs add more
 
 
 def record_key(name: str) -> bytes:
@@ -66,7 +66,7 @@ class RecordStore:
         if account is None:
             return
         change = RecordChange(kind, user, key, value, account, expected)
-        if len(self._pending) < PENDING_MAX or kind is RecordKind.SESSION or self.is_pending(kind, user, key):
+        if len(self._pending) < PENDING_MAX or kind is not RecordKind.RETAINED or self.is_pending(kind, user, key):
             self._pending[kind, user, key] = change
             self._has_pending.set()
 

@@ -17,12 +17,12 @@ from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadForm
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.common.warning_text import unconverted
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.wording import count_of
-from iotdb_cluster.coordinator.mqtt.kept_table import KeptMessage, KeptTable, MessageKey, encode_content
+from iotdb_cluster.coordinator.mqtt.kept_table import AFTER_DROP, KeptMessage, KeptTable, MessageKey, encode_content
 from iotdb_cluster.coordinator.mqtt.line_writer import LineMessageWriter
 from iotdb_cluster.coordinator.mqtt.quotas import KeptQuotas
-from iotdb_cluster.coordinator.mqtt.superseded import ReplayedRows, describe_superseded, superseded_warning
+from iotdb_cluster.coordinator.mqtt.superseded import ReplayedRows, sort_out_superseded, superseded_warning
 from iotdb_cluster.coordinator.mqtt.tree_writer import TreeMessageWriter
 from iotdb_cluster.coordinator.mqtt.writer import RuleWriter
 from iotdb_cluster.coordinator.read.queries import StatementCall
@@ -40,7 +40,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.mqtt.repairs import is_settled, replay_rounds, row_key
-from iotdb_cluster.tables.mqtt.rereading import CHANGED_OPTIONS, ReplayedArrivals, Rereading, read_again
+from iotdb_cluster.tables.mqtt.rereading import CHANGED_OPTIONS, COLLIDES, ReplayedArrivals, Rereading, read_again
 from iotdb_cluster.tables.mqtt.rows import ReadContext
 
 CONCURRENT_SENDERS_MAX = 32
@@ -67,6 +67,12 @@ class _Item:
     rows: list[KeptRow]
     rule: MqttRule | None = None
     error: CallerError | None = None
+
+    def hold(self, collided: list[KeptRow]) -> None:
+        """Let rows wait in full, although a write has stored those of their values that met empty cells."""
+        records = {row.record for row in collided}
+        self.rows = [*(row for row in self.rows if row.record not in records), *collided]
+        self.error = self.error or semantic_error(COLLIDES)
 
 
 class _ReadPage(NamedTuple):
@@ -103,7 +109,7 @@ class KeptStatements:
         async with self._running:
             try:
                 if isinstance(statement, st.ReplayMqttMessages):
-                    result = await self._replay(condition)
+                    result = await self._replay(condition, statement.user)
                 elif isinstance(statement, st.DiscardMqttMessages):
                     result = rows_result("discarded:INT64", [(await self._table.discard(condition),)])
                 else:
@@ -114,26 +120,31 @@ class KeptStatements:
                     await self._quotas.announce_removal()
         return result
 
-    async def _replay(self, condition: str) -> ResultSet:
+    async def _replay(self, condition: str, user: str | None) -> ResultSet:
+        """Replay messages. Those of a named `user` get the privileges of the account that has this name now."""
+        account = None if user is None else account_of(self._node.meta.state.auth, user)
         self._take_superseded_rows()  # an interrupted replay may have left some
-        replayed = superseded = total = 0
+        self._writers.rules.forget_rows()  # those of an earlier replay may have been deleted
+        replayed = superseded = 0
+        total = await self._table.count_payloads(condition)
         arrivals = ReplayedArrivals()
         async for page in self._table.pages(condition):
-            finished, conflicts = await self._replay_page(await self._readable(page, arrivals))
+            messages = [message._replace(account=account) async for message in paced(page)] if account else page
+            finished, conflicts = await self._replay_page(await self._readable(messages, arrivals))
             replayed += finished
             superseded += conflicts
             total += len(page)
         counts = replayed, total - replayed, superseded
         result = rows_result("replayed:INT64 waiting:INT64 superseded_rows:INT64", [counts])
         if superseded:
-            result.header = replace(result.header, warnings=unconverted([superseded_warning(superseded)]))
+            result.header = replace(result.header, warnings=(superseded_warning(superseded),))
 
         # After a mistyped user or filter, the counts look as if nothing were left to replay.
         if not total and condition != "true" and self._table.exists:
             ((others,),) = await self._table.select("count(*)", "true")
             if others:
                 text = f"no message matches this user or topic; SHOW MQTT REJECTIONS lists {count_of(others, 'others')}"
-                result.header = replace(result.header, warnings=unconverted([text]))
+                result.header = replace(result.header, warnings=(WarningText(text),))
         return result
 
     async def _readable(self, page: list[KeptMessage], arrivals: ReplayedArrivals) -> _ReadPage:
@@ -156,14 +167,19 @@ class KeptStatements:
         """Write messages and record what is left. Return the numbers of finished messages and superseded rows."""
         workers = self._node.world.workers
         keyed = [entry async for entry in paced(self._items(page.messages))]
-        originals = {id(item): ReplayedRows(item.message, item.rows, keys) async for item, keys in paced(keyed)}
+        originals = {
+            id(item): ReplayedRows(item.message, item.rows, keys, item.rule) async for item, keys in paced(keyed)
+        }
         superseded = []
         outage = None
         for items in await workers.run(replay_rounds, keyed, pool=Pool.LONG):
             await self._write_round(items)
             if conflicts := self._take_superseded_rows():
                 replayed = [originals[id(item)] async for item in paced(items)]
-                superseded += await workers.run(describe_superseded, replayed, conflicts, pool=Pool.LONG)
+                described, held = await workers.run(sort_out_superseded, replayed, conflicts, pool=Pool.LONG)
+                superseded += described
+                async for index, rows in paced(held.items()):
+                    items[index].hold(rows)
             # Older messages must not take the cells that this round may have left empty.
             if outage := next((item.error for item in items if item.error and not is_settled(item.error)), None):
                 break
@@ -265,7 +281,7 @@ class KeptStatements:
         auth = self._node.meta.state.auth
         user = message.user if message.account else auth.administrator  # a restore can change that name
         if account_of(auth, user) != message.account:
-            raise CallerError(Status.NO_PERMISSION, f"the account {user} that sent it was dropped: discard the message")
+            raise CallerError(Status.NO_PERMISSION, f"the account {user} that sent it was dropped: {AFTER_DROP}")
         return Session(0, user, "Z", "a replay of MQTT messages", CURRENT_DIALECT)
 
 

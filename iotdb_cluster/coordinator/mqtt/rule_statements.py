@@ -13,28 +13,32 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import columns_result, rows_result
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.meta import commands
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session
 from iotdb_cluster.rpc.published_messages import TOPICS_MAX, PublishedMessages, RejectedTopic, RuleCounts
 from iotdb_cluster.rpc.zones import canonical_zone, zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables import statements as st
 from iotdb_cluster.tables.errors import semantic_error
-from iotdb_cluster.tables.mqtt.definitions import options_text, shared_series_warning
+from iotdb_cluster.tables.mqtt.definitions import check_series_are_apart, options_text
 from iotdb_cluster.tables.mqtt.preview import preview_columns
 from iotdb_cluster.tables.mqtt.rows import ReadContext
 
 COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
 _RULE_TITLES = (
     "name topic database table_name options stored:INT64 rejected:INT64 last_error_time:TIMESTAMP last_error "
-    "ignored:INT64 replaced:INT64 diverted:INT64"
+    "ignored:INT64 replaced:INT64 diverted:INT64 kept:INT64 empty:INT64 skipped:INT64"
 )
 _REJECTION_TITLES = "topic rule messages:INT64 last_time:TIMESTAMP sender error sample waiting:INT64"
-_PORT_IS_OFF = "This node's MQTT port is off: set enable_mqtt_service=true on the nodes that devices connect to."
+_PORT_IS_OFF = WarningText(
+    "This node's MQTT port is off: set enable_mqtt_service=true on the nodes that devices connect to."
+)
 
 
 class MqttStatements:
@@ -77,13 +81,15 @@ class MqttStatements:
                 raise semantic_error(error.message) from None
             raise
         await node.meta.settle(deadline)
-        if isinstance(statement, st.DropMqttRule):
+        if isinstance(statement, st.DropMqttRule) or node.settings.mqtt_enabled:
             return None
-        warnings = shared_series_warning(statement.rule), "" if node.settings.mqtt_enabled else _PORT_IS_OFF
-        return Completion(" ".join(filter(None, warnings))) if any(warnings) else None
+        return Completion(EXECUTED, warnings=(_PORT_IS_OFF,))
 
     def _resolve(self, session: Session, rule: MqttRule) -> MqttRule:
         """Check a rule against the catalog, and return it with its zone and its time of creation."""
+        # A rule of an earlier release may keep its pattern, because naming a level would divide its series.
+        if not any((old.topic, old.tags) == (rule.topic, rule.tags) for old in self._node.meta.state.mqtt_rules.all()):
+            check_series_are_apart(rule)
         catalog = self._node.meta.state.tables
         catalog.check_restorable(rule.database, (), is_renamed=True)  # the database exists or can be created
         table = catalog.get(rule.database, rule.table)
@@ -128,10 +134,14 @@ class MqttStatements:
             ignored = sum(counts.ignored for counts in by_node)
             replaced = sum(counts.replaced for counts in by_node)
             diverted = sum(counts.diverted for counts in by_node)
+            kept = sum(counts.kept for counts in by_node)
+            empty = sum(counts.empty for counts in by_node)
             error_ms, error = max(((counts.last_error_ms, counts.last_error) for counts in by_node), default=(0, ""))
             definition = rule.name, rule.topic, rule.database, rule.table, options_text(rule)
             last_error = error_ms * self._per_ms or None, error or None
-            rows.append((*definition, stored, rejected, *last_error, ignored, replaced, diverted))
+            rows.append(
+                (*definition, stored, rejected, *last_error, ignored, replaced, diverted, kept, empty, ignored - empty)
+            )
         return rows_result(_RULE_TITLES, rows)
 
     async def _rejections(self, session: Session) -> ResultSet:

@@ -12,10 +12,12 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import KIB
+from iotdb_cluster.common.mqtt_counts import skipped_payload
 from iotdb_cluster.common.mqtt_rules import RuleMessage
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.lines.catalog import creation_error
+from iotdb_cluster.coordinator.lines.widening import FieldWidener
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.fine_times import mark_truncated
@@ -28,6 +30,7 @@ from iotdb_cluster.runtime.held_writes import HELD_NS_MAX, held_ns
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.column_quota import is_added_by_limited_account
 from iotdb_cluster.tables.errors import TableStatus
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.mqtt.mismatches import keep_mismatches
@@ -42,7 +45,7 @@ from iotdb_cluster.tables.mqtt.rows import (
     pack_rows,
 )
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes
-from iotdb_cluster.tables.mqtt.unstored import record_progress, with_unstored_values
+from iotdb_cluster.tables.mqtt.unstored import record_progress, record_tallies, with_unstored_values
 from iotdb_cluster.tables.senders import ANY_SENDER, Sender
 
 INLINE_BYTES_MAX = 16 * KIB  # longer payloads are converted on a worker thread
@@ -56,12 +59,18 @@ class RuleWriter:
     """Converts messages to rows, creates the tables and columns that they need, and stores them."""
 
     def __init__(
-        self, node: NodeContext, privileges: PrivilegeChecker, tables: TableWriter, writes: WriteService
+        self,
+        node: NodeContext,
+        privileges: PrivilegeChecker,
+        tables: TableWriter,
+        writes: WriteService,
+        widener: FieldWidener,
     ) -> None:
         self._node = node
         self._privileges = privileges
         self._tables = tables
         self._writes = writes
+        self._widener = widener
         self._arrivals = ArrivalTimes(lambda: node.world.clock.wall_ns() // self._unit_ns, HELD_NS_MAX // self._unit_ns)
         self._recent = RecentRows()
         self._creating = asyncio.Lock()  # a fleet that starts at once must not propose a column for each device
@@ -70,12 +79,16 @@ class RuleWriter:
     def _unit_ns(self) -> int:
         return 1_000_000 // PER_MS[self._node.settings.timestamp_precision]
 
+    def forget_rows(self) -> None:
+        """Compare no later row with those written so far."""
+        self._recent = RecentRows()
+
     async def write(self, session: Session, messages: Sequence[RuleMessage]) -> Errors:
         """Write the messages. Return for each None if all its values are durable, and otherwise its worst error."""
         wanted = []
         for message in messages:
             if message.rule.ignored and message.rule.ignores(message.topic):
-                message.is_ignored = True
+                message.tally = skipped_payload()
             else:
                 message.held_ns = held_ns()
                 wanted.append(message)
@@ -104,13 +117,13 @@ class RuleWriter:
                 return [error.with_traceback(None)] * len(messages)
             # Without a table, every valid value gets this error, and the sender learns nothing about the real one.
             converted = await self._read(messages, None, error.with_traceback(None), ALL_DEVICES, ANY_SENDER)
-        for number in converted.without_values:
-            messages[number].is_ignored = True
 
         workers = self._node.world.workers
         if messages[0].kept is not None:
             await run_by_cost(workers, len(converted.rows) / INLINE_ITEMS_MAX, record_progress, messages, converted)
             return converted.errors
+        cost = sum(map(len, converted.counts)) / INLINE_ITEMS_MAX
+        await run_by_cost(workers, cost, record_tallies, messages, converted)
         if converted.unstored:
             cost = (len(converted.rows) + len(converted.unstored)) / INLINE_ITEMS_MAX
             outcomes = await run_by_cost(
@@ -130,6 +143,8 @@ class RuleWriter:
             converted = await self._convert(access, scope, messages)
             if converted.lacks_columns:
                 converted = await self._add_columns(access, scope, messages, deadline)
+            if converted.too_narrow and await self._widen(access, scope, converted):
+                continue
             if converted.table is None or not converted.rows:
                 return converted
             await self._store(converted.table, converted, access.user, deadline)
@@ -178,6 +193,21 @@ class RuleWriter:
                 await self._declare(scope, converted, deadline)
         raise _keeps_changing(scope)
 
+    async def _widen(self, access: TableAccess, scope: ObjectName, converted: MessageRows) -> bool:
+        """Try to widen the fields that a line of this sender would widen. Return whether there are any."""
+        table = converted.table
+        if table is None or creation_error(self._node, access, scope, True, "message") is not None:
+            return False
+        is_limited = bool(access.sender(scope).limited_account)
+        names = {
+            column.name for column in converted.too_narrow if not is_limited or is_added_by_limited_account(column)
+        }
+        names.difference_update(self._widener.refusals(table.id))
+        if names:
+            self._privileges.require_writable()
+            await self._widener.widen(table.database, table.id, sorted(names))
+        return bool(names)
+
     async def _declare(self, scope: ObjectName, converted: MessageRows, deadline: Deadline) -> None:
         self._privileges.require_writable()
         node = self._node
@@ -213,8 +243,7 @@ class RuleWriter:
         world = self._node.world
         unit_ns = self._unit_ns
         cost = len(converted.rows) / INLINE_ITEMS_MAX
-        recent = self._recent if converted.rows[0].source.kept is None else RecentRows()  # a replay replaces nothing
-        await run_by_cost(world.workers, cost, recent.admit, converted)
+        await run_by_cost(world.workers, cost, self._recent.admit, converted)
         timed = await run_by_cost(world.workers, cost, assign_times, converted, unit_ns, self._arrivals)
         if timed.is_truncated and not table.has_truncated_times:
             await self._mark_truncated(table, deadline)

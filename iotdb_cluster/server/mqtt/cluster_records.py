@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
@@ -10,7 +10,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import UnstoredValues
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.mqtt_clients import Resumption, RetainedMessage
+from iotdb_cluster.rpc.mqtt_clients import MqttClientStore, Resumption, RetainedMessage
 from iotdb_cluster.server.mqtt.ingest import Errors, MqttNode, is_line_protocol
 from iotdb_cluster.server.mqtt.packets import BRIDGE_STATE_PREFIX, Publish
 
@@ -36,11 +36,39 @@ class ClusterRecords:
         self._node = node
         self._thread = thread
 
-    async def open_session(self, session: Session, client_id: str, expiry_s: int) -> Resumption:
-        """Register a connection, and return what existed of its session. Raises CallerError."""
+    def _store(self) -> MqttClientStore:
         if (clients := self._node.clients) is None:
             raise CallerError(Status.PARTITION_NOT_READY, "the node is not serving clients")
-        return await self._thread.run(clients.handler.mqtt_clients.open_session(session, client_id, expiry_s))
+        return clients.handler.mqtt_clients
+
+    async def open_session(self, session: Session, client_id: str, expiry_s: int, *, resumes: bool) -> Resumption:
+        """Register a connection, and return what existed of its session. Raises CallerError."""
+        store = self._store()
+
+        async def register() -> Resumption:
+            resumption = await store.open_session(session, client_id, expiry_s)
+            if expiry_s and (not resumes or resumption is Resumption.NONE):  # one that ends loses its receipts anyway
+                try:
+                    await store.clear_receipts(session, client_id)
+                except BaseException:
+                    store.close_session(session, client_id, expiry_s)
+                    raise
+            return resumption
+
+        return await self._thread.run(register())
+
+    async def load_receipts(self, session: Session, client_id: str) -> dict[int, bytes]:
+        """Return the receipts of a session's QoS 2 messages by packet id. Raises CallerError."""
+        return await self._thread.run(self._store().load_receipts(session, client_id))
+
+    async def save_receipts(self, session: Session, client_id: str, receipts: Mapping[int, bytes]) -> None:
+        """Set receipts, and remove those that are empty. Raises CallerError unless that is durable."""
+        await self._thread.run(self._store().save_receipts(session, client_id, receipts))
+
+    def has_own_times(self, message: Publish) -> bool:
+        """Return whether a message's rule takes the times from its payload, so that a copy writes the same rows."""
+        rule = None if (clients := self._node.clients) is None else clients.handler.mqtt_rule(message.topic)
+        return rule is not None and bool(rule.time)
 
     def close_session(self, session: Session, client_id: str, expiry_s: int) -> None:
         if (clients := self._node.clients) is not None:

@@ -31,9 +31,11 @@ from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.server.mqtt import packets
 from iotdb_cluster.server.mqtt.copies import AcknowledgedMessages
 from iotdb_cluster.server.mqtt.ingest import Errors
+from iotdb_cluster.server.mqtt.keeping import QuotaExceeded
 from iotdb_cluster.server.mqtt.pacing import Pace
 from iotdb_cluster.server.mqtt.packets import Packet, PacketType, ProtocolError, Publish, Reason, Version
 from iotdb_cluster.server.mqtt.pings import EarlyPings
+from iotdb_cluster.server.mqtt.receipts import SavedReceipts
 from iotdb_cluster.server.mqtt.replays import ReplayPeriod
 from iotdb_cluster.server.mqtt.server import MqttServer
 from iotdb_cluster.server.mqtt.sessions import MqttSessionState
@@ -65,6 +67,12 @@ class _Client:
     expiry_s: int
     is_bridge: bool
     replay_period: ReplayPeriod | None  # of a bridge, until it is over
+    receipts: SavedReceipts | None  # of a persistent session
+
+    def outcome_of(self, message: Publish) -> Reason | None:
+        """Return the outcome of the earlier copy of a QoS 2 message, or None if the message is new."""
+        reason = self.state.unreleased.outcome_of(message)
+        return self.receipts.outcome_of(message) if reason is None and self.receipts is not None else reason
 
 
 class MqttConnection(asyncio.Protocol):
@@ -90,6 +98,7 @@ class MqttConnection(asyncio.Protocol):
         self._is_accepted = False
         self._acknowledging = True  # until a message is skipped: acknowledgements must keep their order (MQTT-4.6.0-2)
         self._closing_reason: Reason | None = None
+        self._completions = b""  # PUBCOMP packets that wait until their receipts are removed
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -251,7 +260,7 @@ class MqttConnection(asyncio.Protocol):
         if replaced is not None:
             replaced._stop_reading(Reason.SESSION_TAKEN_OVER)
         try:
-            resumption = await server.records.open_session(session, client_id, expiry_s)
+            resumption = await server.records.open_session(session, client_id, expiry_s, resumes=connect.resumes)
         except CallerError as error:
             server.sessions.detach(state, persists=True)
             raise ProtocolError(Reason.SERVER_UNAVAILABLE, error.message) from None
@@ -262,7 +271,8 @@ class MqttConnection(asyncio.Protocol):
         if not connect.resumes or resumption is not Resumption.HERE:  # another node may have received PUBREL
             state.unreleased.clear()
         period = ReplayPeriod() if connect.is_bridge else None
-        return _Client(client_id, session, state, connect.keep_alive_s, expiry_s, connect.is_bridge, period)
+        receipts = SavedReceipts(server.records, session, client_id, is_resumed=is_resumed) if expiry_s else None
+        return _Client(client_id, session, state, connect.keep_alive_s, expiry_s, connect.is_bridge, period, receipts)
 
     def _admit(self, session: Session, client_id: str) -> None:
         server, host = self._server, client_host(self._address)
@@ -422,8 +432,7 @@ class MqttConnection(asyncio.Protocol):
                     # PUBCOMP must follow the write.
                     if packet_id in open_ids and not await self._store_now(client, messages, open_ids):
                         return False
-                    client.state.unreleased.release(packet_id)
-                    self._send(packets.acknowledge(self._version, PacketType.PUBCOMP, packet_id))
+                    await self._release(client, packet_id)
                 else:
                     self._respond(packet)
                 packet = None
@@ -435,6 +444,8 @@ class MqttConnection(asyncio.Protocol):
     async def _collect(self, client: _Client, packet: Packet, messages: list[Publish], open_ids: set[int]) -> bool:
         """Add a PUBLISH to the messages, or acknowledge it as a QoS 1 copy. Return False if the connection must end."""
         message = packets.read_publish(packet, self._version, self._server.message_bytes_max)
+        if message.qos == 2:
+            await self._load_receipts(client)
         packet_id = message.packet_id
         position = self._position - len(packet.body) - packet.skipped_bytes
         may_be_copy = (
@@ -446,11 +457,45 @@ class MqttConnection(asyncio.Protocol):
         if must_store and not await self._store_now(client, messages, open_ids):
             return False
         if may_be_copy and (reason := self._acknowledged.outcome_of(message, position)) is not None:
+            self._server.ingest.count_skipped(1)
             self._send(packets.acknowledge(self._version, PacketType.PUBACK, packet_id, reason))
             return True
         if message.qos:
             open_ids.add(packet_id)
         messages.append(message)
+        return True
+
+    async def _load_receipts(self, client: _Client) -> None:
+        try:
+            if client.receipts is not None:
+                await client.receipts.load()
+        except CallerError as error:
+            raise ProtocolError(Reason.SERVER_BUSY, f"its QoS 2 state cannot be read: {error.message}") from None
+
+    async def _release(self, client: _Client, packet_id: int) -> None:
+        """Handle PUBREL. After PUBCOMP the client can use the id for a new message, so no receipt may remain."""
+        await self._load_receipts(client)
+        client.state.unreleased.release(packet_id)
+        if client.receipts is not None:
+            client.receipts.release(packet_id)
+        completion = packets.acknowledge(self._version, PacketType.PUBCOMP, packet_id)
+        if client.receipts is not None and client.receipts.has_changes:
+            self._completions += completion
+        else:
+            self._send(completion)
+
+    async def _send_when_saved(self, client: _Client, responses: bytes) -> bool:
+        """Send the waiting completions and these responses. Return False if the receipts cannot be saved first."""
+        if client.receipts is not None and client.receipts.has_changes:
+            try:
+                await client.receipts.save()
+            except CallerError as error:
+                logger.info("the QoS 2 state of MQTT client %r was not saved: %s", client.id, error.message)
+                self._acknowledging = False
+                self._stop_reading(Reason.SERVER_BUSY)
+                return False
+        self._send(self._completions + responses)
+        self._completions = b""
         return True
 
     async def _store_now(self, client: _Client, messages: list[Publish], open_ids: set[int]) -> bool:
@@ -481,12 +526,13 @@ class MqttConnection(asyncio.Protocol):
         """Write and acknowledge messages. Return False if the cluster cannot take any more for now."""
         if not messages:
             await next_turn()  # a flood of other packets must not starve the other connections
-            return True
+            return await self._send_when_saved(client, b"")
 
         # No await may precede the hold, or it would miss the events that release it.
         is_single = may_hold and len(messages) == 1 and self._backlog_bytes <= SMALL_REQUEST_BYTES
         held_ns = await self._pace.hold() if self._pace.begin_write(self._loop.time(), is_single=is_single) else 0
-        known = await self._find_copies(client, messages) if client.state.unreleased or client.replay_period else {}
+        may_have_copies = client.state.unreleased or client.receipts or client.replay_period
+        known = await self._find_copies(client, messages) if may_have_copies else {}
         new = [message for index, message in enumerate(messages) if index not in known] if known else messages
         results = iter(await self._write(client, new, held_ns))
         self._pace.end_write(self._loop.time())
@@ -507,20 +553,20 @@ class MqttConnection(asyncio.Protocol):
                 available = False
             elif message.qos:
                 self._stop_reading(Reason.NOT_AUTHORIZED)
-        self._send(b"".join(responses))
-        return available
+        return await self._send_when_saved(client, b"".join(responses)) and available
 
     async def _find_copies(self, client: _Client, messages: Sequence[Publish]) -> dict[int, Reason]:
         """Return the outcomes of the messages that must not be stored again, by their index."""
         known = {
             index: reason
             for index, message in enumerate(messages)
-            if message.qos == 2 and (reason := client.state.unreleased.outcome_of(message)) is not None
+            if message.qos == 2 and (reason := client.outcome_of(message)) is not None
         }
         if client.replay_period is not None:
             client.replay_period.add_messages(len(messages))
             others = {index: message for index, message in enumerate(messages) if index not in known}
             known |= dict.fromkeys(await self._server.records.find_replays(client.session, others), Reason.SUCCESS)
+        self._server.ingest.count_skipped(len(known))
         return known
 
     async def _write(self, client: _Client, messages: Sequence[Publish], held_ns: int) -> Errors:
@@ -549,8 +595,12 @@ class MqttConnection(asyncio.Protocol):
             return packets.acknowledge(self._version, PacketType.PUBACK, message.packet_id, reason)
         expects_release = reason is Reason.SUCCESS or self._version is not Version.V5
         client.state.unreleased.add(message, reason, expects_release=expects_release)
+        if client.receipts is not None and expects_release:
+            client.receipts.add(message, reason)
         return packets.acknowledge(self._version, PacketType.PUBREC, message.packet_id, reason)
 
 
 def _reason_of(rejection: CallerError) -> Reason:
+    if isinstance(rejection, QuotaExceeded):
+        return Reason.QUOTA_EXCEEDED
     return Reason.NOT_AUTHORIZED if rejection.code is Status.NO_PERMISSION else Reason.INVALID_PAYLOAD

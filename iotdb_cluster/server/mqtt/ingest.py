@@ -12,10 +12,11 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Any, Protocol
 
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status, incomplete_restore_error
-from iotdb_cluster.common.kept_messages import KeepOutcome, UnstoredMessage, UnstoredValues
+from iotdb_cluster.common.kept_messages import UnstoredValues
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX, MQTT_BATCH_ROWS
+from iotdb_cluster.common.mqtt_counts import Fate, Tally, UnstoredLines, ValueCounts, unreadable_payload
 from iotdb_cluster.common.mqtt_payloads import without_rule
-from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
+from iotdb_cluster.common.mqtt_rules import RuleMessage
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.rpc.client_records import RefusalReason
@@ -23,9 +24,11 @@ from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import Session, TextRow
 from iotdb_cluster.rpc.port_limits import SMALL_REQUEST_BYTES
 from iotdb_cluster.runtime.held_writes import run_held
+from iotdb_cluster.server.mqtt.keeping import Delivery, QuotaExceeded, keep_unstored
+from iotdb_cluster.server.mqtt.line_counts import tally_lines
 from iotdb_cluster.server.mqtt.pacing import Clock
 from iotdb_cluster.server.mqtt.packets import BRIDGE_STATE_PREFIX, Publish
-from iotdb_cluster.server.mqtt.payloads import read_points
+from iotdb_cluster.server.mqtt.payloads import ParsedPayload, read_points
 
 logger = logging.getLogger(__name__)
 
@@ -51,10 +54,6 @@ _REASONS = {
 _NOT_SERVING = CallerError(Status.PARTITION_NOT_READY, "the node is not serving clients")
 _NO_DATABASE = CallerError(Status.PATH_ILLEGAL, "the topic of line protocol must start with the name of a database")
 Errors = list[CallerError | None]
-
-
-class _Excess(CallerError):
-    """A repairable message is dropped, because there is no room to keep it."""
 
 
 def is_line_protocol(payload: bytes) -> bool:
@@ -134,41 +133,53 @@ def _joined(errors: Errors) -> CallerError | None:
     return UnstoredValues.of_rows(unstored, other) if unstored and outcome_of(other).is_final else other
 
 
-async def _keep(clients: ClientService, session: Session, messages: list[UnstoredMessage], is_bridge: bool) -> Errors:
-    """Keep messages, and return the errors that decide their acknowledgements. Runs on the node's loop."""
-    try:
-        outcomes = await clients.handler.keep_messages(session, messages)
-    except CallerError as error:  # whatever its kind, it must not count as a rejection of the messages
-        return [CallerError(Status.PARTITION_NOT_READY, f"it could not be kept: {error.message}")] * len(messages)
-    errors: Errors = []
-    for message, outcome in zip(messages, outcomes, strict=True):
-        cause = message.error
-        if outcome is KeepOutcome.KEPT:
-            errors.append(cause)
-        elif outcome is KeepOutcome.REFUSED or (cause.lacks_series and not is_bridge):  # a bridge has other devices
-            errors.append(CreationDenied(f"neither kept nor acknowledged: {cause.message}"))
-        else:
-            errors.append(
-                _Excess(cause.code, f"no room to keep it: {cause.message}", detailed_code=cause.detailed_code)
-            )
-    return errors
+def _tree_tally(message: ParsedPayload, errors: Errors) -> Tally:
+    """Count a message in the JSON of Apache IoTDB, given the error of each of its rows."""
+    if not (message.partial or message.unused or any(errors)):
+        values = sum([len(row.values) for row in message.rows])
+        return Tally(stored_lines=len(message.rows), stored_values=values)
+    tally = Tally()
+    for index, (row, error) in enumerate(zip(message.rows, errors, strict=True)):
+        stored = 0 if error else len(row.values)
+        if isinstance(error, UnstoredValues) and error.fault is None:
+            stored = len(row.values) - len(error.content.rows[0].values)
+        tally.add_line(message.partial.get(index) or ValueCounts(len(row.values)), stored)
+    for counts in message.unused:
+        tally.add_line(counts, 0)
+    return tally
 
 
-def _count_failure(
-    clients: ClientService, session: Session, message: Publish, rule: MqttRule | None, error: CallerError
-) -> None:
+def _count_failure(clients: ClientService, session: Session, delivery: Delivery, error: CallerError) -> None:
     published = clients.published
+    message = delivery.message
+    rule = None if delivery.ruled is None else delivery.ruled.rule
     is_final = outcome_of(error).is_final
     clients.rejected_writes.add("MQTT", session, error, is_final=is_final, is_itemized=True)
     if is_final:
-        published.rejections["quota" if isinstance(error, _Excess) else _REASONS.get(error.code, "schema")] += 1
+        published.rejections["quota" if isinstance(error, QuotaExceeded) else _REASONS.get(error.code, "schema")] += 1
 
     # A kept message is listed from its table, so that it disappears with its replay.
-    listed = error.fault if isinstance(error, UnstoredValues) else error
-    if listed is None:
-        published.count_error(message.topic, rule, error)
+    if delivery.is_kept:
+        published.count_error(message.topic, rule, error, is_kept=True)
     elif is_final or not message.qos or isinstance(error, CreationDenied):
-        published.add_dropped(message.topic, message.payload, rule, _sender(session), listed)
+        published.add_dropped(message.topic, message.payload, rule, _sender(session), delivery.fault or error)
+
+
+def _count(clients: ClientService, session: Session, delivery: Delivery) -> None:
+    """Count a message. One that its sender will repeat has no fate yet."""
+    published = clients.published
+    outcome = outcome_of(delivery.error)
+    published.outcomes[outcome] += 1
+    tally = delivery.tally or unreadable_payload()
+    if delivery.error is None:
+        fate = tally.fate_without_error
+        if delivery.ruled is not None:
+            published.add_accepted(delivery.ruled, fate)
+    else:
+        fate = Fate.KEPT if delivery.is_kept else Fate.REJECTED
+        _count_failure(clients, session, delivery, delivery.error)
+    if outcome.is_final or not delivery.message.qos:
+        published.fates.add(fate, tally)
 
 
 def _sender(session: Session) -> str:
@@ -229,54 +240,51 @@ class Ingest:
     ) -> Errors:
         """Write messages. Return for each None if all its points are stored, else its most severe error.
 
-        That is `UnstoredValues` only if the message has been kept.
+        That is `UnstoredValues` only if the message has been kept for a replay.
         """
         clients = self._node.clients
         is_restoring = clients is not None and clients.handler.is_restoring  # before any rule is looked up
-        by_rule: dict[int, RuleMessage] = {}
-        others: dict[int, Publish] = {}
-        errors: Errors = [None] * len(messages)
-        for index, message in enumerate(messages):
-            rule = None if clients is None else clients.handler.mqtt_rule(message.topic)
-            ruled = None if rule is None else RuleMessage(rule, message.topic, message.payload)
+        deliveries = [Delivery(message) for message in messages]
+        by_rule: list[tuple[Delivery, RuleMessage]] = []
+        others: list[Delivery] = []
+        counted: list[Delivery] = []
+        for delivery in deliveries:
+            message = delivery.message
+            if clients is not None and (rule := clients.handler.mqtt_rule(message.topic)) is not None:
+                delivery.ruled = RuleMessage(rule, message.topic, message.payload)
             if message.defect:
-                errors[index] = CallerError(Status.ILLEGAL_PARAMETER, message.defect)
-                self._record(session, client_id, message, ruled, errors[index])
-            elif ruled is not None:
-                by_rule[index] = ruled
-            elif not (message.topic.startswith(BRIDGE_STATE_PREFIX) and message.payload in (b"0", b"1")):
-                others[index] = message
-        results: Errors = []
-        if clients is None:  # the rules are unknown, so no message may be rejected for lacking one
-            results += [_NOT_SERVING] * len(others)
-        elif is_restoring:  # likewise, because rules are restored last
-            results += [incomplete_restore_error()] * (len(by_rule) + len(others))
+                delivery.error = CallerError(Status.ILLEGAL_PARAMETER, message.defect)
+            elif delivery.ruled is not None:
+                by_rule.append((delivery, delivery.ruled))
+            elif message.topic.startswith(BRIDGE_STATE_PREFIX) and message.payload in (b"0", b"1"):
+                self.count_skipped(1)
+                continue
+            else:
+                others.append(delivery)
+            counted.append(delivery)
+
+        if clients is None or is_restoring:  # the rules are unknown, so no message may be rejected for lacking one
+            for delivery in counted:
+                delivery.error = _NOT_SERVING if clients is None else incomplete_restore_error()
         else:
             if by_rule:
-                results += await self._on_node(_write_by_rules(clients, session, list(by_rule.values())))
+                errors = await self._on_node(_write_by_rules(clients, session, [ruled for _, ruled in by_rule]))
+                for (delivery, ruled), error in zip(by_rule, errors, strict=True):
+                    delivery.error = error
+                    delivery.tally = ruled.tally
             if others:
-                results += await self._store_by_format(session, list(others.values()))
-        for index, error in zip((*by_rule, *others), results, strict=True):
-            errors[index] = error
-        if clients is not None and any(results):
-            await self._keep_unstored(clients, session, messages, errors, is_bridge)
-        for index in *by_rule, *others:
-            self._record(session, client_id, messages[index], by_rule.get(index), errors[index])
-        return errors
+                await self._store_by_format(session, others)
+            unstored = [delivery for delivery in counted if delivery.error and delivery.must_be_kept]
+            if unstored:
+                await self._on_node(keep_unstored(clients, session, unstored, is_bridge=is_bridge))
+        for delivery in counted:
+            self._record(session, client_id, delivery)
+        return [delivery.error for delivery in deliveries]
 
-    async def _keep_unstored(
-        self, clients: ClientService, session: Session, messages: Sequence[Publish], errors: Errors, is_bridge: bool
-    ) -> None:
-        """Keep the repairable messages in their order, and replace the errors of those that are not kept."""
-        unstored = {
-            index: UnstoredMessage(messages[index].topic, messages[index].payload, error)
-            for index, error in enumerate(errors)
-            if isinstance(error, UnstoredValues)
-        }
-        if unstored:
-            results = await self._on_node(_keep(clients, session, list(unstored.values()), is_bridge))
-            for index, error in zip(unstored, results, strict=True):
-                errors[index] = error
+    def count_skipped(self, messages: int) -> None:
+        """Count messages that are acknowledged without being read, such as copies."""
+        if (clients := self._node.clients) is not None:
+            clients.published.fates.add_unread(Fate.SKIPPED, messages)
 
     def record_unread(self, session: Session, client_id: str, count: int) -> None:
         """Report QoS 0 messages that had arrived when their connection ended, and that were not decoded."""
@@ -284,40 +292,52 @@ class Ingest:
         logger.warning("MQTT client %r at %s: %s", client_id[:LOGGED_STATEMENT_CHARS_MAX], session.client, reason)
         if (clients := self._node.clients) is not None:
             clients.published.outcomes[WriteOutcome.RETRYABLE] += count
+            clients.published.fates.add_unread(Fate.REJECTED, count)
             error = CallerError(Status.WRITE_PROCESS_REJECT, f"{reason} (client {client_id!r})")
             clients.published.add_dropped(UNKNOWN_TOPIC, b"", None, _sender(session), error)
 
-    async def _store_by_format(self, session: Session, messages: Sequence[Publish]) -> Errors:
+    async def _store_by_format(self, session: Session, deliveries: Sequence[Delivery]) -> None:
         """Write messages without a rule in order, as line protocol or in the JSON format of Apache IoTDB."""
-        errors: Errors = []
-        for is_lines, group in itertools.groupby(messages, lambda message: is_line_protocol(message.payload)):
+        last_error: CallerError | None = None
+        for is_lines, group in itertools.groupby(deliveries, lambda item: is_line_protocol(item.message.payload)):
             same_format = list(group)
-            for run in independent_runs(same_format) if is_lines else (same_format,):
-                if errors and outcome_of(errors[-1]) is WriteOutcome.UNKNOWN:  # each further write would wait as long
-                    errors += errors[-1:] * len(run)
+            messages = [delivery.message for delivery in same_format]
+            pending = iter(same_format)
+            for length in map(len, independent_runs(messages) if is_lines else (messages,)):
+                run = list(itertools.islice(pending, length))
+                if outcome_of(last_error) is WriteOutcome.UNKNOWN:  # each further write would wait as long
+                    for delivery in run:
+                        delivery.error = last_error
                 elif is_lines:
-                    errors += await self._on_node(self._write_lines(session, run))
+                    await self._store_lines(session, run)
                 else:
-                    errors += await self._store_json(session, run)
-        return errors
+                    await self._store_json(session, run)
+                last_error = run[-1].error
 
-    async def _write_lines(self, session: Session, messages: Sequence[Publish]) -> Errors:
+    async def _store_lines(self, session: Session, run: Sequence[Delivery]) -> None:
+        writes: list[tuple[Publish, UnstoredLines]] = [(delivery.message, {}) for delivery in run]
+        errors = await self._on_node(self._write_lines(session, writes))
+        for delivery, (message, unstored), error in zip(run, writes, errors, strict=True):
+            delivery.error = error
+            delivery.tally = tally_lines(message.payload, None if error and not unstored else unstored)
+
+    async def _write_lines(self, session: Session, writes: Sequence[tuple[Publish, UnstoredLines]]) -> Errors:
         """Write messages concurrently, so that they can share a batch. Runs on the node's loop."""
-        if len(messages) == 1:
-            return [await self._write_message(session, messages[0])]
-        return await asyncio.gather(*(self._write_message(session, message) for message in messages))
+        if len(writes) == 1:
+            return [await self._write_message(session, *writes[0])]
+        return await asyncio.gather(*(self._write_message(session, *write) for write in writes))
 
-    async def _write_message(self, session: Session, message: Publish) -> CallerError | None:
+    async def _write_message(self, session: Session, message: Publish, unstored: UnstoredLines) -> CallerError | None:
         clients, database = self._node.clients, database_of(message.topic)
         if clients is None:
             return _NOT_SERVING
         if not database:
             return without_rule(_NO_DATABASE, message.payload, has_other_format=True)
-        write = clients.handler.insert_published_lines(session, database, message.payload)
+        write = clients.handler.insert_published_lines(session, database, message.payload, unstored)
         return await _error_of(clients, session, write)
 
-    async def _store_json(self, session: Session, published: Sequence[Publish]) -> Errors:
-        messages = [read_points(message.payload) for message in published]
+    async def _store_json(self, session: Session, run: Sequence[Delivery]) -> None:
+        messages = [read_points(delivery.message.payload) for delivery in run]
         errors: Errors = []
         outage: CallerError | None = None
         for chunk in _chunks(list(itertools.chain.from_iterable([message.rows for message in messages]))):
@@ -326,10 +346,11 @@ class Ingest:
             if all(results) and all(outcome_of(error) is WriteOutcome.UNKNOWN for error in results):
                 outage = results[0]
             errors += results
-        if not any(errors):
-            return [message.error for message in messages]
         by_row = iter(errors)
-        return [_joined([message.error, *itertools.islice(by_row, len(message.rows))]) for message in messages]
+        for delivery, message in zip(run, messages, strict=True):
+            own = list(itertools.islice(by_row, len(message.rows)))
+            delivery.error = _joined([message.error, *own]) if any(own) else message.error
+            delivery.tally = _tree_tally(message, own)
 
     async def _write(self, session: Session, rows: Sequence[TextRow]) -> Errors:
         clients = self._node.clients
@@ -348,23 +369,18 @@ class Ingest:
         middle = len(rows) // 2
         return await self._write(session, rows[:middle]) + await self._write(session, rows[middle:])
 
-    def _record(
-        self, session: Session, client_id: str, message: Publish, ruled: RuleMessage | None, error: CallerError | None
-    ) -> None:
+    def _record(self, session: Session, client_id: str, delivery: Delivery) -> None:
         """Count the outcome of a message, and log why it is not stored."""
-        outcome = outcome_of(error)
         if (clients := self._node.clients) is not None:
-            clients.published.outcomes[outcome] += 1
-            if error is not None:
-                _count_failure(clients, session, message, None if ruled is None else ruled.rule, error)
-            elif ruled is not None:
-                clients.published.add_accepted(ruled)
-        if error is None:
+            _count(clients, session, delivery)
+        if (error := delivery.error) is None:
             return
 
-        fate = "rejected" if outcome.is_final else "not stored and not acknowledged"
+        fate = "rejected" if outcome_of(error).is_final else "not stored and not acknowledged"
         if isinstance(error, UnstoredValues):
             fate = "rejected, and kept for a replay"
+        elif delivery.is_kept:
+            fate = "rejected, and its payload is kept"
         key = client_id[:LOGGED_STATEMENT_CHARS_MAX], error.code
         count = self._failures[key] = self._failures.pop(key, 0) + 1
         if len(self._failures) > LOG_COUNTERS_MAX:
@@ -373,6 +389,6 @@ class Ingest:
             logger.warning(
                 "an MQTT message is %s (topic %r, client %r, user %s at %s, %d of this kind so far): %s",
                 fate,
-                message.topic[:LOGGED_STATEMENT_CHARS_MAX],
+                delivery.message.topic[:LOGGED_STATEMENT_CHARS_MAX],
                 *(key[0], session.user, session.client, count, error.message[:LOGGED_STATEMENT_CHARS_MAX]),
             )

@@ -10,6 +10,8 @@ import msgspec
 
 from iotdb_cluster.common.time_units import DAY_S
 
+OVERSIZED_START_BYTES = 32 * 1024  # of a message above the limit; the rest is dropped as it arrives
+
 
 class Version(IntEnum):
     """The MQTT versions, by protocol level."""
@@ -55,6 +57,7 @@ class Reason(IntEnum):
     KEEP_ALIVE_TIMEOUT = 0x8D
     SESSION_TAKEN_OVER = 0x8E
     PACKET_TOO_LARGE = 0x95
+    QUOTA_EXCEEDED = 0x97
     INVALID_PAYLOAD = 0x99
 
 
@@ -148,7 +151,7 @@ class Connect:
 
 
 class Publish(msgspec.Struct, frozen=True, gc=False):
-    """A decoded PUBLISH packet. `packet_id` is 0 for QoS 0. A message with a `defect` has no payload."""
+    """A decoded PUBLISH packet. `packet_id` is 0 for QoS 0. With a `defect`, the payload may be cut off."""
 
     qos: int
     packet_id: int
@@ -258,7 +261,7 @@ def _body_span(buffer: bytearray, body_bytes_max: int) -> tuple[int, int] | None
 
 
 def take_oversized(buffer: bytearray, body_bytes_max: int, *, may_publish: bool) -> Packet | None:
-    """Remove the topic and identifier of an oversized PUBLISH from the buffer, and return them once they are complete.
+    """Remove the start of an oversized PUBLISH from the buffer, and return it once it is complete.
 
     The caller must drop the packet's `skipped_bytes`. Raises ProtocolError for any other oversized packet.
     """
@@ -267,7 +270,7 @@ def take_oversized(buffer: bytearray, body_bytes_max: int, *, may_publish: bool)
         return None
     if not may_publish or buffer[0] >> 4 != PacketType.PUBLISH:
         raise ProtocolError(Reason.PACKET_TOO_LARGE, f"a packet of {size} bytes exceeds mqtt_max_message_size")
-    kept = 2 + int.from_bytes(buffer[start : start + 2]) + 2
+    kept = 2 + int.from_bytes(buffer[start : start + 2]) + 2 + OVERSIZED_START_BYTES
     if len(buffer) < start + kept:
         return None
     packet = Packet(PacketType.PUBLISH, buffer[0] & 0x0F, bytes(buffer[start : start + kept]), size - kept)
@@ -380,18 +383,22 @@ def read_publish(packet: Packet, version: Version, payload_bytes_max: float = ma
     reader = _Reader(packet.body)
     name = reader.binary()
     packet_id = reader.packet_id() if qos else 0
+    payload = None
     try:
+        properties = reader.properties(version)
+        payload = reader.rest()
         topic = _decode_string(name)
-        if not packet.skipped_bytes and _TOPIC_ALIAS in reader.properties(version):
+        if _TOPIC_ALIAS in properties:
             raise _malformed("topic aliases are not supported")
         if not topic or "#" in topic or "+" in topic:
             raise _malformed("the topic of a message must not be empty or contain # or +")
-        payload = reader.rest()
         if (size := len(payload) + packet.skipped_bytes) > payload_bytes_max:
             raise _malformed(f"a message of {size} bytes exceeds mqtt_max_message_size: split it, or raise that key")
     except ProtocolError as error:
         topic = name.decode(errors="replace")
-        return Publish(qos, packet_id, topic, b"", is_resent=packet.flags & _DUPLICATE != 0, defect=str(error))
+        if payload is None:  # it is unknown where the properties end
+            payload = packet.body[2 + len(name) + (2 if qos else 0) :]
+        return Publish(qos, packet_id, topic, payload, is_resent=packet.flags & _DUPLICATE != 0, defect=str(error))
     return Publish(qos, packet_id, topic, payload, packet.flags & _RETAIN != 0, packet.flags & _DUPLICATE != 0)
 
 

@@ -16,6 +16,7 @@ import msgspec
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, MIB
+from iotdb_cluster.common.mqtt_counts import ValueCounts
 from iotdb_cluster.common.mqtt_payloads import without_rule
 from iotdb_cluster.rpc.handler import TextRow
 from iotdb_cluster.rpc.ingest.caches import ComputedCache, decoded_bytes
@@ -45,12 +46,22 @@ _ROWS_DECODER = msgspec.json.Decoder(list[_RowObject])
 
 @dataclass(slots=True)
 class ParsedPayload:
-    """The usable rows of a message, and the first reason why some of it is unusable."""
+    """The usable rows of a message, and the first reason why some of it is unusable.
+
+    `partial` has the values of the rows with nulls or invalid values by index, and `unused` those of what gave no row.
+    """
 
     rows: list[TextRow] = field(default_factory=list)
     error: CallerError | None = None
+    partial: dict[int, ValueCounts] = field(default_factory=dict)
+    unused: list[ValueCounts] = field(default_factory=list)
 
-    def reject(self, reason: str) -> None:
+    def reject(self, reason: str, values: Any = None) -> None:
+        """Record an object or a row that is unusable as a whole. It counts as one value, unless it has a list."""
+        self.unused.append(ValueCounts(len(values) if isinstance(values, list) and values else 1))
+        self.add_error(reason)
+
+    def add_error(self, reason: str) -> None:
         self.error = self.error or CallerError(Status.ILLEGAL_PARAMETER, f"{reason}: {EXPECTED_FORMAT}")
 
 
@@ -140,21 +151,27 @@ def _read_object(item: Any, points: ParsedPayload) -> None:
 def _read_row(device: str, names: list[str], time: Any, row: Any, points: ParsedPayload) -> None:
     timestamp = _timestamp(time)
     if timestamp is None:
-        points.reject(f"{str(time)[:40]!r} is not a timestamp")
+        points.reject(f"{str(time)[:40]!r} is not a timestamp", row)
         return
     if not isinstance(row, list) or len(row) != len(names):
-        points.reject(f"a row must have one value for each of {len(names)} measurements")
+        points.reject(f"a row must have one value for each of {len(names)} measurements", row)
         return
     if _are_plain(row) and len(set(names)) == len(names):
         points.rows.append(TextRow(device, tuple(names), row, timestamp))
         return
-    cells = {}
+    cells: dict[str, str] = {}
+    repeated = 0  # values that a later one for their measurement replaces
     for name, value in zip(names, row, strict=True):
         if isinstance(value, bool) or _is_text(value):
+            repeated += name in cells
             cells[name] = _literal(value)
         elif value is not None:
-            points.reject("a value must be a number, a string, true, false or null")
-    if cells:
+            points.add_error("a value must be a number, a string, true, false or null")
+    counts = ValueCounts(len(row) - row.count(None) - repeated, row.count(None), repeated)
+    if not cells:
+        points.unused.append(counts)
+    else:
+        points.partial[len(points.rows)] = counts
         points.rows.append(TextRow(device, tuple(cells), list(cells.values()), timestamp))
 
 

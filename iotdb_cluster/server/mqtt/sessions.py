@@ -1,6 +1,6 @@
 """The part of MQTT sessions that stays in one node's memory: their connections, and QoS 2 messages before PUBREL.
 
-`coordinator.mqtt.sessions` decides whether a persistent session exists.
+`coordinator.mqtt.sessions` decides whether a persistent session exists, and `receipts` saves its QoS 2 messages.
 """
 
 from __future__ import annotations

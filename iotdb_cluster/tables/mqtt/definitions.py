@@ -9,7 +9,7 @@ from msgspec import UNSET, structs
 
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.limits import TABLE_NAME_CHARS_MAX, TABLE_TAGS_MAX
-from iotdb_cluster.common.mqtt_rules import DEVICE_COLUMNS_DEFAULT, TABLE_COLUMNS_BY_RULES_MAX, MqttRule
+from iotdb_cluster.common.mqtt_rules import DEVICE_COLUMNS_DEFAULT, FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule
 from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import TIME_COLUMN
@@ -104,13 +104,22 @@ def _check_tags(names: list[str]) -> None:
             raise semantic_error(f"the rule uses the name '{abbreviate(name)}' twice: rename a level or a tag")
 
 
-def shared_series_warning(rule: MqttRule) -> str:
-    """Return a warning if the pattern's last wildcard is unnamed and no tag of the payload replaces it, or else ''."""
+def check_series_are_apart(rule: MqttRule) -> None:
+    """Raise CallerError if nothing in a row would tell the topics apart that an unnamed wildcard matches.
+
+    A wildcard may stay unnamed if a tag of the payload replaces it, or if a tag follows or precedes it and the last
+    wildcard has a name.
+    """
     wildcards = [level for level in rule.levels if level in ("+", "#") or level.startswith("{")]
-    if rule.tags or not wildcards or wildcards[-1].startswith("{"):
-        return ""
-    names = "{device#} or {field#}" if wildcards[-1] == "#" else "{device} or {field}"
-    return f"Topics that differ only at {wildcards[-1]} share their series: to keep them apart, write {names} there."
+    unnamed = [level for level in wildcards if not level.startswith("{")]
+    has_tag_level = any(name != FIELD_LEVEL for name in rule.named_levels)
+    if rule.tags or not unnamed or (has_tag_level and wildcards[-1].startswith("{")):
+        return
+    names = "{name#} or {field#}" if unnamed[-1] == "#" else "{name} or {field}"
+    raise semantic_error(
+        f"topics that differ only at {unnamed[-1]} would share their series: write {names} there, "
+        "or take the device's name from the payload with the option 'tags'"
+    )
 
 
 def options_text(rule: MqttRule) -> str:

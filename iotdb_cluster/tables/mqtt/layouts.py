@@ -10,14 +10,25 @@ from typing import Any, TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import EXACT_DOUBLE_MAX, TABLE_NAME_CHARS_MAX
+from iotdb_cluster.common.mqtt_counts import ValueCounts
 from iotdb_cluster.common.mqtt_payloads import BARE_KEY, invalid_payload, rule_mismatch
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule
 from iotdb_cluster.common.packed_cells import RowPacker
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
-from iotdb_cluster.tables.column_origins import FROM_TEXT, MISFITS_ONLY, TEXT_ONLY, has_note, is_added_by_rule
+from iotdb_cluster.tables.column_origins import (
+    FROM_TEXT,
+    MISFITS_ONLY,
+    TEXT_ONLY,
+    has_key,
+    has_key_in_other_case,
+    has_note,
+    is_added_by_rule,
+    key_note,
+)
 from iotdb_cluster.tables.layout import device_of_plain_tags, device_of_tags
+from iotdb_cluster.tables.line_protocol.field_types import is_inferred
 from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, add_suffix, first_name, numbered_names
 from iotdb_cluster.tables.mqtt.values import (
     NEW_TYPES,
@@ -25,6 +36,7 @@ from iotdb_cluster.tables.mqtt.values import (
     Converter,
     ValueKind,
     converter,
+    is_placeholder,
     is_quoted_number,
     to_exact_double,
     to_reversible_double,
@@ -40,9 +52,10 @@ _CONVERTED_KINDS = {
     ClientType.DOUBLE: (ValueKind.TEXT,),
     ClientType.STRING: (ValueKind.BOOLEAN,),
 }
+_MAY_BE_ROUNDED = (ValueKind.TEXT, ValueKind.LONG_INTEGER, ValueKind.HUGE_INTEGER)
 _ABSENT = -1
 _LIST_POSITION = re.compile(r"\.[0-9]+(?=\.|\Z)")
-_TEXT_OR_LEVEL = frozenset((ValueKind.TEXT, ValueKind.QUOTED_NUMBER, None))
+_TEXT_OR_LEVEL = frozenset((ValueKind.TEXT, ValueKind.QUOTED_NUMBER, ValueKind.PLACEHOLDER, None))
 _NO_VALUE = "the payload has no value: it is empty, null or NaN"
 
 
@@ -93,6 +106,7 @@ class RowLayout:
         self._packers: dict[bool, RowPacker] = {}
         kept = _kept_values(rule, field_level, keys, kinds)
         self.misspelled = _misspelled_fields(rule, keys, kinds)
+        self.counts = count_values(rule, keys, kinds)
         self._numbers = _getter([position for _, position, kind in kept if kind is ValueKind.NUMBER])
         self.texts = _getter([position for _, position, kind in kept if kind is ValueKind.TEXT])
         positions = {key: position for position, key in enumerate(keys) if kinds[position] is not None}
@@ -116,11 +130,14 @@ class RowLayout:
         self._field_values = _getter(self.field_positions)
         self._has_only_doubles = all(convert is float for convert in self.converters)
         self.is_storable = self.has_tags and bool(self.positions) and bool(fields or self.attributes)
+        self.placed_count = len(self.positions - self.unplaced)
 
     def suits(self, values: list[Any]) -> bool:
-        """Return whether the values certainly have the kinds of their classes: none is a quoted or a long number."""
-        if self.texts is not None and any(map(is_quoted_number, self.texts(values))):
-            return False
+        """Return whether the values certainly need no other columns than the kinds of their classes do."""
+        if self.texts is not None:
+            texts = self.texts(values)
+            if any(map(is_quoted_number, texts)) or (self.missing and any(map(is_placeholder, texts))):
+                return False
         try:
             return self._numbers is None or hypot(*self._numbers(values)) < EXACT_DOUBLE_MAX
         except OverflowError:
@@ -181,7 +198,8 @@ class RowLayout:
     def _match_fields(self, kept: list[_KeptValue]) -> Iterator[tuple[TableColumn, int, Converter]]:
         """Yield the column, position and converter of each value whose field exists."""
         quoted: list[tuple[TableColumn, int]] = []
-        for name, position, kind in kept:
+        for name, position, exact in kept:
+            kind = ValueKind.TEXT if exact is ValueKind.PLACEHOLDER else exact
             if not 0 < len(name.lower()) <= TABLE_NAME_CHARS_MAX or not name.isprintable():
                 text = f"the key {abbreviate(name)!r} must have 1 to {TABLE_NAME_CHARS_MAX} printable characters"
                 self.error = invalid_payload(text)
@@ -190,7 +208,7 @@ class RowLayout:
             # The items of a list are often different signals under one key, so one's 1 is not another's true.
             may_convert = position not in self.misfits and not self.rule.list_path
             missing_count = len(self.missing)
-            column = self._column(name.lower(), Category.FIELD, kind, may_convert=may_convert)
+            column = self._column(name, Category.FIELD, exact, may_convert=may_convert)
             if self._only is not None and position not in self._only:
                 del self.missing[missing_count:]
                 continue
@@ -201,7 +219,7 @@ class RowLayout:
                 self.unplaced.add(position)
             elif kind is ValueKind.QUOTED_NUMBER and column.type is ClientType.DOUBLE and has_note(column, FROM_TEXT):
                 quoted.append((column, position))
-            elif kind is ValueKind.TEXT and column.type is ClientType.DOUBLE and is_added_by_rule(column):
+            elif kind in _MAY_BE_ROUNDED and column.type is ClientType.DOUBLE and _has_first_type(column):
                 yield column, position, to_exact_double
             else:
                 yield column, position, converter(kind, column.type)
@@ -222,8 +240,10 @@ class RowLayout:
         elif copy.category is Category.FIELD:
             yield copy, position, converter(ValueKind.TEXT, copy.type)
 
-    def _column(self, name: str, category: Category, kind: ValueKind, *, may_convert: bool = False) -> TableColumn:
+    def _column(self, key: str, category: Category, exact: ValueKind, *, may_convert: bool = False) -> TableColumn:
         """Choose an existing or new column. A name that is taken gets a suffix, as in line protocol."""
+        name = key.lower()
+        kind = ValueKind.TEXT if exact is ValueKind.PLACEHOLDER else exact
         roles = category, Category.ATTRIBUTE
         if (taken := self._reserved.get(name) or self._used.get(name)) is not None and taken.category not in roles:
             name = add_suffix(name, category.name)
@@ -236,23 +256,35 @@ class RowLayout:
         def is_free(candidate: str) -> bool:
             column = self._reserved.get(candidate)
             is_suitable = column is None or (column.name == candidate and column.category in roles)
-            return candidate not in self._used and is_suitable
+            return candidate not in self._used and is_suitable and not (column and has_key_in_other_case(column, key))
+
+        def typed_name(variant: str) -> str:
+            if exact is ValueKind.PLACEHOLDER and variant not in self._existing:  # the first reading decides its type
+                return add_suffix(variant, ClientType.STRING.name)
+            return self._name_for_kind(variant, kind, may_convert)
 
         def is_usable(variant: str) -> bool:
-            typed = self._name_for_kind(variant, kind, may_convert)
+            typed = typed_name(variant)
             is_final = typed in (variant, self._name_for_kind(typed, kind, False))
             return is_free(variant) and is_free(typed) and is_final
 
-        variant = first_name(filter(is_usable, numbered_names(name)), name)
-        name = self._name_for_kind(variant, kind, may_convert)
+        variant = first_name(filter(is_usable, self._variants(name, key)), name)
+        name = typed_name(variant)
         if (column := self._existing.get(name)) is None:
-            notes = _notes(kind, has_suffix=name != variant) if category is Category.FIELD else None
+            notes = key_note(key) + _notes(kind, has_suffix=name != variant) if category is Category.FIELD else None
             column = TableColumn(name, NEW_TYPES[kind], category, comment=notes)
             self.missing.append(column)
         if name != variant:
             self.diversion = f"a value for '{variant}' is in '{name}'"
         self._used[name] = self._used[variant] = column
         return column
+
+    def _variants(self, name: str, key: str) -> Iterator[str]:
+        """Yield the numbered forms of a name. One that was added for this key comes first, so its series continues."""
+        if add_suffix(name, 2) in self._existing:
+            existing = filter(None, map(self._existing.get, numbered_names(name)))
+            yield from (column.name for column in existing if has_key(column, key))
+        yield from numbered_names(name)
 
     def _name_for_kind(self, name: str, kind: ValueKind, may_convert: bool) -> str:
         """Return the name, with the suffix of a type if it belongs to a field for other kinds of values."""
@@ -269,6 +301,11 @@ class RowLayout:
             may_fit = may_convert and kind in _CONVERTED_KINDS.get(column.type, ()) and not has_note(column, FROM_TEXT)
             is_converted = may_fit and (typed is None or has_note(typed, MISFITS_ONLY))
         return name if is_converted else typed_name
+
+
+def _has_first_type(column: TableColumn) -> bool:
+    """Return whether a field has the type of its first value, so that no user has accepted its rounding."""
+    return is_added_by_rule(column) or is_inferred(column)
 
 
 def _renamed_tags(rule: MqttRule, table: Table) -> dict[str, str]:
@@ -328,6 +365,16 @@ def _kept_values(rule: MqttRule, field_level: str, keys: tuple[str, ...], kinds:
     if len({name.lower() for name, _, _ in kept}) < len(kept):
         kept.sort(reverse=True)  # keys that differ only in case get the same columns in any order
     return kept
+
+
+def count_values(rule: MqttRule, keys: tuple[str, ...], kinds: ValueKinds) -> ValueCounts:
+    """Count the values of a record, apart from its time and tags."""
+    reserved = {rule.time or None, *(path for path, _ in rule.tags)}
+    positions = [position for position, key in enumerate(keys) if key not in reserved]
+    present = {position for position in positions if kinds[position] is not None}
+    left_out = {position for position in present if _field_name(rule, "", keys[position]) is None}
+    skipped = len(left_out.difference(_misspelled_fields(rule, keys, kinds)))
+    return ValueCounts(len(present) - skipped, len(positions) - len(present), skipped)
 
 
 def _misspelled_fields(rule: MqttRule, keys: tuple[str, ...], kinds: ValueKinds) -> dict[int, str]:

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from typing import TypeAlias
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.mqtt_payloads import rule_mismatch
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.mqtt.rows import MessageRow, MessageRows, shown
@@ -15,6 +18,19 @@ GENERATION_BYTES_MAX = 4 * MIB  # two generations of rows are kept
 _RowKey: TypeAlias = tuple[str, int]  # the device and the time in ns
 _Cells: TypeAlias = dict[str, tuple[object, MessageRow]]  # each field's value, with the row that gave it
 _Generation: TypeAlias = dict[_RowKey, MessageRow | _Cells]  # cells, if several rows have had the key
+# The last word or words of a key that names a device or a signal. The console's suggestions use the same ones.
+_DEVICE_KEY = re.compile(
+    r"(?:^|_)(?:(?:dev|device|node|sensor|tag|client|meter|machine)?(?:id|eui|name)|uid|sn|serial(?:_?(?:no|number))?"
+    r"|mac|imei|addr|address|device|node|sensor|meter|machine|station|asset|host|hostname|signal|metric|tag|key)$"
+)
+_MESSAGE_KEY = re.compile(r"(?:^|_)(?:msg|message|event|packet|request|trace|correlation|deduplication)_id$")
+_WORD_BORDER = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|[-. ]")
+
+
+def names_a_device(key: str) -> bool:
+    """Return whether a key such as `deviceId` or `info.serial` is usual for the name of a device or signal."""
+    words = _WORD_BORDER.sub("_", key).lower()
+    return _DEVICE_KEY.search(words) is not None and _MESSAGE_KEY.search(words) is None
 
 
 class RecentRows:
@@ -30,9 +46,10 @@ class RecentRows:
         self._lock = threading.Lock()
 
     def admit(self, converted: MessageRows) -> None:
-        """Reject and remove the rows that would overwrite a value of their own message or of another topic.
+        """Reject and remove the rows that would overwrite a value of their message, another topic or another device.
 
-        A later message on the same topic is a correction. It is kept, and its `replacement` describes the change.
+        Any other later message may be a correction. It is written, and its `replacement` describes the change. If the
+        earlier row is in the same batch, its message gets an error, so that it is kept.
         """
         added = {(row.device, row.time_ns): row for row in converted.rows if row.time_ns is not None}
         if not added:
@@ -86,21 +103,41 @@ def _admit_row(
         sources.insert(0, written[key])
     own = _cells_of(row)
     replacement = ""
+    overwritten: list[tuple[str, MessageRow]] = []
     for name, (cell, _) in own.items() if sources else ():
         earlier_cell, earlier = next((cells[name] for cells in sources if name in cells), (cell, row))
         if earlier_cell == cell:
             continue
-        is_same_message = earlier.source is row.source
-        is_other_topic = earlier.source.topic != row.source.topic and earlier.source.rule is row.source.rule
-        if is_same_message or is_other_topic:
-            describe = _item_conflict if is_same_message else _topic_conflict
-            first_error = next(iter(converted.collisions.get(row.message, {}).values()), None)
-            converted.collide(row, first_error or semantic_error(describe(name, earlier, row)))
+        first_error = next(iter(converted.collisions.get(row.message, {}).values()), None)
+        if (error := _conflict(name, earlier, row, first_error)) is not None:
+            converted.collide(row, error)
             return False
+        if name in written.get(key, ()):
+            overwritten.append((name, earlier))
         replacement = replacement or row.source.replacement or _replacement(name, earlier, row)
+    for name, earlier in overwritten:
+        first_error = next(iter(converted.collisions.get(earlier.message, {}).values()), None)
+        converted.overwrite(earlier, first_error or semantic_error(_overwritten(name, earlier, row)))
     written.setdefault(key, {}).update(own)
     row.source.replacement = row.source.replacement or replacement
     return True
+
+
+def _conflict(column: str, earlier: MessageRow, row: MessageRow, known: CallerError | None) -> CallerError | None:
+    """Return the error for a row with another value in a cell, or None if it may be a correction.
+
+    The `known` error of the message's other rows is used again, because wording one for each row is slow.
+    """
+    if earlier.source is row.source:
+        return known or semantic_error(_item_conflict(column, earlier, row))
+    if earlier.source.rule is not row.source.rule:
+        return None
+    if earlier.source.topic != row.source.topic:
+        return known or semantic_error(_topic_conflict(column, earlier, row))
+    if (key := _device_key(earlier, row)) is None:
+        return None
+    text = f"the row would overwrite '{column}' of another device's message with the same time and tags"
+    return known or rule_mismatch(f"{text}: {_add_tag(key, earlier, row)}")
 
 
 def _item_conflict(column: str, earlier: MessageRow, row: MessageRow) -> str:
@@ -120,17 +157,44 @@ def _replacement(column: str, earlier: MessageRow, row: MessageRow) -> str:
     return f"it replaced '{column}' of an earlier message with the same time and tags; if it is no correction, {advice}"
 
 
+def _overwritten(column: str, earlier: MessageRow, row: MessageRow) -> str:
+    advice = _tag_advice(earlier, row) or "send finer times, or use the time of arrival"
+    text = f"a later message with the same time and tags replaced '{column}'"
+    return f"{text}; discard this one if that is a correction, or else {advice}"
+
+
+def _values_of(row: MessageRow) -> dict[str, object]:
+    return dict(zip(row.layout.keys, row.values, strict=False))
+
+
+def _differing(earlier: MessageRow, row: MessageRow) -> dict[str, object]:
+    """Return the values of a row that differ from those of an earlier one, apart from the form of the time."""
+    earlier_values = _values_of(earlier)
+    return {
+        key: value
+        for key, value in _values_of(row).items()
+        if key != row.source.rule.time and earlier_values.get(key, value) != value
+    }
+
+
+def _device_key(earlier: MessageRow, row: MessageRow) -> str | None:
+    """Return a key that shows by its name and its values that two rows come from different devices or signals."""
+    earlier_values = _values_of(earlier)
+    for key, value in _differing(earlier, row).items():
+        if {type(value), type(earlier_values[key])} <= {str, int} and names_a_device(key):
+            return key
+    return None
+
+
 def _tag_advice(earlier: MessageRow, row: MessageRow) -> str:
     """Name the key that probably tells two rows apart: a text, or else an integer. Return '' if there is none."""
-    earlier_values = dict(zip(earlier.layout.keys, earlier.values, strict=False))
-    differing = [
-        (key, value)
-        for key, value in zip(row.layout.keys, row.values, strict=False)
-        if earlier_values.get(key, value) != value
-    ]
-    candidates = [item for item in differing if exact_kind(item[1]) is ValueKind.TEXT]
-    candidates += [item for item in differing if type(item[1]) in (str, int)]
-    if len(differing) < 2 or not candidates:
-        return ""
-    key, value = candidates[0]
-    return f"add '{abbreviate(key)}' ({shown(earlier_values[key])}, {shown(value)}) to the option 'tags'"
+    differing = _differing(earlier, row)
+    candidates = [key for key, value in differing.items() if exact_kind(value) is ValueKind.TEXT]
+    candidates += [key for key, value in differing.items() if type(value) in (str, int)]
+    key = _device_key(earlier, row) or (candidates[0] if candidates and len(differing) > 1 else None)
+    return "" if key is None else _add_tag(key, earlier, row)
+
+
+def _add_tag(key: str, earlier: MessageRow, row: MessageRow) -> str:
+    values = f"{shown(_values_of(earlier)[key])}, {shown(_values_of(row)[key])}"
+    return f"add '{abbreviate(key)}' ({values}) to the option 'tags'"

@@ -20,7 +20,7 @@ from iotdb_cluster.tables.mqtt.unstored import labels_of
 SHIFTED_TOPICS_MAX = 100_000  # rows of further topics can get equal times, and are then reported as superseded
 CHANGED_OPTIONS = "the rule's option 'list' or 'time' has changed: set it back for the replay"
 _LEFT_OUT = "the rule now leaves out all values of a row: check its option 'fields'"
-_COLLIDES = "a row has the same time and tags as another one: correct the rule's pattern, 'tags' or 'time'"
+COLLIDES = "a row has the same time and tags as another one: correct the rule's pattern, 'tags' or 'time'"
 
 
 class Rereading(NamedTuple):
@@ -72,7 +72,7 @@ def read_again(
         part = parts.get(row.record)
         if row.source == rule.row_identity:
             held.append(row)
-            error = error or semantic_error(_COLLIDES)
+            error = error or semantic_error(COLLIDES)
         elif part is not None:
             ready.append(_follow_rule(row, part, context) if row.positions else _first_reading(row, part, context))
         elif row.positions:

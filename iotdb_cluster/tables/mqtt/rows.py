@@ -17,8 +17,10 @@ from iotdb_cluster.common.blocks import RowBlock
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, TABLE_TAGS_MAX
+from iotdb_cluster.common.mqtt_counts import ValueCounts
 from iotdb_cluster.common.mqtt_payloads import Record, invalid_payload, read_records, rule_mismatch, storable_records
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage
+from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects.write_outcomes import future_time_error, limit_exceeded, most_severe
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
@@ -27,7 +29,8 @@ from iotdb_cluster.tables.column_quota import ACCOUNT_COLUMNS_MAX, ColumnQuota, 
 from iotdb_cluster.tables.errors import OtherDevice, TimeCollision, semantic_error
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.layout import attribute_key
-from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds
+from iotdb_cluster.tables.line_protocol.field_types import is_inferred
+from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds, count_values
 from iotdb_cluster.tables.mqtt.repairs import is_repairable, is_settled
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, fits_some_unit, read_time_ns
 from iotdb_cluster.tables.mqtt.values import KINDS, exact_kind, to_text
@@ -83,11 +86,12 @@ class MessageRows:
     `errors` has the first reason why a part of each message cannot be stored. The rows lack the values for
     `new_columns`, so the caller adds those columns and converts the messages again. If `cannot_add` is given, it
     rejects the values that need a new column. `without_values` says why a message has nothing to store, by its
-    number, and `size_bytes` estimates the memory of the rows with their messages.
+    number, and `size_bytes` estimates the memory of the rows with their messages. `counts` has the values of each
+    message by record. `too_narrow` has the integer fields that line protocol created, and that a fraction has missed.
 
     `unstored` has the repairable values by message and record. `mismatches` has the errors of the records that only
     another rule could store, among them the `collisions` with other rows. `faults` has each message's first error for
-    a part that is dropped.
+    a part that no replay can store.
     The writer adds the rows that it has sent to `timed`, and reports those that have `failed`.
 
     A row outside the `granted` devices is rejected before it can add a column or be compared with another sender's.
@@ -106,6 +110,8 @@ class MessageRows:
         self.table = table
         self.rows: list[MessageRow] = []
         self.errors: list[CallerError | None] = [None] * len(messages)
+        self.counts: list[dict[int, ValueCounts]] = [{} for _ in messages]
+        self.too_narrow: set[TableColumn] = set()
         self.new_columns: dict[str, TableColumn] = {}
         self.without_values: dict[int, str] = {}
         self.unstored: dict[tuple[int, int], UnstoredPart] = {}
@@ -132,7 +138,7 @@ class MessageRows:
                     self._drop(number, error)
 
     def _drop(self, message: int, error: CallerError) -> None:
-        """Record that a part of a message is not kept."""
+        """Record that no replay can store a part of a message."""
         self.errors[message] = self.errors[message] or error.with_traceback(None)
         self.faults.setdefault(message, error)
 
@@ -151,6 +157,12 @@ class MessageRows:
         """Record that a row is not written because it would overwrite another one."""
         self.collisions.setdefault(row.message, {})[row.record] = error
         self._set_aside(row.message, row.record, error)
+
+    def overwrite(self, row: MessageRow, error: CallerError) -> None:
+        """Record that a row is written, but that a later one replaces some of its values."""
+        self.collisions.setdefault(row.message, {})[row.record] = error
+        self.mismatches.setdefault(row.message, {})[row.record] = error
+        self.errors[row.message] = self.errors[row.message] or error
 
     def fail(self, row: MessageRow, error: CallerError) -> None:
         """Record that the write of a row has failed."""
@@ -178,17 +190,24 @@ class MessageRows:
         self._latest_time = _NO_TIME  # another rule may have another unit or zone
         earlier_rows = len(self.rows)
         no_values = ""
+        counts = self.counts[number]
         self.size_bytes += 2 * (len(message.payload) + len(message.topic))
         wanted = message.records if message.kept is None else message.kept
         for index, record in enumerate(read_records(message.payload, rule.list_keys)):
             if wanted is not None and index not in wanted:
                 continue
             try:
-                self._add_row(self._read_row(number, index, message, record, levels, field_level, zone))
+                row = self._read_row(number, index, message, record, levels, field_level, zone)
+                counts[index] = row.layout.counts
+                self._add_row(row)
             except NoValues as reason:
                 no_values = str(reason)
             except CallerError as error:
                 self._set_aside(number, index, error)
+            if index not in counts:
+                counts[index] = count_values(
+                    rule, tuple(record), tuple(map(_kind_of_class, map(type, record.values())))
+                )
         if no_values and len(self.rows) == earlier_rows and self.errors[number] is None:
             self.without_values[number] = no_values
 
@@ -293,6 +312,8 @@ class MessageRows:
 
     def _leave_out_misfits(self, row: MessageRow, failing: dict[int, TableColumn]) -> None:
         for position, column in failing.items():
+            if type(row.values[position]) is float and column.type is ClientType.INT64 and is_inferred(column):
+                self.too_narrow.add(column)
             text = f"the value {shown(row.values[position])} does not fit the {column.type.name} column '{column.name}'"
             self._leave_out(row, [position], CallerError(Status.STORAGE_ENGINE_ERROR, text))
 

@@ -9,6 +9,7 @@ from msgspec import structs
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat, UnstoredValues
+from iotdb_cluster.common.mqtt_counts import Tally, unreadable_payload
 from iotdb_cluster.common.mqtt_rules import RuleMessage
 from iotdb_cluster.tables.mqtt.repairs import is_settled
 from iotdb_cluster.tables.mqtt.rows import MessageRow, MessageRows
@@ -51,6 +52,18 @@ def with_unstored_values(
             content = KeptContent(PayloadFormat.RULE, rows, payload=message.payload, list_keys=message.rule.list_keys)
             errors[number] = UnstoredValues(causes[number], content, converted.faults.get(number))
     return RuleOutcomes(errors, last_arrival)
+
+
+def record_tallies(messages: Sequence[RuleMessage], converted: MessageRows) -> None:
+    """Set the `tally` of each message after its write."""
+    stored = {(row.message, row.record): row.layout.placed_count for row, _, _ in converted.timed}
+    for key in converted.failed:
+        stored.pop(key, None)
+    for number, (message, counts) in enumerate(zip(messages, converted.counts, strict=True)):
+        overwritten = converted.collisions.get(number, ())
+        message.tally = tally = Tally() if counts else unreadable_payload()
+        for record, values in counts.items():
+            tally.add_line(values, 0 if record in overwritten else stored.get((number, record), 0))
 
 
 def labels_of(row: MessageRow) -> dict[str, str]:

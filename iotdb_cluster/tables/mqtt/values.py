@@ -28,6 +28,7 @@ class ValueKind(IntEnum):
     QUOTED_NUMBER = 4
     LONG_INTEGER = 5
     HUGE_INTEGER = 6
+    PLACEHOLDER = 7  # a text that stands for a missing reading of any type
 
 
 KINDS: dict[type, ValueKind | None] = {
@@ -49,6 +50,11 @@ NEW_TYPES = {
 is_quoted_number = re.compile(
     r" *+(?:-?(?:0|[1-9][0-9]{0,14}|[1-9]e[-+][0-9]{1,2})|[-+]?[0-9]{0,15}\.[0-9]{1,24}(?:[eE][-+]?[0-9]{1,2})?) *+"
 ).fullmatch
+is_placeholder = re.compile(
+    r" *+(?:un(?:available|known|defined)|not[ _]?available|no[ _]?(?:data|value)|n/?a|none|null|nil|invalid|missing"
+    r"|err(?:or)?|ovf|overflow|[-+]?(?:nan|inf|infinity)|[-?]*+) *+",
+    re.IGNORECASE,
+).fullmatch
 TEXT_TYPES = (ClientType.STRING, ClientType.TEXT, ClientType.BLOB)
 _BOOLEANS = {"true": True, "on": True, "1": True, "false": False, "off": False, "0": False}
 
@@ -57,6 +63,8 @@ def exact_kind(value: object) -> ValueKind | None:
     """Return the kind of a value by its content, whereas `KINDS` knows only its class."""
     if type(value) is str and is_quoted_number(value):
         return ValueKind.QUOTED_NUMBER
+    if type(value) is str and is_placeholder(value):
+        return ValueKind.PLACEHOLDER
     if type(value) is int and abs(value) > EXACT_DOUBLE_MAX:
         return ValueKind.LONG_INTEGER if INT64_MIN <= value <= INT64_MAX else ValueKind.HUGE_INTEGER
     return KINDS[type(value)]

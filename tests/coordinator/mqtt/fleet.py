@@ -19,10 +19,11 @@ from tests.support.write_interfaces import unique
 T0 = 1_700_000_000_000
 TABLE_FORMATS = ("rule", "lines")
 FORMATS = (*TABLE_FORMATS, "tree")
-Message = tuple[str, str]  # the topic and the payload
+Message = tuple[str, str | bytes]  # the topic and the payload
 
 
 def fate_of(error: CallerError | None) -> str:
+    """Name an outcome. A message is "kept" for a replay; of a "dropped" one, at most the payload is."""
     if error is None or isinstance(error, UnstoredValues):
         return "kept" if error else "stored"
     return "dropped" if outcome_of(error).is_final else "unacknowledged"
@@ -65,6 +66,10 @@ class Fleet:
         else:
             self.sql(f"GRANT INSERT ON {self.table} WHERE unit = '{self.name}' TO USER {user}")
 
+    def grant_all(self) -> None:
+        """Let the account write every device, and add columns."""
+        self.sql(f"GRANT INSERT, CREATE, ALTER ON DATABASE {self.name} TO USER {self.name} FORCE")
+
     def limit_to_own_device(self, scope: str = "") -> None:
         """Replace the account's grant with one on its own device at the site `north`."""
         self.sql(f"REVOKE INSERT ON {self.table} FROM USER {self.name}")
@@ -77,7 +82,7 @@ class Fleet:
         else:
             self.sql(f"ALTER TABLE {self.table} ADD COLUMN {field} {kind}")
 
-    def message(self, *readings: dict[str, Any], site: str = "north", unit: str = "") -> Message:
+    def message(self, *readings: dict[str, Any], site: str = "north", unit: str = "") -> tuple[str, str]:
         """Encode readings, whose key `t` is the offset of the time."""
         unit = unit or self.name
         topic = f"{self.name}/{site}/{unit}"
@@ -101,7 +106,7 @@ class Fleet:
     async def deliver(self, *messages: Message, user: str = "", node: int = 1, is_bridge: bool = False) -> list[str]:
         sql = SqlSession(self.trial, node, user or self.name, tables=False)
         ingest = Ingest(SimpleNamespace(clients=sql.service), asyncio.ensure_future)
-        packets = [Publish(1, 1, topic, payload.encode()) for topic, payload in messages]
+        packets = [Publish(1, 1, topic, data.encode() if isinstance(data, str) else data) for topic, data in messages]
         return list(map(fate_of, await ingest.store(sql.session, "client", packets, is_bridge=is_bridge)))
 
     def send(self, *messages: Message, **sender: Any) -> list[str]:

@@ -249,7 +249,7 @@ def test_pending_changes_are_limited_and_belong_to_their_account() -> None:
         ports.has_quorum = True
         for sessions in 1, 0:  # the refused client does not count as connected
             await sleep_ms(2_000)
-            assert [len(ports.records[kind]) for kind in RecordKind] == [sessions, 2]
+            assert [len(ports.records[kind]) for kind in RecordKind] == [sessions, 2, 0]
             ports.skipped_ms += 5_000
             await ports.sweep(1)
 

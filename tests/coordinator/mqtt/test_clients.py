@@ -6,14 +6,18 @@ import asyncio
 import itertools
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.mqtt import clients, sessions
+from iotdb_cluster.coordinator.mqtt.records import record_key
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from iotdb_cluster.meta.mqtt_records import RecordKind
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.rpc.mqtt_clients import MqttClientStore, Resumption, RetainedMessage
+from iotdb_cluster.rpc.mqtt_clients import RECEIPT_BYTES, MqttClientStore, Resumption, RetainedMessage
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
@@ -25,7 +29,7 @@ FLOW = RetainedMessage("state/boiler", b"4.5")
 RULE = (
     "CREATE DATABASE plant",
     "CREATE TABLE states (value DOUBLE FIELD)",
-    "CREATE MQTT RULE states TOPIC 'state/+' INTO plant.states",
+    "CREATE MQTT RULE states TOPIC 'state/{field}' INTO plant.states",
 )
 _login_ids = itertools.count(1)
 
@@ -71,7 +75,7 @@ def execute(trial: Trial, *statements: str) -> None:
 
 
 def counts(trial: Trial) -> list[int]:
-    return [len(trial.state().mqtt_records[kind]) for kind in RecordKind]
+    return [len(trial.state().mqtt_records[kind]) for kind in (RecordKind.SESSION, RecordKind.RETAINED)]
 
 
 @pytest.fixture
@@ -93,6 +97,33 @@ def test_a_session_survives_a_failover_and_a_power_cut(trial: Trial) -> None:
     assert Port(trial, 3).connect("pump", 0) is ELSEWHERE
     trial.simulation.run_until(2_000)
     assert Port(trial, 2).connect("pump") is NONE
+
+
+def test_receipts_reach_every_node_and_end_with_their_session(trial: Trial) -> None:
+    def load(node: int, client: str = "pump") -> dict[int, bytes]:
+        return trial.run(Port(trial, node).store.load_receipts(login, client))
+
+    def save(node: int, receipts: dict[int, bytes]) -> None:
+        trial.run(Port(trial, node).store.save_receipts(login, "pump", receipts))
+
+    login = Session(1, "root", "Z", "test")
+    first, second = b"a" * RECEIPT_BYTES, b"b" * RECEIPT_BYTES
+    Port(trial, 1).connect("pump")
+    with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
+        save(1, {9: first})
+    save(1, {1: first, 65_535: second})
+    trial.crash(1)
+    assert (load(2), load(2, "fan")) == ({1: first, 65_535: second}, {})
+    save(2, {1: b""})
+    trial.restart(1)
+    trial.restart_all()
+    assert load(3) == {65_535: second}
+    assert len(MetaState.load(trial.state().dump()).mqtt_records.unreleased.keys_of("root", record_key("pump"))) == 1
+
+    Port(trial, 3).connect("pump", 0)
+    trial.simulation.run_until(2_000)
+    save(2, {2: first})  # it arrives late
+    assert not trial.state().mqtt_records
 
 
 def test_a_new_session_is_refused_unless_it_is_durable(trial: Trial) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from typing import Any
 from unittest.mock import patch
 
@@ -72,7 +73,7 @@ def test_no_grant_reaches_the_messages_and_no_listing_shows_their_table() -> Non
 
 @pytest.mark.slow
 def test_quotas_hold_across_nodes_and_restarts_and_block_nothing_that_can_be_stored() -> None:
-    with Trial(1, nodes=2, replication=2, mqtt_kept_account_bytes_max=20_000, mqtt_kept_bytes_max=30_000) as trial:
+    with Trial(1, nodes=2, replication=2, mqtt_kept_account_bytes_max=34_000, mqtt_kept_bytes_max=42_000) as trial:
         first, second, tree = Fleet(trial, "rule"), Fleet(trial, "lines"), Fleet(trial, "tree")
         with patch.object(KeptTable, "write", side_effect=OutcomeUnknown("no quorum")):
             assert first.publish(LARGE, LARGE) == ["unacknowledged"] * 2
@@ -85,7 +86,7 @@ def test_quotas_hold_across_nodes_and_restarts_and_block_nothing_that_can_be_sto
         assert first.publish(LARGE) == ["dropped"]
         checkup = str(trial.send_command(1, "checkup"))
         assert checkup.count("2 MQTT messages waiting") == 1
-        assert f"user {first.name} use 10" in checkup
+        assert re.search(rf"user {first.name} use [56]\d%", checkup)
 
         trial.restart_all()
         assert second.publish(LARGE, LARGE) == ["kept", "dropped"]
@@ -104,12 +105,15 @@ def test_messages_survive_restores_and_do_not_prevent_one() -> None:
         fleet = Fleet(trial, "rule")
         fleet.sql(f"ALTER TABLE {fleet.table} RENAME COLUMN site TO place")
         assert fleet.publish({"a": 0.5, "b": 1.5}) == ["kept"]
+        assert fleet.send(("unreadable", "{")) == ["dropped"]
         assert not run_job(trial, "backup")["failure"]
         backup = dict(files_below(trial.disk(1), "/backup"))
 
     with target_with(backup) as trial:
         fleet.move_to(trial)
         assert run_job(trial, "restore")["result"]["equal"]
+        assert fleet.sql(f"SELECT sample FROM {KEPT} WHERE topic = 'unreadable'") == [("{",)]
+        assert fleet.sql("DISCARD MQTT MESSAGES TOPIC 'unreadable'") == [(1,)]
         fleet.add_field("b")
         assert fleet.replay() == (1, 0, 0)
         assert trial.state().tables.last_id == 1
@@ -119,6 +123,7 @@ def test_messages_survive_restores_and_do_not_prevent_one() -> None:
             assert fleet.publish({"t": offset, "a": 2.5}) == ["kept"]
             trial.poll(lambda: len(trial.state().databases(hidden=True, dropping=True)) == 1)
             assert not run_job(trial, "restore", directory="/backup", **selection)["failure"]
+        assert fleet.sql("DISCARD MQTT MESSAGES TOPIC 'unreadable'") == [(1,)]
         fleet.add_field("b")
         assert fleet.replay() == (3, 0, 0)
         assert fleet.rows("place, a, b") == [("north", 0.5, 1.5), ("north", 2.5, None), ("north", 2.5, None)]

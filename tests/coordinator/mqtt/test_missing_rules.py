@@ -36,12 +36,12 @@ def test_the_devices_of_a_list_share_its_time_of_arrival(trial: Trial) -> None:
     messages = [(f"{fleet.name}/north", each) for each in (payload, "{", "{}")]
     assert fleet.send(*messages, user="root") == ["kept", "dropped", "dropped"]
     create_rule(fleet, "WITH (list='items', tags='items.id')", "{site}")
-    assert fleet.replay() == (1, 0, 0)
+    assert fleet.replay() == (1, 2, 0)
     assert fleet.sql(f"SELECT count(*), count(DISTINCT time) FROM {fleet.table}") == [(2, 1)]
 
 
 def test_unwanted_topics_leave_room_for_readings(trial: Trial) -> None:
     fleet = Fleet(trial, "rule")
     unwanted = "logs", json.dumps({"text": "x" * 4_000})  # counts as about 8,400 bytes
-    with patch.object(trial.nodes[1].context.settings, "mqtt_kept_account_bytes_max", 10_000):
-        assert fleet.send(unwanted, unwanted, fleet.message({"b": 1.5})) == ["kept", "dropped", "kept"]
+    with patch.object(trial.nodes[1].context.settings, "mqtt_kept_account_bytes_max", 20_000):
+        assert fleet.send(unwanted, unwanted, fleet.message({"b": "x" * 2_000})) == ["kept", "dropped", "kept"]

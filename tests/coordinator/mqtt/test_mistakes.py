@@ -126,9 +126,9 @@ def test_a_mismatch_does_not_acknowledge_a_batch_whose_write_has_failed(trial: T
 def test_drop_user_warns_about_the_messages_of_that_account(trial: Trial, form: str) -> None:
     fleet = Fleet(trial, form)
     fleet.publish({"b": 1.5}, {"b": 2.5})
-    assert f"2 kept MQTT messages of {fleet.name} can no longer" in fleet.sql.message(f"DROP USER {fleet.name}")
+    assert f"2 kept MQTT messages of {fleet.name} will keep waiting" in fleet.sql.warnings(f"DROP USER {fleet.name}")[0]
     fleet.add_user(fleet.name)
-    assert "MQTT" not in fleet.sql.message(f"DROP USER {fleet.name}")
+    assert not fleet.sql.warnings(f"DROP USER {fleet.name}")
 
 
 @pytest.mark.parametrize("form", TABLE_FORMATS)

@@ -52,23 +52,33 @@ def test_each_cell_ends_with_its_last_acknowledged_value(trial: Trial, form: str
     rng = Random(page_bytes)
     expected: dict[int, dict[str, Any]] = {}
     fates = []
+    repairable = set[tuple[int, int]]()  # the steps and positions of messages
+    overwritten = set[tuple[int, int]]()  # by a later message of their batch
     for step in range(8):
         if step == 7:
             fleet.add_field("b")
         messages = []
-        for _ in range(rng.randint(1, 3)):
+        writers: dict[tuple[int, str], tuple[int, int]] = {}
+        for number in range(rng.randint(1, 3)):
             times = rng.sample(range(8), 2) if form == "rule" else rng.choices(range(8), k=3)
             readings = [{"t": t} | {key: rng.random() for key in rng.choice(["a", "b", "ab"])} for t in times]
             messages.append(fleet.message(*readings))
             for reading in readings:
                 expected.setdefault(reading["t"], {}).update(reading)
+                for key in reading.keys() - {"t"}:
+                    if key == "b" and step < 7:
+                        repairable.add((step, number))
+                    elif form == "rule":
+                        overwritten.update(filter(None, [writers.get((reading["t"], key))]))
+                        writers[reading["t"], key] = step, number
         fates += fleet.send(*messages, user=rng.choice(users))
     assert set(fates) <= {"stored", "kept"}
+    assert fates.count("kept") == len(repairable | overwritten)
     with (
         patch.multiple(kept_table, PAGE_BYTES=page_bytes, PLANNED_TIMES_MAX=page_bytes // 1_000),
         patch.object(replay, "WRITE_VALUES_MAX", page_bytes // 1_000),
     ):
-        assert fleet.replay()[:2] == (fates.count("kept"), 0)
+        assert fleet.replay()[:2] == (len(repairable), len(overwritten))
     assert fleet.rows() == [(row.get("a"), row.get("b")) for _, row in sorted(expected.items())]
 
 
@@ -206,7 +216,7 @@ def test_a_replay_has_the_current_privileges_of_the_same_account(trial: Trial, f
 
 
 @pytest.mark.parametrize("form", TABLE_FORMATS)
-def test_the_faults_of_a_sender_are_not_kept(trial: Trial, form: str) -> None:
+def test_the_faults_of_a_sender_are_never_replayed(trial: Trial, form: str) -> None:
     fleet = Fleet(trial, form)
     fleet.limit_to_own_device()
     topic, payload = fleet.message({"a": 1.5})
@@ -214,7 +224,9 @@ def test_the_faults_of_a_sender_are_not_kept(trial: Trial, form: str) -> None:
     assert fleet.send(*faults) == ["dropped"] * 2
     fleet.sql(f"DROP TABLE {fleet.table}")
     assert fleet.send(*faults) == ["dropped"] * 2
-    assert not fleet.waiting()
+    fleet.create_table()
+    fleet.grant_all()
+    assert (fleet.replay(), fleet.rows("a")) == ((0, 4, 0), [])
 
 
 def test_a_wrong_repair_of_the_rule_loses_nothing(trial: Trial) -> None:

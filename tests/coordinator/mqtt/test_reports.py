@@ -22,14 +22,15 @@ def trial() -> Iterator[Trial]:
 def test_listings_have_the_totals_and_the_latest_error(trial: Trial) -> None:
     fleet = Fleet(trial, "rule", is_timed=False)
     clock = trial.nodes[1].context.world.clock
-    assert fleet.sql("SHOW MQTT RULES")[-1][5:] == (0, 0, None, None, 0, 0, 0)
+    assert fleet.sql("SHOW MQTT RULES")[-1][5:] == (0, 0, None, None, 0, 0, 0, 0, 0, 0)
     events = []
     fates = ["kept", "kept", "dropped", "kept", "kept", *["dropped"] * 5]
     for step, (site, fate) in enumerate(zip("aabbbccddb", fates, strict=True)):
         topic, payload = fleet.message({"b": step}, site=site)
         payload = payload if fate == "kept" else payload[:-1]
         began_ms = clock.wall_ms()
-        assert fleet.send((topic, payload), node=1 + step % 2) == [fate]
+        with patch.object(keeper, "PAYLOAD_SHARE", 0):  # there is no room for the unreadable ones
+            assert fleet.send((topic, payload), node=1 + step % 2) == [fate]
         events.append((topic, fate == "kept", payload, range(1000 * began_ms, 1000 * (clock.wall_ms() + 1))))
         trial.simulation.run_until(2)
 
@@ -41,8 +42,8 @@ def test_listings_have_the_totals_and_the_latest_error(trial: Trial) -> None:
         *_, payload, times = (kept or own)[-1]
         assert (messages, waiting, sample, sender) == (len(own), len(kept), payload, f"{fleet.name} at test")
         assert last_time in times
-    rejected, error_time = fleet.sql("SHOW MQTT RULES")[-1][6:8]
-    assert (rejected, error_time in events[-1][3]) == (len(events), True)
+    counts = fleet.sql("SHOW MQTT RULES")[-1]
+    assert (counts[6], counts[12], counts[7] in events[-1][3]) == (fates.count("dropped"), fates.count("kept"), True)
 
     fleet.add_field("b")
     assert fleet.replay() == (4, 0, 0)
@@ -75,7 +76,7 @@ def test_doctor_lists_frequent_causes_and_quotas_that_are_half_used(trial: Trial
                 check("6 MQTT")
             with patch.object(node.context.settings, key, 2 * used):
                 check("6 MQTT", f"the kept MQTT messages of {owner} use 50%")
-        assert "any kept MQTT messages" in fleet.sql.message(f"DROP USER {fleet.name}")
+        assert "any kept MQTT messages" in fleet.sql.warnings(f"DROP USER {fleet.name}")[0]
 
 
 def test_a_message_without_room_is_acknowledged_only_if_its_sender_can_store_others(trial: Trial) -> None:

@@ -11,7 +11,7 @@ import pytest
 from msgspec import structs
 
 from iotdb_cluster.coordinator.mqtt import line_writer
-from iotdb_cluster.coordinator.mqtt.kept_table import decode_content
+from iotdb_cluster.coordinator.mqtt.kept_table import ONLY_PAYLOAD, decode_content
 from iotdb_cluster.tables.line_protocol.lines import Rejections
 from iotdb_cluster.tables.line_protocol.parser import LineTimeRules, parse
 from iotdb_cluster.tables.mqtt.kept_lines import rows_of_lines
@@ -81,7 +81,8 @@ def outcome(trial: Trial, seed: int) -> list[Any]:
         if step == 35:
             fleet.sql(f"ALTER TABLE {fleet.table} RENAME COLUMN site TO place")
         fates += fleet.send(random_message(rng, fleet, step))
-    kept = fleet.sql(f"SELECT topic, content FROM \"system/mqtt\".kept_messages WHERE user_name = '{fleet.name}'")
+    condition = f"user_name = '{fleet.name}' AND NOT ({ONLY_PAYLOAD})"
+    kept = fleet.sql(f'SELECT topic, content FROM "system/mqtt".kept_messages WHERE {condition}')
     rows = [
         (topic, structs.replace(row, labels=sorted(row.labels.items()), values=sorted(row.values.items())))
         for topic, content in sorted(kept)

@@ -35,9 +35,10 @@ def test_a_device_that_has_moved_waits_for_its_grant(trial: Trial, form: str, ha
         assert fleet.send(fleet.message({"t": 1, "a": 2.5}, site="east")) == ["kept"]
     if not has_table:
         fleet.create_table()
-    assert fleet.replay() == (0, 2, 0)
+    forgeries = 3 if form == "lines" else 2  # only their payloads are kept
+    assert fleet.replay() == (0, 2 + forgeries, 0)
     fleet.sql(f"GRANT INSERT ON {fleet.table} TO USER {fleet.name} FORCE")
-    assert fleet.replay() == (2, 0, 0)
+    assert fleet.replay() == (2, forgeries, 0)
     assert fleet.rows("site, unit, a") == [("east", fleet.name, 1.5), ("east", fleet.name, 2.5)]
 
 
@@ -62,7 +63,7 @@ def test_any_payload_with_a_value_waits_for_a_rule(trial: Trial) -> None:
     fleet.add_field("value")
     fleet.add_field("value__string", "STRING")
     set_rule(fleet, "")
-    assert fleet.replay() == (10, 0, 0)
+    assert fleet.replay() == (10, len(hopeless), 0)
     expected = [(number, None) for number in range(1, 7)] + [(None, text.strip('"')) for text in texts]
     assert fleet.rows("value, value__string") == expected
 
@@ -148,9 +149,9 @@ def test_doubtful_messages_leave_room_for_the_others(trial: Trial) -> None:
     text = "x" * 4_000  # each message counts as about 8,400 bytes
     doubtful = [("logs", text), (fleet.message()[0], json.dumps({"ts": "n/a", "a": text}))]
     moved, new_field = fleet.message({"a": 1.5, "b": text}, site="east"), fleet.message({"b": text})
-    with patch.object(trial.nodes[1].context.settings, "mqtt_kept_account_bytes_max", 40_000):
-        assert fleet.send(*doubtful * 3) == ["kept"] * 3 + ["dropped"] * 3
-        assert fleet.send(moved, moved, new_field, new_field) == ["kept", "dropped", "kept", "dropped"]
+    with patch.object(trial.nodes[1].context.settings, "mqtt_kept_account_bytes_max", 55_000):
+        assert fleet.send(*doubtful * 3) == ["kept"] * 2 + ["dropped"] * 4
+        assert fleet.send(moved, moved, moved, new_field) == ["kept", "dropped", "dropped", "kept"]
 
 
 def test_the_odd_records_of_a_batch_wait_by_themselves(trial: Trial) -> None:

@@ -11,6 +11,7 @@ from random import Random
 
 from tests.installation.accounts import Accounts
 from tests.installation.installation import Installation
+from tests.installation.model import Violation
 from tests.installation.readers import Reader, check_changing_rows
 from tests.installation.refusals import NO_PRIVILEGE
 from tests.installation.sessions import retry
@@ -19,7 +20,7 @@ from tests.installation.steps.backups import DEFINITIONS, restore_cluster
 from tests.installation.steps.definitions import REACTION_S_MAX
 from tests.installation.steps.registry import step
 from tests.installation.subjects import Subject
-from tests.installation.wire import publish
+from tests.installation.wire import publish, publish_exactly_once
 
 PILOT_TIMES = 4  # few, so that messages correct each other
 PILOT_UNITS = ("mqtt_lines", "mqtt_rule")
@@ -135,6 +136,39 @@ async def _new_field(installation: Installation, rng: Random) -> AsyncIterator[N
 async def send_new_field(installation: Installation, rng: Random) -> None:
     async with _new_field(installation, rng):
         await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
+
+
+@step(0.5, changes=Subject.ACCOUNTS, needs=Subject.CLUSTER, needs_upgrade=True)
+async def send_pulse_and_garbage(installation: Installation, rng: Random) -> None:
+    """Resend a QoS 2 message to any node, and find the payload of an unreadable one, whatever happens in between."""
+    edge = installation.edge
+    topic = f"pulses/m{rng.getrandbits(32)}"
+    garbage = f'{{"n": {rng.getrandbits(32)}'
+    attempts = 0
+
+    async def send_pulse() -> None:
+        nonlocal attempts
+        attempts += 1
+        await publish_exactly_once(edge.login("mqtt", "root"), topic, "1", is_resent=attempts > 1)
+
+    await edge.execute("CREATE DATABASE IF NOT EXISTS meters")
+    await edge.execute("CREATE OR REPLACE MQTT RULE pulses TOPIC 'pulses/{{meter}}' INTO meters.pulses")
+    installation.counts["bad_requests"] += 1  # `doctor` reports the rejection
+    await retry("an unreadable message", lambda: publish(edge.login("mqtt", "root"), topic, [garbage]))
+    await retry("a pulse", send_pulse)
+    rows_max = attempts  # one without PUBREC has an unknown outcome
+    for _ in range(3):
+        await asyncio.sleep(rng.uniform(0, REACTION_S_MAX / 3))
+        await retry("a resent pulse", send_pulse)
+
+    ((rows,),) = await edge.select("SELECT count(*) FROM meters.pulses")
+    if not 1 <= rows <= rows_max:
+        raise Violation("a pulse with QoS 2 is not counted once", f"{rows} rows after {rows_max} first attempts")
+    query = f"SELECT DISTINCT sample FROM \"system/mqtt\".kept_messages WHERE topic = '{topic}'"
+    await Reader("the administrator", edge).expect(query, [(garbage,)])
+    await edge.execute("DISCARD MQTT MESSAGES TOPIC 'pulses/#'")
+    await edge.execute("DROP MQTT RULE IF EXISTS pulses")
+    await edge.execute("DROP DATABASE IF EXISTS meters")
 
 
 @step(0.5, changes=Subject.BACKUP | Subject.TABLE | Subject.CLUSTER, needs=DEFINITIONS)

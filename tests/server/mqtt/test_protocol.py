@@ -126,7 +126,10 @@ def test_no_acknowledgement_follows_a_message_that_must_be_sent_again(
     target: Target, link: Callable[..., Link]
 ) -> None:
     before = target.metric('iotdb_mqtt_messages_total{outcome="retryable"}')
-    assert link(connect(user=target.user())).acknowledged(b"{", message("root.m.x", 1), b"{") == [0]
+    client = link(connect(user=target.user()))
+    state = "$SYS/broker/connection/edge/state"  # it needs no grant
+    packets = publish(1, b"1", topic=state), publish(2, message("root.m.x", 1)), publish(3, b"1", topic=state)
+    assert [client.exchange(b"".join(packets)), client.receive()] == [ack(0x40, 1), CLOSED]
     assert target.metric('iotdb_mqtt_messages_total{outcome="retryable"}') == before + 1
     assert "not stored and not acknowledged" in target.cluster.log(1)
 

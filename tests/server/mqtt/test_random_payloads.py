@@ -123,14 +123,15 @@ def converted(cell: Any) -> Any:
 
 
 @pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(8, 24))])
-def test_every_value_is_stored_or_counted_as_rejected(trial: Trial, seed: int) -> None:
+def test_every_value_is_stored_or_counted_as_kept(trial: Trial, seed: int) -> None:
     generator = Generator(seed)
-    site = Site(trial, generator.options, generator.levels)
+    needs_tag = generator.levels in ("/+", "/#") and not generator.tags  # a missing one is null
+    site = Site(trial, ", ".join(filter(None, [generator.options, "tags='absent'" * needs_tag])), generator.levels)
     documents = [generator.document() for _ in range(MESSAGES)]
     errors = [site.publish(generator.topic(n), encoded(document).encode())[0] for n, document in enumerate(documents)]
     assert [error for error in errors if error and not any(reason in error for reason in REASONS)] == []
     status = site.status()
-    assert status["rejected"] == sum(map(bool, errors)) < MESSAGES * 0.8
+    assert status["kept"] == sum(map(bool, errors)) < MESSAGES * 0.8
     assert (status["stored"] + status["ignored"], status["replaced"]) == (errors.count(""), 0)
 
     stored = Counter(

@@ -88,7 +88,7 @@ def test_each_recipe_stores_its_payload(target: Target, tmp_path: Path, route: s
     assert len(RECIPES) == MANUAL.count(" INTO home.") + MANUAL.count(" INTO farm.") + MANUAL.count(" INTO plant.") > 0
 
     def handled() -> int:
-        return sum(rule["stored"] + rule["ignored"] + rule["rejected"] for rule in records(target, "SHOW MQTT RULES"))
+        return sum(rule["stored"] + rule["ignored"] + rule["kept"] for rule in records(target, "SHOW MQTT RULES"))
 
     rejections = target.metric("iotdb_mqtt_rejections_total")
     began_ms = int(time.time() * 1000)
@@ -130,7 +130,7 @@ def test_forbidden_or_oversized_message_does_not_stop_a_bridge(target: Target, t
     assert any(f"{device}.fresh" in row["error"] for row in records(target, "SHOW MQTT REJECTIONS"))
 
 
-def test_doctor_and_show_report_what_was_dropped(target: Target) -> None:
+def test_doctor_and_show_report_what_no_replay_can_store(target: Target) -> None:
     def findings(text: str) -> list[bool]:
         report = CliRunner().invoke(doctor, ["-p", str(target.cluster.member(1).nodetool_port), "--json"]).output
         return [finding["wrong"] for finding in json.loads(report)["findings"] if text in finding["what"]]
@@ -139,21 +139,24 @@ def test_doctor_and_show_report_what_was_dropped(target: Target) -> None:
         rows = records(target, "SHOW MQTT REJECTIONS")
         return [(row["rule"], row["messages"], row["sample"]) for row in rows if row["topic"] == "lab/a"]
 
+    target.run("DISCARD MQTT MESSAGES")
     with closing(Link(target.mqtt_port, connect())) as link:
         for payload in b"\xff", b"[high":
             link.exchange(publish(1, payload, topic="lab/a"))
         assert rejections() == [(None, 2, "[high")]
-        assert findings("2 MQTT messages rejected on the topic 'lab/a'") == [True]
+        assert findings("waiting on the topic 'lab/a'") == [True, True]
         target.run("CREATE MQTT RULE lab TOPIC 'lab/{id}' INTO lab.t")  # in a session of the tree
-        assert (rejections(), findings("lab/a")) == ([], [False])
+        assert rejections() == [("lab", 2, "[high")]
         for payload in b"1.5", b"{high":
             link.exchange(publish(1, payload, topic="lab/a"))
-        assert link.exchange(publish(1, bytes(2_000_000), topic="camera")) == ack(0x40, 1)
+        assert link.exchange(publish(1, b"frame 7" + bytes(2_000_000), topic="camera")) == ack(0x40, 1)
     assert rejections() == [("lab", 3, "{high")]
     (rule,) = [rule for rule in records(target, "SHOW MQTT RULES") if rule["name"] == "lab"]
-    assert (rule["stored"], rule["rejected"]) == (1, 1)
+    assert (rule["stored"], rule["kept"], rule["rejected"]) == (1, 1, 0)
     assert rule["last_error"].startswith("lab/a: the payload is not valid JSON")
     assert findings("mqtt_max_message_size") == [True]
+    (camera,) = [row for row in records(target, "SHOW MQTT REJECTIONS") if row["topic"] == "camera"]
+    assert (camera["waiting"], camera["sample"][:7], "mqtt_max_message_size" in camera["error"]) == (1, "frame 7", True)
 
 
 def test_rule_continues_the_columns_of_an_imported_history(target: Target, tmp_path: Path) -> None:

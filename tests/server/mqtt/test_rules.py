@@ -68,7 +68,19 @@ class Site:
     def status(self) -> dict[str, Any]:
         """Return the rule's options, counts and last error."""
         (row,) = [row for row in self.sql("SHOW MQTT RULES") if row[0] == self.name]
-        names = "options", "stored", "rejected", "", "error", "ignored", "replaced", "diverted"
+        names = (
+            "options",
+            "stored",
+            "rejected",
+            "",
+            "error",
+            "ignored",
+            "replaced",
+            "diverted",
+            "kept",
+            "empty",
+            "skipped",
+        )
         return dict(zip(names, row[4:], strict=True))
 
     def rows(self, omitted: tuple[str, ...] = ("time", "id")) -> list[dict[str, Any]]:
@@ -126,7 +138,7 @@ def test_payload_becomes_rows(trial: Trial, options: str, payload: Any, rows: li
 def test_field_level_names_bare_and_nested_values(trial: Trial) -> None:
     site = Site(trial, levels="/{field}")
     assert site.publish("a/Flow", b"unavailable", 1.5, {"value": 2, "unit": "l"}) == [""] * 3
-    assert site.rows() == [{"flow": "unavailable"}, {"flow__double": 1.5}, {"flow__double": 2, "flow.unit": "l"}]
+    assert site.rows() == [{"flow__string": "unavailable"}, {"flow": 1.5}, {"flow": 2, "flow.unit": "l"}]
 
 
 def test_invalid_messages_are_counted_and_spare_the_others(trial: Trial) -> None:
@@ -135,7 +147,7 @@ def test_invalid_messages_are_counted_and_spare_the_others(trial: Trial) -> None
         (b"\x08\x01\x12", "binary"),
         (b'{"v": ', "not valid JSON"),
         (b'{"v": "\\ud800"}', "not valid JSON"),
-        (b"[" * 200_000, ""),
+        (b"[" * 50_000, ""),
         ([{}] * 10_001, "10,000 rows"),
         ({"v": 1}, "no time at 'ts'"),
         ({"ts": 86_400, "v": 1}, "time_unit"),
@@ -151,7 +163,7 @@ def test_invalid_messages_are_counted_and_spare_the_others(trial: Trial) -> None
     ] == []
     assert "would overwrite" in site.publish("a", {"ts": T0 + 0.25, "v": 9}, node=2)[0]
     assert site.rows(("id",)) == [{"time": T0, "v": 1}, {"time": T0 + 1, "v": 2}]
-    assert [row[5:7] for row in site.sql("SHOW MQTT RULES") if row[0] == site.name] == [(2, len(invalid) + 1)]
+    assert [site.status()[name] for name in ("stored", "kept", "rejected")] == [2, len(invalid) + 1, 0]
     assert site.sql("SHOW MQTT REJECTIONS")[0][:3] == (f"{site.name}/a", site.name, len(invalid) + 1)
 
 
@@ -198,12 +210,13 @@ def test_burst_keeps_every_message_in_order(trial: Trial) -> None:
 
 def test_last_message_for_a_time_wins(trial: Trial) -> None:
     site = Site(trial, "time='ts'")
-    assert not any(site.publish("a", {"ts": T0, "v": 1}, {"ts": T0, "v": 2, "w": 2}, {"ts": T0, "v": 3}))
+    errors = site.publish("a", {"ts": T0, "v": 1}, {"ts": T0, "v": 2, "w": 2}, {"ts": T0, "v": 3})
+    assert ["replaced 'v'" in error for error in errors] == [True, True, False]
     assert site.rows() == [{"v": 3, "w": 2}]
     assert site.publish("a", {"ts": T0, "v": 3}) == site.publish("a", {"ts": T0, "w": 4}) == [""]
-    assert [site.status()[name] for name in ("stored", "rejected", "replaced")] == [5, 0, 3]
+    assert [site.status()[name] for name in ("stored", "kept", "replaced")] == [3, 2, 2]
     assert "replaced 'w'" in site.status()["error"]
-    assert f"3 messages of the MQTT rule '{site.name}' replaced" in str(trial.send_command(1, "checkup"))
+    assert f"2 messages of the MQTT rule '{site.name}' replaced" in str(trial.send_command(1, "checkup"))
 
 
 def test_items_of_a_message_do_not_overwrite_each_other(trial: Trial) -> None:
@@ -218,8 +231,7 @@ def test_items_of_a_message_do_not_overwrite_each_other(trial: Trial) -> None:
 
 
 def test_topics_under_an_unnamed_level_do_not_overwrite_each_other(trial: Trial) -> None:
-    site = Site(trial, "time='ts'", levels="/+")
-    assert "{device} or {field}" in site.sql.message(f"CREATE OR REPLACE MQTT RULE {site.name} {site.clauses}")
+    site = Site(trial, "time='ts', tags='line'", levels="/+")
     assert site.publish("a/1", {"ts": T0, "v": 1}, {"ts": T0 + 1, "v": 2}) == ["", ""]
     assert site.publish("a/2", {"ts": T0, "w": 3}) == [""]
     assert f"overwrite 'v' in a row of the topic '{site.name}/a/1'" in site.publish("a/2", {"ts": T0, "v": 4})[0]
@@ -288,7 +300,7 @@ def test_rest_of_the_topic_names_a_field_or_a_tag(trial: Trial) -> None:
 def test_routine_messages_are_counted_as_ignored(trial: Trial) -> None:
     site = Site(trial, "time='ts', tags='unit', fields='data'")
     assert not any(site.publish("a", b"", None, {"ts": T0, "data": None}, {"data": {"v": None}}, {"rssi": -80}))
-    assert [site.status()[name] for name in ("stored", "rejected", "ignored")] == [0, 0, 5]
+    assert [site.status()[name] for name in ("stored", "kept", "ignored", "empty", "skipped")] == [0, 0, 5, 4, 1]
     assert f"'{site.name}' has ignored 5 messages and stored none" in str(trial.send_command(1, "checkup"))
     assert "case-sensitive" in site.publish("a", {"ts": T0, "Data": {"v": 1}})[0]
     with pytest.raises(CallerError, match="ignored, because the payload has no value at 'data'"):
@@ -307,7 +319,7 @@ def test_fields_in_a_list_that_the_rule_misses_are_rejected(trial: Trial, option
     site = Site(trial, options)
     assert advice in site.publish("a", {"values": [{"v": 1, "parts": [{"v": 2}]}]})[0]
     assert site.publish("a", {"values": [{"v": None, "q": 0}]}) == [""]
-    assert [site.status()[name] for name in ("stored", "rejected", "ignored")] == [0, 1, 1]
+    assert [site.status()[name] for name in ("stored", "kept", "ignored")] == [0, 1, 1]
 
 
 def test_rule_ignores_topics_but_takes_none_from_another_rule(trial: Trial) -> None:
@@ -374,7 +386,7 @@ def test_rule_is_previewed_replaced_and_dropped(trial: Trial) -> None:
     assert preview == site.sql(f"SELECT * FROM {site.name}") == [(T0, "a", "x", 1)]
     assert [row[4] for row in site.sql("SHOW MQTT RULES") if row[0] == site.name] == [options]
     assert site.sql.code(f"CREATE MQTT RULE {site.name} TOPIC 'other' INTO t") == 701
-    assert site.sql.code(f"CREATE MQTT RULE other TOPIC '{site.name}/+' INTO t") == 701
+    assert site.sql.code(f"CREATE MQTT RULE other TOPIC '{site.name}/{{unit}}' INTO t") == 701
     site.sql(f"CREATE OR REPLACE MQTT RULE {site.name} TOPIC '{site.name}/{{id}}' INTO {site.name}")
     site.sql(f"DROP TABLE {site.name}")
     assert (site.publish("a", 5, node=2), site.rows()) == ([""], [{"value": 5}])

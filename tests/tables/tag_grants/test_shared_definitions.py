@@ -42,6 +42,7 @@ def test_forbidden_rows_create_and_claim_nothing(trial: Trial, root: SqlSession,
     root("GRANT INSERT ON ANY WHERE unit = current_user TO ROLE staff")
     root("GRANT CREATE ON ANY TO ROLE staff")
     root("CREATE MQTT RULE gates TOPIC 'gates/{unit}' INTO gates")
+    assert publish(trial, acme, "unknown", v=1)  # this creates the table of kept messages
     before = trial.state().tables.dump()
     for table in ("rooms", "gates"):
         for bucket in ("plant/default", "other"):

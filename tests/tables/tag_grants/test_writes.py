@@ -72,7 +72,7 @@ def test_lines_for_a_new_table_are_checked_and_limited(trial: Trial, root: SqlSe
 def test_mqtt_senders_neither_change_nor_see_other_devices(
     trial: Trial, root: SqlSession, acme: SqlSession, bolt: SqlSession
 ) -> None:
-    root("CREATE MQTT RULE doors TOPIC 'doors/{unit}/+' INTO doors WITH (time='t', time_unit='s')")
+    root("CREATE MQTT RULE doors TOPIC 'doors/{unit}/+' INTO doors WITH (time='t', time_unit='s', tags='site')")
     root(OWN_UNIT)
     root("GRANT CREATE ON DATABASE plant TO ROLE staff")
     now = trial.world.clock.wall_ms() // 1000
@@ -81,7 +81,7 @@ def test_mqtt_senders_neither_change_nor_see_other_devices(
         assert "a row with unit = 'bolt'" in publish(trial, acme, "doors/bolt/b", t=time, v=9, extra=1)
     assert publish(trial, bolt, "doors/bolt/a", t=now + 1, v=2) == ""
     assert [row[1:] for row in root("SELECT * FROM doors ORDER BY time")] == [("bolt", 1), ("bolt", 2)]
-    assert root("SHOW MQTT RULES")[0][5:7] == (2, 2)
+    assert [root("SHOW MQTT RULES")[0][column] for column in (5, 12)] == [2, 2]  # stored and kept
     for listing in ("DESC doors DETAILS", "SHOW CREATE TABLE doors", "TABLE information_schema.columns"):
         assert "bolt" in str(root(listing))
         assert "bolt" not in str(acme(listing))

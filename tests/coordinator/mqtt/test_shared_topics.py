@@ -1,0 +1,88 @@
+"""Devices that share a topic and a clock lose no reading while their rule lacks the tag that tells them apart."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+
+from iotdb_cluster.tables.mqtt import overlaps
+from tests.coordinator.mqtt.fleet import T0, Fleet, Message
+from tests.support.simulated_cluster import Trial
+
+
+class Mill:
+    """Three mills that publish on one topic at three shared times, each with its name under `key`."""
+
+    def __init__(self, trial: Trial, key: str, names: tuple[Any, ...]) -> None:
+        self.fleet = fleet = Fleet(trial, "rule")
+        fleet.sql(f"DROP MQTT RULE {fleet.name}")
+        self.topic = f"{fleet.name}/mills"
+        self.readings = [(T0 + step, name, 10 * step + n + 0.5) for step in range(3) for n, name in enumerate(names)]
+        self.messages: list[Message] = [
+            (self.topic, json.dumps({key: name, "ts": time, "a": value})) for time, name, value in self.readings
+        ]
+        self._key = key
+
+    def set_rule(self, *, has_tag: bool) -> None:
+        options = "time='ts'" + (f", tags='{self._key} AS unit'" if has_tag else "")
+        rule = f"MQTT RULE {self.fleet.name} TOPIC '{self.topic}' INTO {self.fleet.table}"
+        self.fleet.sql(f"CREATE OR REPLACE {rule} WITH ({options})")
+        self.fleet.grant_all()
+
+    def check_repair(self) -> None:
+        """Add the tag and replay. The rows that were stored without it must complete the others."""
+        assert self.fleet.replay() == (0, 6, 0)
+        self.set_rule(has_tag=True)
+        assert self.fleet.replay() == (6, 0, 0)
+        rows = self.fleet.rows(f'time, unit, "{self._key.lower()}", a')
+        names = {str(name): name for _, name, _ in self.readings}
+        assert sorted((time, names.get(tag, field), a) for time, tag, field, a in rows) == self.readings
+
+
+@pytest.mark.parametrize(("key", "names"), [("deviceId", ("m1", "m2", "m3")), ("sn", (7, 8, 9))])
+@pytest.mark.parametrize("batch", [1, 2, 9])
+def test_live_messages_of_other_devices_wait(trial: Trial, key: str, names: tuple[Any, ...], batch: int) -> None:
+    mill = Mill(trial, key, names)
+    mill.set_rule(has_tag=False)
+    fates = [fate for start in range(0, 9, batch) for fate in mill.fleet.send(*mill.messages[start : start + batch])]
+    assert fates == ["stored", "kept", "kept"] * 3
+    assert f"add '{key}'" in mill.fleet.waiting()[0][1]
+    mill.check_repair()
+
+
+def test_the_overwritten_rows_of_a_batch_wait_whatever_their_keys_are_called(trial: Trial) -> None:
+    mill = Mill(trial, "who", ("m1", "m2", "m3"))
+    mill.set_rule(has_tag=False)
+    assert mill.fleet.send(*mill.messages) == ["kept", "kept", "stored"] * 3
+    assert "add 'who'" in mill.fleet.waiting()[0][1]
+    mill.check_repair()
+
+
+@pytest.mark.parametrize("key", ["device_id", "who"])
+@pytest.mark.parametrize("remembered_bytes", [0, overlaps.GENERATION_BYTES_MAX])
+def test_the_rows_of_a_replay_that_meet_each_other_wait(trial: Trial, key: str, remembered_bytes: int) -> None:
+    mill = Mill(trial, key, ("m1", "m2", "m3"))
+    assert mill.fleet.send(*mill.messages) == ["kept"] * 9
+    mill.set_rule(has_tag=False)
+    with patch.object(overlaps, "GENERATION_BYTES_MAX", remembered_bytes):
+        assert mill.fleet.replay() == (3, 6, 0)
+    mill.check_repair()
+
+
+def test_a_later_correction_replaces_its_value(trial: Trial) -> None:
+    fleet = Fleet(trial, "rule")
+    fleet.grant_all()
+    for number, state in enumerate(("estimated", "measured")):
+        assert fleet.publish({"device": "m1", "message_id": number, "state": state, "a": number}) == ["stored"]
+    assert fleet.rows("state, a") == [("measured", 1)]
+
+
+@pytest.mark.parametrize("levels", ["+", "#", "{site}/+", "{site}/#", "+/{field}"])
+def test_a_rule_whose_topics_would_share_their_series_is_refused(trial: Trial, levels: str) -> None:
+    fleet = Fleet(trial, "lines")
+    statement = f"CREATE MQTT RULE {fleet.name} TOPIC '{fleet.name}/{levels}' INTO {fleet.table}"
+    assert fleet.sql.code(statement) == 701
+    fleet.sql(f"{statement} WITH (tags='id AS unit')")
