@@ -391,7 +391,7 @@ def test_console_agrees_with_doctor_and_suggests_a_row_per_item(page: Any, mqtt_
     with closing(Link(mqtt_port, connect())) as link:
         assert link.exchange(publish(1, b"{", topic="iotgateway"))
     page.get_by_role("link", name="Cluster").click()
-    page.locator(".verdict.bad li.bad", has_text="waiting on the topic 'iotgateway'").wait_for()
+    page.locator(".verdict.bad li.bad", has_text="waiting on the topic 'iotgateway'").first.wait_for()
     page.screenshot(path=tmp_path / "verdict.png")
 
     page.get_by_role("link", name="MQTT", exact=True).click()
@@ -404,15 +404,65 @@ def test_console_agrees_with_doctor_and_suggests_a_row_per_item(page: Any, mqtt_
     page.get_by_role("button", name="Replace rule").click()
     page.get_by_role("button", name="Replay all").click()
     page.locator(".waiting tr", has_text="Line1.S0").wait_for(state="hidden")
-    page.get_by_role("button", name="Discard").click()
-    page.get_by_role("button", name="Confirm discard").click()
-    page.get_by_text("Waiting for a replay").wait_for(state="hidden")
+    page.get_by_text("1 replayed, 2 waiting").wait_for()
+    for reason in "iotgateway/status", "only the payload is kept":
+        row = page.locator(".waiting tr", has_text=reason)
+        row.get_by_role("button", name="Discard").click()
+        row.get_by_role("button", name="Confirm discard").click()
+        row.wait_for(state="hidden")
     expect_texts(page.locator(".topics tr", has_text="iotgateway"), [])
     send("iotgateway/status", "up")
-    page.get_by_text("1 ignored").wait_for()
+    page.get_by_text("1 skipped").wait_for()
     page.get_by_role("link", name="Cluster").click()
-    page.locator(".verdict li.warn", has_text="rejected on the topic 'iotgateway'").wait_for()
+    page.locator(".verdict li.warn", has_text="has ignored 1 message").wait_for()
     assert not page.locator(".verdict li.bad", has_text="iotgateway").count()
+
+
+def test_suggested_rule_finds_the_name_of_the_device_in_the_payload(page: Any, port: int, mqtt_port: int) -> None:
+    start_ms = START_NS // 10**6
+    readings = [(start_ms + step, f"fan-{fan}", 10 * step + fan + 0.5) for step in range(3) for fan in range(3)]
+    with closing(Link(mqtt_port, connect())) as link:
+        for time, fan, rpm in readings:
+            payload = {"messageId": f"{fan}-{time}", "meta": {"deviceName": fan}, "ts": time, "rpm": rpm}
+            assert link.exchange(publish(1, json.dumps(payload).encode(), topic="fans"))
+    page.get_by_role("link", name="MQTT", exact=True).click()
+    row = page.locator(".waiting tr", has_text="deviceName")
+    row.get_by_text("Add a rule").click()
+    tags = page.get_by_label("Tags from the payload")
+    suggested = tags.input_value()
+    assert suggested == "meta.deviceName AS deviceName"
+
+    tags.fill("")  # without the tag, the replay must lose nothing
+    page.get_by_role("button", name="Create rule").click()
+    row.get_by_text("Edit rule").wait_for()
+    row.get_by_role("button", name="Replay").click()
+    page.get_by_text("3 replayed, 6 waiting").wait_for()
+    page.locator(".waiting tr", has_text="add 'meta.deviceName'").get_by_text("Edit rule").click()
+    tags.fill(suggested)
+    page.get_by_role("button", name="Replace rule").click()
+    page.get_by_text("The rule is saved").wait_for()
+    row.get_by_role("button", name="Replay").click()
+    page.get_by_text("6 replayed, 0 waiting").wait_for()
+    sql = 'SELECT coalesce(devicename, "meta.devicename"), rpm FROM devices.fans ORDER BY rpm'
+    with closing(HttpCaller(port)) as caller:
+        response = caller.call("POST", "/rest/table/v1/query", json.dumps({"sql": sql}))[1]
+    assert response["values"] == [[fan, rpm] for _, fan, rpm in readings]
+
+
+@pytest.mark.parametrize(
+    ("topic", "payload", "tags"),
+    [
+        ("telemetry", {"device_id": "pump-a", "ts": 1_772_341_200, "bar": 1}, "device_id"),
+        ("telemetry", {"name": "Pump", "sn": 4711, "bar": 1}, "sn"),
+        ("hall/line1", {"device": "pump-a", "bar": 1}, "device AS device_name"),
+        ("hall/pump-a", {"device": "pump-a", "bar": 1}, ""),
+        ("hall/pump-a", {"id": 1843, "bar": 1}, ""),
+        ("gateway", {"mac": "0a:1b", "items": [{"id": "x", "v": 1}]}, "mac, items.id AS id"),
+    ],
+)
+def test_suggested_tags(page: Any, topic: str, payload: Any, tags: str) -> None:
+    script = "async (message) => (await import('./mqtt/suggestions.js')).suggestRule(message, []).tags"
+    assert page.evaluate(script, {"topic": topic, "sample": json.dumps(payload)}) == tags
 
 
 def test_increase_of_a_counter_is_charted_as_bars(page: Any, port: int, tmp_path: Path) -> None:

@@ -59,7 +59,7 @@ export function showMqtt(view) {
     try {
       const [counts] = await records(sql, 1, undefined, SYSTEM_DATABASE);
       const parts = Object.entries(counts).map(([name, count]) => `${number(count)} ${name.replace("_", " ")}`);
-      note(parts.join(", "), counts.waiting > 0);
+      note(parts.join(", "), counts.waiting > 0 || counts.superseded_rows > 0);
     } catch (error) {
       note(error.message, true);
     }
@@ -111,14 +111,17 @@ export function showMqtt(view) {
   function ruleCells(rule) {
     const { database, table_name: table, last_error: error } = rule;
     const sample = rejections.find((message) => message.rule === rule.name);
+    const hasMessages = rule.stored || rule.kept || rule.rejected || rule.ignored;
     const link = make("a", { href: linkTo("explore", { database, table }), title: "Chart" }, `${database}.${table}`);
     return [
       [make("b", {}, rule.name), " → ", link, make("small", {}, rule.topic), make("small", {}, rule.options)],
       [
-        rule.stored || rule.rejected || rule.ignored ? `${number(rule.stored)} stored` : "Waiting for a message",
-        rule.ignored > 0 && `, ${number(rule.ignored)} ignored`,
+        hasMessages ? `${number(rule.stored)} stored` : "Waiting for a message",
+        rule.empty > 0 && `, ${number(rule.empty)} empty`,
+        rule.skipped > 0 && `, ${number(rule.skipped)} skipped`,
         rule.diverted > 0 && `, ${number(rule.diverted)} used columns with a suffix`,
         rule.replaced > 0 && make("span", { class: "warn" }, `, ${number(rule.replaced)} replaced earlier values`),
+        rule.kept > 0 && make("span", { class: "bad" }, `, ${number(rule.kept)} kept`),
         rule.rejected > 0 && make("span", { class: "bad" }, `, ${number(rule.rejected)} rejected`),
         error && make("small", {}, `${age(toMs(rule.last_error_time, unitsPerMs))}, ${error}`),
       ],
@@ -138,7 +141,7 @@ export function showMqtt(view) {
       headings: ["Topic", "Latest message", ""],
       items: waiting,
       render: waitingCells,
-      footnote: "These messages are kept. Repair the cause, and replay them.",
+      footnote: "These messages are kept. Repair the cause and replay them, or discard those that no repair helps.",
     });
     waitingCard.hidden = replayAll.hidden = waiting.length === 0;
     showCard(rejectedCard, {

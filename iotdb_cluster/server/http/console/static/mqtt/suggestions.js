@@ -35,6 +35,14 @@ const SENDERS = [
 const TIME_KEY = /^(?:t|ts|time|datetime|received_at|.*timestamp)$/i;
 const ABSOLUTE_TIME = /^(?:\d{10}(?:\d{3})*(?:\.\d+)?|\d{4}-\d\d-\d\d.*(?:Z|[+-]\d\d:?\d\d))$/; // needs no unit or zone
 const IDENTITY_KEY = /^(?:n|key|tag|signal|sensor|metric|channel|address|.*name|(?:.*_|node|tag|device|sensor)?id)$/i;
+// The last words of a key that names a device, the most certain first. tables/mqtt/overlaps.py knows the same words.
+const DEVICE_KEYS = [
+  /(?:^|_)(?:(?:dev|device|node|sensor|client|meter|machine)_?(?:id|eui|name)|serial(?:_?(?:no|number))?|sn|mac|imei)$/,
+  /(?:^|_)(?:device|node|sensor|meter|machine|station|asset|host|hostname)$/,
+  /(?:^|_)(?:(?:tag)?(?:id|eui|name)|uid|addr|address|signal|metric|tag|key)$/,
+];
+const MESSAGE_KEY = /(?:^|_)(?:msg|message|event|packet|request|trace|correlation|deduplication)_id$/;
+const UUID = /^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 const NESTING_MAX = 8;
 
 function matches(pattern, topic) {
@@ -73,6 +81,18 @@ const entriesOf = (object, prefix, depth = 1) =>
 const lastKey = (path) => path.split(".").at(-1);
 const isTime = ([path, value]) => TIME_KEY.test(lastKey(path)) && isScalar(value) && ABSOLUTE_TIME.test(value);
 
+/** Returns the path of the device's name. Without it as a tag, devices that share a topic would share their rows. */
+function deviceOf(entries, hasTopicTags) {
+  const wordsOf = (path) => path.replace(/(?<=[a-z0-9])(?=[A-Z])|[-. ]/g, "_").toLowerCase();
+  // A bare `id` often names or counts the messages, and would then make a device of each.
+  const isSequence = (value) => UUID.test(value) || (hasTopicTags && Number.isInteger(value));
+  const isMessageId = ([path, value]) => MESSAGE_KEY.test(wordsOf(path)) || (path === "id" && isSequence(value));
+  const isName = ([, value]) => (typeof value === "string" && value !== "") || Number.isInteger(value);
+  const names = entries.filter((entry) => isName(entry) && !isMessageId(entry) && !isTime(entry));
+  const paths = names.map(([path]) => path);
+  return DEVICE_KEYS.map((expression) => paths.find((path) => expression.test(wordsOf(path)))).find(Boolean);
+}
+
 /** Returns the path that tells the items of a list apart, by its name or else by its distinct texts. */
 function identityOf(items, prefix) {
   const records = items.map((item) => new Map(entriesOf(item, prefix)));
@@ -84,8 +104,11 @@ function identityOf(items, prefix) {
   return named.find(isDistinct) ?? named[0] ?? paths.find((path) => isText(path) && isDistinct(path));
 }
 
-/** Returns the options for a payload. Each item of a list gets a row, because its position may change. */
-function optionsOf(payload) {
+/**
+ * Returns the options for a payload. Each item of a list gets a row, because its position may change.
+ * `levels` are those of the topic that become tags, and `names` their names.
+ */
+function optionsOf(payload, levels, names) {
   let [items, list, outside] = [[payload].flat().filter(isObject), "", []];
   if (!items.length) return {};
   let tags = Array.isArray(payload) ? [identityOf(items, "")] : [];
@@ -94,10 +117,19 @@ function optionsOf(payload) {
     const inner = entries.find(([, value]) => isListOfObjects(value));
     const identity = inner && identityOf(inner[1], `${inner[0]}.`);
     if (!inner || !(identity || entriesOf(inner[1][0], "").some(isTime))) {
-      tags = tags.filter(Boolean);
+      // A name that the topic has too is a tag already, and a payload's only value is its reading.
+      const candidates = list ? outside : entries;
+      const isOnlyValue = !list && entries.filter((entry) => !isTime(entry)).length < 2;
+      const device = isOnlyValue ? undefined : deviceOf(candidates, levels.length > 0);
+      const isInTopic = levels.includes(`${new Map(candidates).get(device)}`);
+      tags = [...new Set([!isInTopic && device, ...tags].filter(Boolean))];
       const hasOtherValues = outside.some((entry) => !isTime(entry) && !tags.includes(entry[0]));
       const isUnique = (path) => tags.filter((other) => lastKey(other) === lastKey(path)).length === 1;
-      const withAlias = (path) => (path.includes(".") && isUnique(path) ? `${path} AS ${lastKey(path)}` : path);
+      const withAlias = (path) => {
+        const name = isUnique(path) ? lastKey(path) : path;
+        if (names.includes(name.toLowerCase())) return `${path} AS ${name}_name`;
+        return name === path ? path : `${path} AS ${name}`;
+      };
       const [time] = [...entries, ...outside].find(isTime) ?? [];
       return { list, time, tags: tags.map(withAlias).join(", "), fields: hasOtherValues ? "" : list };
     }
@@ -117,7 +149,8 @@ function guess(topic, sample) {
     index <= first ? level : `{${lastNames[levels.length - 1 - index] ?? `level${index + 1}`}}`,
   );
   const table = levels[first].toLowerCase().replace(/[^\p{L}\p{N}]+/gu, "_") || "readings";
-  return [pattern.join("/"), table, optionsOf(payload)];
+  const names = pattern.slice(first + 1).map((level) => level.slice(1, -1));
+  return [pattern.join("/"), table, optionsOf(payload, levels.slice(first + 1), names)];
 }
 
 /** Returns the rule whose pattern has most in common with a topic, as the one that should ignore it. */
