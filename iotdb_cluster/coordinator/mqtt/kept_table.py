@@ -158,15 +158,19 @@ class KeptTable:
         return await _all_rows(await self._queries.execute_in_range(call, reader_at, (INT64_MIN, INT64_MAX)))
 
     async def topics(self, count_max: int) -> list[WaitingTopic]:
-        """Return the topics with the latest waiting messages, the most recent first."""
+        """Return the topics with the latest waiting messages, the most recent first.
+
+        A bare payload describes its topic only if no message does that a replay can store: rules are built from those.
+        """
+        shown_time = f"coalesce(max(CASE WHEN NOT ({ONLY_PAYLOAD}) THEN time END), max(time))"
         clauses = f"GROUP BY topic ORDER BY 3 DESC, 1 LIMIT {count_max}"
-        if not (totals := await self.select("topic, count(*), max(time)", "true", clauses)):
+        if not (totals := await self.select(f"topic, count(*), max(time), {shown_time}", "true", clauses)):
             return []
-        times = ", ".join(str(time) for _, _, time in totals)
-        columns = "topic, time, user_name || ' at ' || address, error, sample"
-        rows = await self.select(columns, f"time IN ({times})", "ORDER BY time, writer, sequence")
-        latest = {row[0]: row[1:] for row in rows}
-        return [WaitingTopic(topic, count, *latest[topic]) for topic, count, _ in totals if topic in latest]
+        times = ", ".join(str(time) for *_, time in totals)
+        columns = f"topic, time, user_name || ' at ' || address, error, sample, {ONLY_PAYLOAD}"
+        rows = await self.select(columns, f"time IN ({times})", "ORDER BY 6 DESC, time, writer, sequence")
+        latest = {row[0]: row[1:-1] for row in rows}
+        return [WaitingTopic(topic, count, *latest[topic]) for topic, count, *_ in totals if topic in latest]
 
     async def count_payloads(self, condition: str) -> int:
         """Return the number of waiting messages that meet a condition, and that no replay can store."""

@@ -50,6 +50,13 @@ def test_listings_have_the_totals_and_the_latest_error(trial: Trial) -> None:
     assert [time in events[int(step)][3] for time, step in fleet.rows("time, b")] == [True] * 4
 
 
+def test_an_unreadable_payload_hides_no_sample_for_a_rule(trial: Trial) -> None:
+    fleet = Fleet(trial, "lines")
+    for payload in '{"a": 1.5}', "{":
+        fleet.send((fleet.name, payload))
+    assert [row[6:] for row in fleet.sql("SHOW MQTT REJECTIONS") if row[0] == fleet.name] == [('{"a": 1.5}', 2)]
+
+
 def test_doctor_lists_frequent_causes_and_quotas_that_are_half_used(trial: Trial) -> None:
     fleet = Fleet(trial, "rule")
     number = trial.leader(0)

@@ -440,7 +440,7 @@ def test_suggested_rule_finds_the_name_of_the_device_in_the_payload(page: Any, p
     page.locator(".waiting tr", has_text="add 'meta.deviceName'").get_by_text("Edit rule").click()
     tags.fill(suggested)
     page.get_by_role("button", name="Replace rule").click()
-    page.get_by_text("The rule is saved").wait_for()
+    tags.wait_for(state="hidden")
     row.get_by_role("button", name="Replay").click()
     page.get_by_text("6 replayed, 0 waiting").wait_for()
     sql = 'SELECT coalesce(devicename, "meta.devicename"), rpm FROM devices.fans ORDER BY rpm'
