@@ -71,10 +71,13 @@ class CounterForm(NamedTuple):
     def growth(self) -> Aggregate:
         def total(readings: Sequence[Reading]) -> Any:
             steps = [reading.step for reading in readings if reading.step is not None]
-            return UNKNOWN if UNKNOWN in steps else sum(steps) if steps else None
+            if UNKNOWN in steps:
+                return UNKNOWN
+            return sum(steps) if steps and not math.isnan(sum(steps)) else None
 
         options = f", tolerance => {TOLERANCE}, rollover => {len(TEMPS)}" * self.is_tolerant
-        return Aggregate(f"sum(counter_diff({{temp}}{options}))", total)
+        # The growth is NaN at an impossible reading. As null, it lets copies of the view be compared for equality.
+        return Aggregate(f"nullif(sum(counter_diff({{temp}}{options})), 'NaN')", total)
 
     def counts(self, row: Row | Reading) -> bool:
         return row.temp is not None and (row.temp > 0 or not self.is_tolerant)
@@ -270,6 +273,8 @@ class ViewModel:
                 earlier = previous.get(reading.unit)
                 step = earlier if earlier in (None, UNKNOWN) else counter.step(earlier, reading.temp)
                 previous[reading.unit] = reading.temp
+            elif reading.temp is not None and reading.temp < 0:  # it contradicts the rollover
+                step = math.nan
             yield reading._replace(step=step)
 
     def expected(self, rows: Iterable[Row], models: Mapping[str, str | None]) -> Groups:
