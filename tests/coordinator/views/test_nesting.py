@@ -62,7 +62,8 @@ def test_chains_and_saved_queries_are_followed(sql: SqlSession) -> None:
     define(sql, "sums", "date_bin(1h, time)", "meters")
     define(sql, "daily", INDIAN_DAY, "sums")
     assert define(sql, "monthly", month, "daily") == hours
-    assert define(sql, "held", "window_start", "HOLD(sums, 1d, 1d, TIMEZONE => 'Asia/Kolkata')")[-1:] == hours
+    last_spans = "HOLD(sums, 1d, 1d, TIMEZONE => 'Asia/Kolkata') WHERE span_end = window_end"
+    assert define(sql, "held", "window_start", last_spans)[-1:] == hours
 
     sql("CREATE VIEW copy AS SELECT * FROM sums WHERE kw > 0")
     assert define(sql, "days", INDIAN_DAY, "copy", "VIEW") == hours
