@@ -89,6 +89,7 @@ def test_an_end_has_the_zone_of_its_start_unless_it_states_one(load, monkeypatch
         ("time,other", "2023-07-01T10:00Z,2023-07-01 11:00"),
         ("time (UTC),local time", "2023-07-01 10:00,2023-07-01 11:00"),
         ("time,other", "2023-07-01 10:00,07/02/2023 11:00"),
+        ("date,other", "14.07.2023,1.2.10"),
         ("time,other", "2023-07-01 10:00,2021-03-04"),
         ("time,other", '2023-07-01 10:00,"2023-07-01 11:00"'),
     ],

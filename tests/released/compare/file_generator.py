@@ -61,6 +61,9 @@ def generate_file(seed: int, number: int) -> GeneratedFile:
 
     is_json = random.random() < 0.05
     cells = time_columns.cells | {column.header: column.values if is_json else column.cells for column in columns}
+    if time_columns.ends is not None:
+        cells[time_columns.ends.header] = time_columns.ends.cells
+        columns.append(time_columns.ends)
     if is_json:
         records = [dict(zip(cells, row, strict=True)) for row in zip(*cells.values(), strict=True)]
         text = "".join(json.dumps(record, ensure_ascii=False) + "\n" for record in records)

@@ -8,6 +8,7 @@ from random import Random
 from zoneinfo import ZoneInfo
 
 from tests.released.compare.file_locales import Locale
+from tests.released.compare.file_values import ValueColumn
 
 LAST_YEAR = 2026
 SAMPLINGS = ("continuous", "continuous", "one-day", "daily", "weekly", "monthly", "yearly", "events")
@@ -23,6 +24,7 @@ class TimeColumns:
     options: list[str] = field(default_factory=list)
     traits: list[str] = field(default_factory=list)
     is_ambiguous: bool = False
+    ends: ValueColumn | None = None  # if the rows are events
 
 
 def _days(random: Random, sampling: str) -> list[datetime]:
@@ -115,6 +117,7 @@ def _absolute_times(random: Random, times: list[datetime]) -> TimeColumns:
         "zulu": ("time", lambda time: f"{time.astimezone(UTC):%Y-%m-%dT%H:%M:%S.000Z}"),
         "unix-s": ("timestamp", lambda time: str(int(time.timestamp()))),
         "unix-ms": ("ts", lambda time: str(1000 * int(time.timestamp()))),
+        "unix-min": ("Time (min)", lambda time: repr(time.timestamp() / 60)),
         "header-zone": ("Time (UTC+1)", lambda time: f"{time.astimezone(UTC) + timedelta(hours=1):%Y-%m-%d %H:%M:%S}"),
     }
     style = random.choice(list(styles))
@@ -147,6 +150,19 @@ def _add_other_clock(random: Random, columns: TimeColumns, times: list[datetime]
     columns.traits.append("other-clock")
 
 
+def _ends(random: Random, times: list[datetime], time_format: str) -> ValueColumn:
+    """Return the ends of events that start at these times. As with those, the repeated hour is left out."""
+    ends = [
+        (time.astimezone(UTC) + timedelta(minutes=random.randint(1, 3_000))).astimezone(time.tzinfo) for time in times
+    ]
+    known = [end if end.replace(fold=0).utcoffset() == end.replace(fold=1).utcoffset() else None for end in ends]
+    return ValueColumn(
+        random.choice(("End", "Cleared", "Ende", "Acknowledged at")),
+        [end.strftime(time_format) if end else "" for end in known],
+        [1000 * int(end.timestamp()) if end else None for end in known],
+    )
+
+
 def write_times(random: Random, times: list[datetime], locale: Locale) -> TimeColumns:
     """Choose the columns and formats in which a writer of this locale records the times."""
     if random.random() < 0.08:
@@ -176,6 +192,9 @@ def write_times(random: Random, times: list[datetime], locale: Locale) -> TimeCo
         columns.cells[random.choice(("ISO", "Billing day", "report_day"))] = [f"{time:%Y-%m-%d}" for time in times]
     elif has_clock and random.random() < 0.2:
         _add_other_clock(random, columns, times, is_split)
+    elif is_combined and random.random() < 0.2:
+        columns.ends = _ends(random, times, first_format)
+        columns.options += ["--time", header]
     if evidence == "option" and (order := ORDER_OPTIONS.get(_order_of(date_format))):
         columns.options += ["--time-format", order]
     columns.is_ambiguous = evidence == "unstated" and are_ambiguous([time.date() for time in times], date_format)

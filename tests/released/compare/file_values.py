@@ -40,6 +40,7 @@ WORDS = {
     "Wind from": ("N", "W", "SW", "E"),
     "Error code": ("007", "012", "040"),
     "Firmware": ("1.2.10", "1.3.0"),
+    "Initials": ("NA", "JB", "na", "Li"),
     "Running": (True, False),
 }
 
@@ -94,6 +95,7 @@ def _coordinates(random: Random, rows: int, locale: Locale) -> list[ValueColumn]
 def _words(random: Random, rows: int) -> ValueColumn:
     header = random.choice(list(WORDS))
     values = random.choices(WORDS[header], k=rows)
+    values[random.randrange(rows)] = WORDS[header][-1]  # a column of only NA would be one without values
     return ValueColumn(header, [value if isinstance(value, str) else str(value).lower() for value in values], values)
 
 

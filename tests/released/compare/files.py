@@ -1,7 +1,6 @@
 """Imports generated files with each version, and judges what is stored against the true values."""
 
 import inspect
-import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing
@@ -27,8 +26,7 @@ class Verdict(StrEnum):
     CORRECT = "correct"
     AS_TEXT = "numbers kept as text"
     REFUSED = "refused"
-    WARNED = "wrong with a warning"
-    WRONG = "wrong without a warning"
+    WRONG = "wrong"
     CRASHED = "crashed"
 
 
@@ -40,10 +38,6 @@ class Imported:
     output: str
     times: list[int]
     columns: dict[str, list[Any]]
-
-    @property
-    def warnings(self) -> str:
-        return " ".join(re.findall("(?i)warning:.*", self.output))
 
 
 def import_file(installation: Installation, file: GeneratedFile) -> tuple[Any, ...]:
@@ -76,7 +70,7 @@ def _points(times: Sequence[int], cells: Sequence[Any]) -> set[tuple[int, Any]]:
 
 
 def judge(file: GeneratedFile, imported: Imported) -> tuple[Verdict, str]:
-    """Return the verdict on an import and its cause. A warning counts only if it is about what is wrong."""
+    """Return the verdict on an import and its cause. A warning excuses nothing."""
     if "Traceback" in imported.output or imported.exit_code not in (0, 1):
         return Verdict.CRASHED, imported.output
     if imported.exit_code and not imported.times:
@@ -87,8 +81,7 @@ def judge(file: GeneratedFile, imported: Imported) -> tuple[Verdict, str]:
     filled = {time for column in file.columns for time, _ in _points(file.times, column.values)}
     if misplaced := (set(imported.times) - set(file.times)) or (filled & due) - set(imported.times):
         example = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=max(misplaced))
-        is_warned = re.search("--time|--zone", imported.warnings)
-        return Verdict.WARNED if is_warned else Verdict.WRONG, f"times, such as {example}"
+        return Verdict.WRONG, f"times, such as {example}"
 
     stored = [_points(imported.times, cells) for cells in imported.columns.values()]
     faults = {Verdict.REFUSED: imported.output.strip()} if imported.exit_code else {}
@@ -101,18 +94,14 @@ def judge(file: GeneratedFile, imported: Imported) -> tuple[Verdict, str]:
         elif any(texts <= points for points in stored):
             faults[Verdict.AS_TEXT] = column.header
         else:
-            faults[Verdict.WARNED if column.header in imported.warnings else Verdict.WRONG] = (
-                f"values of {column.header}"
-            )
+            faults[Verdict.WRONG] = f"values of {column.header}"
     worst = max(faults, key=list(Verdict).index, default=Verdict.CORRECT)
     return worst, faults.get(worst, "")
 
 
 def _is_excused(file: GeneratedFile, verdict: Verdict, cause: str) -> bool:
-    """Return whether import asked or warned about dates that are indeed ambiguous."""
-    has_asked = verdict is Verdict.REFUSED and "--time-format" in cause
-    has_warned = verdict is Verdict.WARNED and cause.startswith("times")
-    return file.has_ambiguous_dates and (has_asked or has_warned)
+    """Return whether import asked about dates that are indeed ambiguous."""
+    return file.has_ambiguous_dates and verdict is Verdict.REFUSED and "--time-format" in cause
 
 
 def _needs_releases(file: GeneratedFile, candidate: Imported) -> bool:
@@ -125,7 +114,7 @@ def _needs_releases(file: GeneratedFile, candidate: Imported) -> bool:
 def file_differences(
     file: GeneratedFile, candidate: Imported, releases: Mapping[str, Imported]
 ) -> Iterator[Difference]:
-    """Yield a silent misreading, or else each way in which the candidate is worse than a release that was right."""
+    """Yield a misreading, or else each way in which the candidate is worse than a release that was right."""
     verdict, cause = judge(file, candidate)
     if verdict in (Verdict.WRONG, Verdict.CRASHED):
         yield Difference("files", TRUTH, file.describe(), Verdict.CORRECT, f"{verdict}: {cause}")
@@ -136,7 +125,8 @@ def file_differences(
         if judge(file, released)[0] is not Verdict.CORRECT:
             continue
         if verdict is not Verdict.CORRECT:
-            yield Difference("files", name, file.describe(), Verdict.CORRECT, f"{verdict}: {cause}")
+            before = Verdict.CORRECT + " with a warning" * ("warning:" in released.output)
+            yield Difference("files", name, file.describe(), before, f"{verdict}: {cause}")
         elif released.columns.keys() != candidate.columns.keys():
             removed = sorted(released.columns.keys() - candidate.columns.keys())
             added = sorted(candidate.columns.keys() - released.columns.keys())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from iotdb_cluster.cli.import_export.files.codes import is_code_name
 from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classify_cells, sample_cells
 from iotdb_cluster.cli.import_export.files.date_orders import choose_order
 from iotdb_cluster.cli.import_export.files.day_ends import have_offsets
@@ -129,9 +130,7 @@ def reader_of_times(
     layout: FileLayout, row_reader: TimeReader, index: int, cells: Collection[str], *, has_local_rows: bool
 ) -> TimeReader | None:
     """Return the reader for a column with these distinct cells, if they are times that the file's rule explains."""
-    has_dates_only = all(classify_cells(sample_cells(layout, i)) is CellShape.DATE for i in row_reader.columns.indexes)
-    shapes = (CellShape.DATETIME, CellShape.DATE) if has_dates_only else (CellShape.DATETIME,)
-    shaped = sum(classify_cells([cell]) in shapes for cell in cells)
+    shaped = _count_times(layout, row_reader.columns.indexes, index, cells)
     if not cells or (2 * shaped < len(cells) and not row_reader.rule.pattern):
         return None
     try:
@@ -153,6 +152,18 @@ def reader_of_times(
     is_other_clock = "local" in layout.names[index].lower() and not reader.options.zone_given
     has_zone = not evidence.without_zone or has_header_zone or reader.options.zone_given
     return reader if has_zone or (has_local_rows and not is_other_clock) else None
+
+
+def _count_times(layout: FileLayout, time: Sequence[int], index: int, cells: Collection[str]) -> int:
+    """Count the cells that have a date and a time of day, or only a date in a form that the time column has."""
+    forms = set()
+    if len(time) == 1 and not is_code_name(layout.names[index]):  # the firmware 1.2.10 looks like a date
+        forms = {re.sub(r"\w", "0", cell) for cell in sample_cells(layout, time[0])}
+    shapes = {cell: classify_cells([cell]) for cell in cells}
+    return sum(
+        shape is CellShape.DATETIME or (shape is CellShape.DATE and re.sub(r"\w", "0", cell) in forms)
+        for cell, shape in shapes.items()
+    )
 
 
 def _are_mostly_times(strings: Any, rule: TimeRule) -> bool:

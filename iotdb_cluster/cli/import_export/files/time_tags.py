@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, TypeAlias
@@ -26,6 +27,11 @@ _CLOCK = r"^[^\[]*\d:\d\d[^\[]*$"  # without it, 20240701_10 may be a batch; the
 
 def no_stored_tags(_: str) -> Collection[str]:
     return ()
+
+
+def have_clocks(tags: Collection[str]) -> bool:
+    """Return whether any tag has a time of day, without which it is stored as it is written."""
+    return any(re.match(_CLOCK, tag) for tag in tags)
 
 
 def _utc_text(nanoseconds: int) -> str:
