@@ -70,6 +70,7 @@ def check_files(directory: Path, seed: int, count: int) -> None:
     assert refused < count / 4  # although many of the headers and dates are chosen to mislead
 
 
+@pytest.mark.slow
 def test_a_file_is_stored_correctly_or_refused_with_options_that_work(tmp_path):
     check_files(tmp_path, 1, 60)
 

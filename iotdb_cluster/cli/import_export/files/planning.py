@@ -83,7 +83,13 @@ from iotdb_cluster.cli.import_export.files.time_rules import (
     needs_zone,
     time_columns_of,
 )
-from iotdb_cluster.cli.import_export.files.time_tags import StoredTags, no_stored_tags, tag_texts, with_tag_texts
+from iotdb_cluster.cli.import_export.files.time_tags import (
+    StoredTags,
+    have_clocks,
+    no_stored_tags,
+    tag_texts,
+    with_tag_texts,
+)
 from iotdb_cluster.cli.import_export.files.values import NO_VALUE, NULL_MARKS, CellFormat
 from iotdb_cluster.cli.import_export.files.zones import ZoneChoice, default_zone, find_zone_column
 from iotdb_cluster.common.value_types import ClientType
@@ -288,7 +294,7 @@ class _Planner:
             reader = reader_of_times(
                 self.layout, plan.time_reader, index, examples, has_local_rows=bool(plan.zone_name)
             )
-            if reader is None:
+            if reader is None or not have_clocks(examples):
                 continue
             if (stored := stored_tags(self.columns[index])) is None:
                 raise DataFileError(
