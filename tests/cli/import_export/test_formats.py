@@ -47,7 +47,7 @@ def test_import_flattens_nested_json_objects(
         "root.f.rssi": {MS1: -60},
         "root.f.energy_watts": {MS1: 410.5, MS2: 395.0},
         "root.f.energy_phase_a": {MS1: "x"},
-        "root.f.energy_since": {MS2: "2024-03-01T00:00:00+01:00"},
+        "root.f.energy_since": {MS2: 1_709_247_600_000},  # 2024-03-01T00:00:00+01:00
     }
     assert loaded.counts == ValueCounts(read=8, stored=5, empty=3)
 
