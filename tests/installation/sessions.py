@@ -128,6 +128,17 @@ class Sessions:
         with thrift_session(login, tables=False, version=version) as session:
             await (execute_in(session, statement) if version else session.execute(statement))
 
+    async def _execute_with_space(self, template: str, user: str, tables: bool, client: str) -> None:
+        """Make one attempt, after waiting for the disk space that the statement's undo needs."""
+        for waits_left in reversed(range(PATIENCE_S)):
+            try:
+                await self.execute_once(template, user, tables=tables, client=client)
+                return
+            except RequestFailed as error:
+                if not waits_left or "this could not be undone, because" not in str(error):
+                    raise
+            await asyncio.sleep(1)
+
     async def execute(
         self, template: str, user: str = "root", *, repeated: str = "", tables: bool = True, client: str = "session"
     ) -> bool:
@@ -140,7 +151,7 @@ class Sessions:
         async def attempt() -> None:
             try:
                 with self.refusals.checking(user, template, repeated if errors else ""):
-                    await self.execute_once(template, user, tables=tables, client=client)
+                    await self._execute_with_space(template, user, tables, client)
             except RequestFailed as error:
                 if errors and repeated and repeated in str(error):
                     return

@@ -18,6 +18,7 @@ from iotdb_cluster.simulation.nodes import node_main, node_settings
 from iotdb_cluster.simulation.world import NodeFailed, Simulation
 from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
+from tests.support.simulated_cluster import Trial
 
 SECURITY_KEYS = [name for name, keys in KEYS.items() if is_security_key(keys[0])]
 SEVERAL_MACHINES = "cluster_rpc_ip=db1\nseed_nodes=db1:9003,db2:9003,db3:9003\n"
@@ -195,3 +196,14 @@ def test_other_keys_that_promise_protection_stop_the_start(tmp_path: Path, line:
 def test_harmless_unknown_keys_are_only_logged(tmp_path: Path, line: str) -> None:
     (notice,) = load(tmp_path, line).notices
     assert f"unknown key {line.partition('=')[0]}" in notice
+
+
+def test_a_directory_that_stays_open_to_other_users_is_a_problem() -> None:
+    with Trial(1, nodes=1, replication=1) as trial:
+
+        async def report() -> None:
+            trial.nodes[1].log_exposure(["/volume/data"])
+
+        assert "/volume/data" not in str(trial.send_command(1, "checkup"))
+        trial.run(report())
+        assert "other users can access /volume/data" in str(trial.send_command(1, "checkup"))

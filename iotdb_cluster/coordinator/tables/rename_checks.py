@@ -47,6 +47,8 @@ def _split_data(state: MetaState, table: Table, renamed: str) -> Iterator[str]:
     writers = [f"the MQTT rule '{name}'" for name in rules[:RULES_SHOWN_MAX]]
     if len(rules) > RULES_SHOWN_MAX:
         writers.append("further rules")
+    if table.line_source is not None or table.spelling is not None:
+        writers.append("line protocol")
     if writers:
         yield (
             f"it is written by {' and '.join(writers)}, whose senders would create {renamed} again under its old "

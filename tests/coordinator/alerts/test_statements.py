@@ -294,3 +294,17 @@ def test_a_restored_copy_sends_nothing_until_it_is_resumed(trial: AlertTrial) ->
         target.until_told(("a", "ended"))
         assert target.messenger.episodes(HOOK)[0]["id"] == trial.messenger.episodes(HOOK)[0]["id"]
         assert episodes(target.sql, alert="quiet") == []  # the time since the backup is an outage
+
+
+def test_an_alert_that_would_outlast_its_readings_is_refused(trial: AlertTrial) -> None:
+    trial.sql("CREATE TABLE brief (unit TAG, temp DOUBLE) WITH (TTL=10m)")
+    with pytest.raises(CallerError, match="could miss episodes"):
+        trial.sql("CREATE ALERT hot ON brief WHEN temp > 5 FOR 5m")
+    assert trial.sql("SHOW ALERTS") == []
+    trial.sql("CREATE ALERT hot ON brief WHEN temp > 5 FOR 4m")
+
+
+def test_the_metrics_name_no_receiver(shared: AlertTrial) -> None:
+    metrics = shared.nodes[1].metrics()
+    assert "receiver_failing" in [metric.name for metric in metrics]
+    assert "hook" not in repr(metrics)

@@ -86,7 +86,7 @@ def open_statements(trial: Trial) -> list[OpenStatement]:
 @pytest.mark.parametrize("interface", ["lines", "tablet", "sql"])
 def test_a_row_in_flight_during_a_rename_is_stored_once(trial: Trial, sql: SqlSession, interface: str) -> None:
     with followed_by(
-        trial, WriteService, "write_table_rows", "ALTER TABLE m RENAME TO old", "CREATE TABLE m (v DOUBLE)"
+        trial, WriteService, "write_table_rows", "ALTER TABLE m RENAME TO old FORCE", "CREATE TABLE m (v DOUBLE)"
     ):
         write(trial, interface, "m")
     assert sql("SELECT v FROM old WHERE time = 99") == [(7,)]
@@ -111,7 +111,7 @@ def test_a_write_reaches_a_recreated_table_or_column(
 @pytest.mark.parametrize(
     ("interface", "statement"),
     [
-        ("lines", "ALTER TABLE fresh RENAME TO old"),
+        ("lines", "ALTER TABLE fresh RENAME TO old FORCE"),
         ("lines", "DROP DATABASE plant"),
         ("tablet", "ALTER TABLE fresh RENAME TO old"),
         ("tablet", "ALTER TABLE fresh DROP COLUMN v"),

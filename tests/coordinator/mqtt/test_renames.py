@@ -90,9 +90,8 @@ def test_a_rule_follows_a_tag_that_takes_the_name_of_another(trial: Trial) -> No
 def test_a_renamed_table_or_field_is_created_again_or_waited_for(trial: Trial, form: str, change: str) -> None:
     fleet = Fleet(trial, form)
     fleet.publish({"a": 0.5})
-    if form == "rule":
-        with pytest.raises(CallerError, match=f"rule '{fleet.name}'"):
-            fleet.sql(f"ALTER TABLE {fleet.table} {change}")
+    with pytest.raises(CallerError, match=f"rule '{fleet.name}'" if form == "rule" else "line protocol"):
+        fleet.sql(f"ALTER TABLE {fleet.table} {change}")
     assert fleet.rows("a") == [(0.5,)]
     fleet.sql(f"ALTER TABLE {fleet.table} {change} FORCE")
     assert fleet.publish({"t": 1, "a": 1.5}) == ["kept"]

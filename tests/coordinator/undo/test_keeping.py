@@ -5,6 +5,7 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
+from iotdb_cluster.meta.undo_records import UndoRecord
 from tests.coordinator.undo.support import (
     READINGS,
     create_meters,
@@ -146,3 +147,13 @@ def test_a_frequent_job_displaces_only_its_own_statements(sql, monkeypatch):
     dropped = slip(sql, "ALTER TABLE meters DROP COLUMN note")
     numbers = [slip(sql, f"UPDATE meters SET kw = {value} WHERE time = 0") for value in range(6)]
     assert list(listed(sql)) == [dropped, *numbers[-3:]]
+
+
+def test_a_purge_discards_newer_rows_only_with_force(sql, monkeypatch):
+    number = slip(sql, "DROP TABLE meters")
+    monkeypatch.setattr(UndoRecord, "has_newer_rows", True)  # as while the rows of a sender's new table are merged
+    with pytest.raises(CallerError, match=f"would be lost: repeat UNDO {number}"):
+        sql(f"PURGE UNDO {number}")
+    assert list(listed(sql)) == [number]
+    sql(f"PURGE UNDO {number} FORCE")
+    assert not listed(sql)
