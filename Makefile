@@ -31,7 +31,7 @@ GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUER
 	agree-statements,STATEMENTS=500 agree-types,CASES=3000 fuzz fuzz-sql,N=2000 fuzz-postgres,N=2000
 COMPATIBILITY_CHECKS := conformance upgrade compare-releases test-clients test-newest-clients
 COST_CHECKS := bench-catch-up,MB=512 bench-grants,PARTS=cost bench-links,PARTS=outage bench-parameters,MARGIN=1.2 \
-	bench-rush,PARTS=wall,MARGIN=1.2 bench-scale,ROWS=share bench-years,PARTS=delete
+	bench-loads,PARTS=cost,MARGIN=1.2 bench-rush,PARTS=wall,MARGIN=1.2 bench-scale,ROWS=share bench-years,PARTS=delete
 LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership,MINUTES=1 soak-steady,MINUTES=7 \
 	soak-fleet,MINUTES=9 soak-mixed,MINUTES=15 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
 RELEASE_CHECKS := check-figures mutants $(SIMULATED_CHECKS) $(GENERATED_CHECKS) $(COMPATIBILITY_CHECKS) \
@@ -248,6 +248,7 @@ bench-hold: RUN = bench.history.hold ## HOLD over a year of 10,000 signals, comp
 bench-large: RUN = bench.large SEED DATA TABLES PARTS ## billions of points, compared with ClickHouse
 bench-links: RUN = bench.links SEED PARTS ## replication from sites to a center: lag, CPU time and bytes
 bench-load: RUN = bench.harness.load ## send inserts or queries to a running cluster
+bench-loads: RUN = bench.requests.loads PARTS MARGIN ## import, COPY and INSERT ... SELECT, compared with the previous release
 bench-occasional: RUN = bench.senders.occasional SEED ## MQTT devices that publish every ten seconds, compared with etcd
 bench-parameters: RUN = bench.requests.parameters MARGIN ## an INSERT with parameters costs at most twice the same literals
 bench-rush: RUN = bench.rush SEED PARTS MARGIN ## more requests than three nodes can serve

@@ -32,6 +32,7 @@ NODE_MEMORY_MIB = 1_024
 START_MS = 1_767_225_600_000  # 2026-01-01
 DEVICES = 100
 PIECE_ROWS = 200_000
+FINE_COPY = "COPY of finer times"
 COLUMNS = "(site TAG, meter TAG, power DOUBLE, pulses INT64)"
 
 
@@ -52,6 +53,11 @@ def csv_rows(first: int, count: int, site: str = "north") -> bytes:
 
 def csv_pieces(count: int) -> Iterator[bytes]:
     return (csv_rows(first, min(PIECE_ROWS, count - first)) for first in range(0, count, PIECE_ROWS))
+
+
+def with_finer_times(pieces: list[bytes]) -> list[bytes]:
+    """Add digits that a cluster with millisecond precision truncates."""
+    return [piece.replace(b".000Z,", b".000250Z,") for piece in pieces]
 
 
 class Node:
@@ -117,12 +123,13 @@ def _measure(node: Node, load: Callable[[Node, str], object], table: str, rows: 
     return spent
 
 
-def compare_cost(rows: int, rounds: int, ratio_max: float) -> Figures:
+def compare_cost(rows: int, rounds: int, ratio_max: float, prefix: str) -> Figures:
     """Load the same rows into a node of each release in alternating order, and compare the medians."""
     with ExitStack() as stack:
         scratch = stack.enter_context(tempfile.TemporaryDirectory(prefix="iotdb-bench-"))
         nodes = [stack.enter_context(started(tree)) for tree in (export(PREVIOUS_RELEASE, scratch), None)]
         pieces = list(csv_pieces(rows))
+        fine_pieces = with_finer_times(pieces)
         path = Path(scratch, "rows.csv")
         path.write_bytes(b"".join([b"time,site,meter,power,pulses\n", *pieces]))
         loads: dict[str, Callable[[Node, str], object]] = {
@@ -138,16 +145,24 @@ def compare_cost(rows: int, rounds: int, ratio_max: float) -> Figures:
                 _measure(node, load, f"warm_{number}", rows, [])
         print_heading(f"CPU ms for {rows:,} rows", "previous", "this", "ratio")
         ratios = {}
-        for name, load in loads.items():
-            for target, earlier in targets.items():
-                settle([node.pid for node in nodes], 1)
-                spent: dict[Node, list[float]] = {node: [] for node in nodes}
-                for number in range(rounds):
-                    for node in nodes[:: 1 if number % 2 else -1]:
-                        spent[node].append(_measure(node, load, f"t{len(ratios)}_{number}", rows, earlier))
-                previous, current = map(median, spent.values())
-                ratio = ratios[f"{name}, {target} table"] = round(current / previous, 3)
-                print_row(f"{name}, {target} table", previous, current, ratio, missed=ratio > ratio_max)
+        cases = [(name, load, *target) for name, load in loads.items() for target in targets.items()]
+        cases.append(
+            (
+                FINE_COPY,
+                lambda node, table: node.copy(table, iter(fine_pieces)),
+                "used",
+                with_finer_times(targets["used"]),
+            )
+        )
+        for name, load, target, earlier in (case for case in cases if case[0].startswith(prefix)):
+            settle([node.pid for node in nodes], 1)
+            spent: dict[Node, list[float]] = {node: [] for node in nodes}
+            for number in range(rounds):
+                for node in nodes[:: 1 if number % 2 else -1]:
+                    spent[node].append(_measure(node, load, f"t{len(ratios)}_{number}", rows, earlier))
+            previous, current = map(median, spent.values())
+            ratio = ratios[f"{name}, {target} table"] = round(current / previous, 3)
+            print_row(f"{name}, {target} table", previous, current, ratio, missed=ratio > ratio_max)
     return {"ok": max(ratios.values()) <= ratio_max, "ratios": ratios}
 
 
@@ -170,13 +185,14 @@ def main() -> int:
     parser.add_argument("--parts", nargs="+", choices=("cost", "memory"), default=["cost", "memory"])
     parser.add_argument("--rows", type=int, default=1_000_000, help="of each load of the part cost")
     parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--only", choices=("import", "COPY", "INSERT"), default="", help="measure one kind of load")
     parser.add_argument("--copy-rows", type=int, default=50_000_000, help="of the part memory")
     parser.add_argument("--margin", type=float, default=1, help="the factor by which a ratio may miss its target")
     options = parser.parse_args()
     began = time.monotonic()
     parts = {}
     if "cost" in options.parts:
-        parts["cost"] = compare_cost(options.rows, options.rounds, RATIO_MAX * options.margin)
+        parts["cost"] = compare_cost(options.rows, options.rounds, RATIO_MAX * options.margin, options.only)
     if "memory" in options.parts:
         parts["memory"] = measure_memory(options.copy_rows)
     return print_result("bench-loads", began, {"ok": all(part["ok"] for part in parts.values()), **parts})

@@ -116,6 +116,7 @@ class Coordinator:
             writes.write_query_result,
         )
         self.queries = queries = QueryExecutor(node.world, services)
+        queries.protect_insert = self._resends.protect_insert
         node.query_budget.headroom = queries.memory_watch.headroom_bytes
         activity = ClusterActivity(node, queries.running, queries.kill, checkpointer.flush_tasks)
 

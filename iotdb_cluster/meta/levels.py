@@ -58,6 +58,7 @@ class Features(NamedTuple):
     paused_screens: bool  # a restore pauses the links of screens
     conditional_corrections: bool  # a correction leaves the cells that were written after it has read them
     creation_grace: bool  # a TTL that is given at creation has a grace period
+    collision_checks: bool  # a leader reports colliding rows without storing the others
     confirmed_edges: bool  # a site accepts another edge only after a statement at the center
 
 
@@ -85,6 +86,7 @@ FEATURE_LEVELS: Final = {
     "paused_screens": 12,
     "conditional_corrections": 12,
     "creation_grace": 12,
+    "collision_checks": 12,
     "confirmed_edges": 12,
 }
 

@@ -119,7 +119,7 @@ class ResendGuard:
         arrival_ms = self._node.world.clock.monotonic_ms()
         attempt: _Attempt | None = None
 
-        async def before_write(path: str) -> None:
+        async def around_write(path: str) -> None:
             nonlocal attempt
             state = self._node.meta.state
             database = state.table_storage(path) if is_table_path(path) else state.live_database_of(path)
@@ -136,7 +136,7 @@ class ResendGuard:
 
         has_result = False
         try:
-            yield before_write
+            yield around_write
             has_result = True
         except CallerError:  # it says what is stored, so the client can decide whether to repeat the statement
             has_result = True

@@ -52,7 +52,7 @@ class ActiveQuery:
     failure: CallerError | None = None  # raised by the query's next step
     scope: asyncio.Timeout | None = None  # the timeout scope of the current step
     close_result: Callable[[], None] | None = None
-    before_write: Callable[[str], Awaitable[None]] | None = None  # see `StatementCall`
+    around_write: Callable[[str], Awaitable[None]] | None = None  # see `StatementCall`
     trace: QueryTrace | None = None
     account: MemoryAccount | None = None
     indexes: ReadIndexes | None = None  # of the next attempt, if the query only reads points

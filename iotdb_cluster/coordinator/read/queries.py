@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import tzinfo
 from functools import partial
@@ -93,7 +93,11 @@ class StatementCall:
     rows_read: RowsRead = field(default_factory=RowsRead, init=False, compare=False)
     indexes: ReadIndexes | None = None  # those that were requested since the statement arrived
     parameters: tuple[BoundParameter, ...] = ()  # of a prepared statement of a table session
-    before_write: Callable[[str], Awaitable[None]] | None = None  # called with each device that SELECT INTO writes
+    around_write: Callable[[str], Awaitable[None]] | None = None  # see `ResendGuard.protect_insert`
+
+
+# `ResendGuard.protect_insert`, which is in a higher layer.
+InsertProtection: TypeAlias = Callable[[StatementCall], AbstractContextManager[Callable[[str], Awaitable[None]]]]
 
 
 class RowSource(Protocol):
@@ -143,6 +147,7 @@ class QueryExecutor:
         self.queue = QueryQueue(services.node)
         self.memory_watch = MemoryWatch(services.node, self.queue, self._running.values())
         self._costs = QueryCosts(world.clock.monotonic_ms)
+        self.protect_insert: InsertProtection | None = None  # set once the node is assembled
         self.tracing = False  # set by TRACING ON
         self.latencies = services.node.query_latencies
         self.slow_log = SlowQueryLog(services.node.settings)
@@ -183,6 +188,10 @@ class QueryExecutor:
 
     async def execute(self, call: StatementCall, statement: Statement) -> ResultSet:
         """Plan a query and read its first rows, on the fast path if possible. The client fetches the remaining rows."""
+        is_resendable = isinstance(statement, Query) and statement.into and call.session.delivery is not None
+        if is_resendable and call.around_write is None and self.protect_insert and not call.session.is_trial:
+            with self.protect_insert(call) as around_write:
+                return await self.execute(replace(call, around_write=around_write), statement)
         clock = self._world.clock
         began_ms = clock.monotonic_ms()
         timeout_ms = self._timeout_ms(call)
@@ -306,7 +315,7 @@ class QueryExecutor:
         entry = self._register(call, timeout_ms)
         entry.indexes = indexes
         entry.rows_read = call.rows_read
-        entry.before_write = call.before_write
+        entry.around_write = call.around_write
         if self.tracing:
             entry.trace = QueryTrace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
         try:
@@ -549,10 +558,11 @@ class QueryStepRunner:
             await self._check_privileges(self._privileges.request_paths(request))
             if isinstance(request, Write):
                 self.query.forbid_restart()
-                if self.query.before_write is not None:
-                    await self.query.before_write(request.tablet.device)
+                await self._record_write(request)
             try:
                 response = await self._send(request)
+                if isinstance(request, Write):
+                    await self._record_write(request)
             except CallerError as error:
                 throw = partial(self.account.run, _throw, steps, error)
                 ended, value = throw() if submit is None else await submit(throw)
@@ -565,6 +575,10 @@ class QueryStepRunner:
             ended, value = await self._advance(steps, response, cost, submit)
         result: T = value
         return result
+
+    async def _record_write(self, request: Write) -> None:
+        if self.query.around_write is not None:
+            await self.query.around_write(request.tablet.device)
 
     async def _send(self, request: Request) -> Any:
         if isinstance(request, Concurrent):

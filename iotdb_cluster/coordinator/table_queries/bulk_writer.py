@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import closing, nullcontext
+from dataclasses import replace
 from functools import partial
 
 import numpy as np
@@ -33,12 +34,12 @@ from iotdb_cluster.rpc.session_memory import SessionMemory
 from iotdb_cluster.runtime.offload import UNBOUNDED_COST, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Category, Table
-from iotdb_cluster.tables.errors import colliding_rows
+from iotdb_cluster.tables.errors import TimeCollision, colliding_rows, semantic_error
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
-from iotdb_cluster.tables.layout import attribute_key
+from iotdb_cluster.tables.layout import BY_STATEMENT, attribute_key
 from iotdb_cluster.tables.rows import with_remainders, write_plan
 from iotdb_cluster.tables.writes.batches import TableBatch, current_columns
-from iotdb_cluster.tables.writes.repeated_rows import RowComparison
+from iotdb_cluster.tables.writes.repeated_rows import RowComparison, key_text
 
 # These limit the memory of rows that are read back from disk: about 64 MiB for a check, and 24 MiB for a write.
 CHECKS_MAX = 2
@@ -119,7 +120,31 @@ class BulkWriter:
                 overwriting += await self._compare(session, spool, table, 0, compares_values=False)
             elif granted[table.id] is not ALL_DEVICES:  # the grants may have changed since the statement
                 await self._compare(session, spool, table, 0, compares_values=False)
+        if spool.counts.total() > 1 and node.meta.state.features.collision_checks:
+            # Only a marked table knows the original times of its rows.
+            marked = {table_id for table_id in _truncated_tables(spool) if tables[table_id].has_truncated_times}
+            for batch in (batch for batch in spool.batches if batch.table.id in marked):
+                async with self._writing if spool.is_spilled else nullcontext():
+                    await self._refuse_collisions(session, await self._load(spool, batch))
         return overwriting
+
+    async def _refuse_collisions(self, session: Session, batch: TableBatch) -> None:
+        """Raise CallerError if a row would overwrite a stored value with another original time."""
+        values = {column: cells for column, cells in batch.values.items() if column.category is not Category.ATTRIBUTE}
+        rows = replace(replace(batch, values=values).rows(), remainders=batch.all_remainders() | BY_STATEMENT)
+        writer = self._writer.only_comparing().ignoring_ttl()
+        failures = await writer.write_to(session, batch.table, rows, self._node.write_deadline())
+        for failure in failures:
+            if isinstance(failure.error, TimeCollision):
+                row = batch.take(np.zeros(1, np.int64) if failure.rows is None else failure.rows[:1])
+                raise semantic_error(
+                    f"the row for {batch.table.name} with {key_text(row, self._node.settings.timestamp_precision)} "
+                    "would overwrite a stored value whose time differs only below the cluster's timestamp_precision. "
+                    "No row was stored. Add a tag that tells them apart, or round the times to overwrite",
+                    "22008",
+                )
+        if (error := most_severe(failure.error for failure in failures)) is not None:
+            raise error
 
     async def _compare(
         self, session: Session, spool: RowSpool, table: Table, skipped: int, *, compares_values: bool
@@ -160,7 +185,7 @@ class BulkWriter:
         `after_first` is called once the first batch is stored.
         """
         batches = spool.batches
-        truncated = {batch.table.id for batch in batches if batch.is_truncated}
+        truncated = _truncated_tables(spool)
         total = spool.counts.total()
         stored = collisions = 0
         for batch in batches:
@@ -200,7 +225,9 @@ class BulkWriter:
                 writer = writer.ignoring_ttl()
         collisions = 0
         if is_truncated:
-            collisions, error = await write_truncated(node, writer, session, table, rows, batch.all_remainders())
+            collisions, error = await write_truncated(
+                node, writer, session, table, rows, batch.all_remainders(), is_checked=True
+            )
         else:
             rows = with_exact_times(table, rows) if has_original_times else rows
             failures = await writer.write_to(session, table, rows, node.write_deadline())
@@ -216,6 +243,10 @@ class ExpiredRow(OutOfTtl):
     def __init__(self, table: Table, time: int, oldest: int) -> None:
         super().__init__(time, oldest)
         self.table = table
+
+
+def _truncated_tables(spool: RowSpool) -> set[int]:
+    return {batch.table.id for batch in spool.batches if batch.is_truncated}
 
 
 def _check_rows(granted: GrantedDevices, batch: TableBatch) -> Devices:

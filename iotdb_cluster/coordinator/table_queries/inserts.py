@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
-from typing import TypeAlias
 
 import numpy as np
 
@@ -18,7 +16,7 @@ from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import MIB, SCAN_BATCH_ROWS
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.warning_text import present
-from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.read.queries import InsertProtection, StatementCall
 from iotdb_cluster.coordinator.table_queries.bulk_writer import BulkWriter, IncompleteWrite
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.table_queries.spool import RowSpool
@@ -48,9 +46,6 @@ from iotdb_cluster.tables.writes.parameters import parameter_cells, with_own_par
 
 EXPRESSIONS_PER_QUERY = 100
 INLINE_CONVERTED_BYTES = MIB  # larger batches of a query are converted on a worker thread
-
-# `ResendGuard.protect_insert`, which is in a higher layer.
-InsertProtection: TypeAlias = Callable[[StatementCall], AbstractContextManager[Callable[[str], Awaitable[None]]]]
 
 
 class TableInserts:
@@ -139,14 +134,14 @@ class TableInserts:
         session = call.session
         spool = self._bulk.create_spool(SessionMemory(self._memory, f"{session.user} at {client_host(session.client)}"))
         try:
-            with self._protect(call) as before_write:
+            with self._protect(call) as around_write:
                 header = await self._spool_result(query, table, columns, spool)
                 total = spool.counts.total()
                 merged = await self._bulk.check_statement(session, spool, table)
                 if total:
                     await self._bulk.check(session, spool)
-                    await before_write(table.storage_path)
-                    await self._store(session, spool, partial(before_write, table.storage_path))
+                    await around_write(table.storage_path)
+                    await self._store(session, spool, partial(around_write, table.storage_path))
         finally:
             spool.clear()
         misplaced = misplaced_names_warning(table, columns, query.text, header.columns, has_list=has_list)

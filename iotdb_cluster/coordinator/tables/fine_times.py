@@ -39,11 +39,19 @@ def with_exact_times(table: Table, rows: TableRows) -> TableRows:
 
 
 async def write_truncated(
-    node: NodeContext, writer: TableWriter, session: Session, table: Table, rows: TableRows, remainders: Int64Array
+    node: NodeContext,
+    writer: TableWriter,
+    session: Session,
+    table: Table,
+    rows: TableRows,
+    remainders: Int64Array,
+    *,
+    is_checked: bool = False,
 ) -> tuple[int, CallerError | None]:
     """Write rows except those that collide. Return the number of those, and the most severe error of the others.
 
-    `remainders` are the nanoseconds that were cut off the times. The caller has checked the user's privilege.
+    `remainders` are the nanoseconds that were cut off the times. The caller has checked the user's privilege. If it
+    `is_checked` that the rows do not collide with each other, they are only compared with stored ones.
     """
     deadline = node.write_deadline()
     if not table.has_truncated_times:
@@ -53,7 +61,9 @@ async def write_truncated(
             await mark_truncated(node, table, deadline)
     remainders = remainders | BY_STATEMENT
     cost = len(rows.times) * (1 + len(rows.columns)) / INLINE_CELLS_MAX
-    kept = await run_by_cost(node.world.workers, cost, without_collisions, table, rows, remainders)
+    kept = replace(rows, remainders=remainders)
+    if not is_checked:
+        kept = await run_by_cost(node.world.workers, cost, without_collisions, table, rows, remainders)
     collisions = len(rows.times) - len(kept.times)
     errors = []
     for failure in await writer.write_to(session, table, kept, deadline):

@@ -212,11 +212,9 @@ class RowComparison:
             first_number += len(batch)
 
     def _conflict_error(self, column: TableColumn, first: _Cell, second: _Cell) -> CallerError:
-        time = np.datetime_as_string(first.row.times.astype(f"datetime64[{self._precision}]"), timezone="UTC")[0]
-        tags = [f"{tag.name} = {_literal(first.row, tag)}" for tag in self._table.tags]
         rows = f"rows {first.number} and {second.number} for {self._table.name}"
         values = f"{_literal(first.row, column)} and {_literal(second.row, column)} for '{column.name}'"
-        key = ", ".join([f"{self._table.time.name} = {time}", *tags])
+        key = key_text(first.row, self._precision)
         if first.row.all_remainders()[0] != second.row.all_remainders()[0] and column.category is Category.FIELD:
             return semantic_error(
                 f"{rows} would overwrite each other, because their times differ only below the cluster's "
@@ -229,6 +227,13 @@ class RowComparison:
             "tells them apart, or keep one row for each time and tags, as GROUP BY does",
             "23505",
         )
+
+
+def key_text(row: TableBatch, precision: str) -> str:
+    """Describe the time and the tags of a batch with one row."""
+    time = np.datetime_as_string(row.times.astype(f"datetime64[{precision}]"), timezone="UTC")[0]
+    tags = (f"{tag.name} = {_literal(row, tag)}" for tag in row.table.tags)
+    return ", ".join([f"{row.table.time.name} = {time}", *tags])
 
 
 def _literal(row: TableBatch, column: TableColumn) -> str:

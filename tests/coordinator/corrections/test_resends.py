@@ -16,8 +16,10 @@ from iotdb_cluster.coordinator.corrections.execution import CorrectionParts
 from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
 from iotdb_cluster.coordinator.corrections.resends import RECONNECT_MS_MAX
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
+from iotdb_cluster.coordinator.table_queries import spool
 from iotdb_cluster.coordinator.table_queries.bulk_writer import BulkWriter
 from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
+from iotdb_cluster.coordinator.tree_statements import TreeStatements
 from iotdb_cluster.simulation.client import SimulatedClient
 from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
 from iotdb_cluster.simulation.tables.clients import small_steps
@@ -95,9 +97,10 @@ def interrupted(
     statement: str | list[str] = INCREMENT,
     owner: type = StatementQueue,
     method: str = "wait_until_complete",
+    session: SimulatedClient | None = None,
 ) -> Iterator[SimulatedClient]:
     """Run the block while node 1 is executing a statement. By default it is complete, but has no response yet."""
-    client = connect(trial, 1)
+    client = session or connect(trial, 1)
 
     async def execute() -> None:
         with suppress(OutcomeUnknown):
@@ -269,7 +272,7 @@ DOUBLING = "INSERT INTO plant.m (time, k, v) SELECT time, k, 2 * v + 1 FROM plan
 )
 def test_a_resent_insert_select_runs_once(trial: Trial, sql: SqlSession, fault: str, owner: type, method: str) -> None:
     second = connect(trial, 2)
-    with interrupted(trial, DOUBLING, owner, method) as client:
+    with patch.object(spool, "MEMORY_BYTES", 0), interrupted(trial, DOUBLING, owner, method) as client:
         if fault == "crash":
             trial.crash_and_restart(1, 0)
             trial.until_serving()
@@ -288,6 +291,20 @@ def test_a_resent_insert_select_into_an_empty_table_runs_once(trial: Trial, sql:
         disconnect(trial, client)
     assert send(trial, connect(trial, 2), statement) == REFUSED
     assert sql("SELECT n FROM snapshots") == [(ROWS,)]
+
+
+@pytest.mark.parametrize("target", ["root.source.pump", "root.fresh.pump"])
+def test_a_resent_select_into_runs_once(trial: Trial, target: str) -> None:
+    tree = SqlSession(trial, tables=False)
+    tree("INSERT INTO root.source.pump(time, flow) VALUES (1, 3)")
+    statement = f"SELECT flow * 2 INTO {target}(flow) FROM root.source.pump"
+    first, second = (SimulatedClient(trial.world, node_name(node), CLIENT_PORT, version="V_1_0") for node in (1, 2))
+    with interrupted(trial, statement, TreeStatements, "execute", first):
+        disconnect(trial, first)
+    assert "has already been applied" in trial.run(second.status_of(statement)).message
+    assert tree(f"SELECT flow FROM {target}") == [(6,)]
+    assert trial.run(second.status_of(statement)).code == APPLIED
+    assert tree(f"SELECT flow FROM {target}") == [(12 if "source" in target else 6,)]
 
 
 def test_a_resent_batch_runs_its_insert_select_once(trial: Trial, sql: SqlSession) -> None:

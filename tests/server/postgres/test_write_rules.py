@@ -102,6 +102,8 @@ def test_fine_times_are_truncated_and_only_collisions_are_rejected(
     else:  # a transaction stores all of its rows or none
         with pytest.raises(psycopg.DataError, match=r"rows 2 and 3 .* would overwrite each other"):
             write(postgres, table, colliding)
+        with pytest.raises(psycopg.DataError, match=r"00:00:00.000Z, k = 'b' would overwrite a stored value"):
+            write(postgres, table, colliding[2:])
         with postgres.connect() as connection:
             assert connection.execute(f"SELECT n FROM {table} ORDER BY n").fetchall() == [(1,), (2,), (3,)]
         write(postgres, table, colliding[1::3])
