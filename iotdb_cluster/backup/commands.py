@@ -19,6 +19,7 @@ from iotdb_cluster.backup.full_copy import FullCopy
 from iotdb_cluster.backup.job_steps import (
     BRIEF_RETRIES,
     lock_holder,
+    open_destination,
     open_repository,
     reporting_faults,
     snapshots_in_use,
@@ -151,19 +152,9 @@ class BackupCommands:
             text = f"--before is in the future, because it is now {format_utc(now_ms)}: check its date and zone"
             raise CallerError(Status.ILLEGAL_PARAMETER, text)
 
-    async def _open(
-        self,
-        request: nodetool.JobRequest,
-        job: Job,
-        *,
-        create: bool = False,
-        must_exist: bool = False,
-        is_salvage: bool = False,
-    ) -> Repository:
+    async def _open(self, request: nodetool.JobRequest, job: Job, *, is_salvage: bool = False) -> Repository:
         retries = RetryPolicy(on_outage=job.report_outage)
-        return await open_repository(
-            self._node, request.repository or "", retries, create=create, must_exist=must_exist, is_salvage=is_salvage
-        )
+        return await open_repository(self._node, request.repository or "", retries, is_salvage=is_salvage)
 
     async def _backup(self, request: nodetool.Backup, job: Job) -> nodetool.BackupResult:
         creation = BackupCreation(self._node, self._capturer, job)
@@ -172,9 +163,8 @@ class BackupCommands:
         if request.local_replicas:  # a snapshot would reuse another replica's shards, which have the same log positions
             raise CallerError(Status.ILLEGAL_PARAMETER, "--local-replicas needs a DIRECTORY, not --repository")
         await check_destination(self._node, request.repository)
-        # If a volume is not mounted, a new repository would be created on the wrong disk.
-        is_known = any(old.location == request.repository for old in self._node.meta.state.backups.completed)
-        repository = await self._open(request, job, create=True, must_exist=is_known and not request.new_history)
+        retries = RetryPolicy(on_outage=job.report_outage)
+        repository = await open_destination(self._node, request.repository, retries, may_replace=request.new_repository)
         return await creation.add_snapshot(repository, lock_holder(self._node), allows_new_history=request.new_history)
 
     async def _restore(self, request: nodetool.Restore, job: Job) -> nodetool.RestoreResult:

@@ -6,6 +6,7 @@ from collections.abc import Awaitable
 from functools import partial
 from typing import TypeVar
 
+from iotdb_cluster.backup.capture import BARRIER_MS
 from iotdb_cluster.backup.jobs import SilentRepository
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.stores import RetryPolicy, parse_location
@@ -20,17 +21,23 @@ BRIEF_RETRIES = RetryPolicy(5)  # outside of a job, an outage can neither be sho
 
 
 async def open_repository(
-    node: NodeContext,
-    location: str,
-    retries: RetryPolicy,
-    *,
-    create: bool = False,
-    must_exist: bool = False,
-    is_salvage: bool = False,
+    node: NodeContext, location: str, retries: RetryPolicy, *, is_salvage: bool = False
 ) -> Repository:
     """Open a repository as this node sees it. Raises CallerError."""
-    construct = partial(Repository, create=create, must_exist=must_exist, is_salvage=is_salvage)
+    construct = partial(Repository, is_salvage=is_salvage)
     return await reporting_faults(blocking(node.world, construct, node.world, parse_location(location), retries))
+
+
+async def open_destination(node: NodeContext, location: str, retries: RetryPolicy, *, may_replace: bool) -> Repository:
+    """Open a repository, or create it if this cluster has had none there or `may_replace` it. Raises CallerError."""
+    location = parse_location(location)
+    await node.meta.barrier(node.deadline(BARRIER_MS))  # another node may have just backed up there
+    state = node.meta.state
+    is_known = any(old.location == location for old in state.backups.completed) or (
+        state.backup_schedule is not None and state.backup_schedule.repository == location
+    )
+    construct = partial(Repository, create=True, is_expected=is_known and not may_replace)
+    return await reporting_faults(blocking(node.world, construct, node.world, location, retries))
 
 
 def lock_holder(node: NodeContext) -> int:

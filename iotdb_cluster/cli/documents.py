@@ -35,7 +35,8 @@ def _configuration_page() -> str:
             "The syntax is `key=value`; `#` starts a comment, and a backslash escapes a character or continues a line. "
             "The last assignment of a key applies, and command-line options override both files. "
             "An unknown key is logged together with the closest known key. "
-            "One that looks like a [security](security.md) key stops the start, "
+            "One that looks like a [security](security.md) key, or like one for the directories, replicas or "
+            "precision of the data, stops the start, "
             "and fails a reload. *Common* keys must have the same value on all nodes: the first startup compares them "
             "and reports each difference.",
             118,

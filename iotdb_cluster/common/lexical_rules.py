@@ -95,7 +95,7 @@ COMMENTS: Final = (LINE_COMMENT, BLOCK_COMMENT)
 TABLE: Final = LexicalRules((SINGLE_QUOTED, E_STRING, DOLLAR_QUOTED), (DOUBLE_QUOTED, BACKQUOTED), COMMENTS)
 POSTGRES: Final = LexicalRules(TABLE.strings, (DOUBLE_QUOTED,), COMMENTS)  # its lexer also nests block comments
 TREE: Final = LexicalRules((SINGLE_QUOTED, DOUBLE_QUOTED), (BACKQUOTED,))
-TREE_0_12: Final = LexicalRules((ESCAPING_SINGLE_QUOTED, ESCAPING_DOUBLE_QUOTED), ())
+LEGACY_TREE: Final = LexicalRules((ESCAPING_SINGLE_QUOTED, ESCAPING_DOUBLE_QUOTED), ())
 INFLUXQL: Final = LexicalRules((), (ESCAPING_DOUBLE_QUOTED,))  # the supported statements have no strings
 
 

@@ -891,11 +891,13 @@ class Backup(JobRequest, tag="backup"):
     """A request to back up to a repository, or else to a new directory.
 
     With `new_history`, the cluster takes a new label if the repository has the history of another copy of it.
+    `new_repository` allows creating one where the cluster has had one before.
     """
 
     directory: str = ""
     local_replicas: bool = False
     new_history: bool = False
+    new_repository: bool = False
 
 
 class Restore(JobRequest, tag="restore"):
@@ -951,6 +953,7 @@ class SetSchedule(Request[ScheduleReport], tag="set-schedule", omit_defaults=Tru
     keep_within_ms: _Duration | UnsetType = UNSET
     dropped_rules: Sequence[str] = ()
     confirmed: bool = False
+    new_repository: bool = False  # as for `Backup`
 
 
 def requested_retention(request: Prune | SetSchedule) -> Retention:

@@ -1,4 +1,4 @@
-"""Decodes scripts and property files. Their encoding is never guessed."""
+"""Decodes scripts, property files and files of secrets. Their encoding is never guessed."""
 
 from __future__ import annotations
 

@@ -96,22 +96,18 @@ def test_restores_count_visible_and_expired_data_and_can_leave_out_all_ttls() ->
         assert plant.job("restore", database="plant", new_database="copy")["expired"][0]["count"] == 2
 
 
-def test_a_backup_says_that_it_created_the_repository_and_is_refused_if_there_was_one_before() -> None:
+def test_a_backup_creates_a_repository_only_once_unless_it_is_told_to_replace_it() -> None:
     with Plant() as plant:
         results = [plant.job("backup") for _ in range(2)]
         plant.disk(1).remove(f"{REPOSITORY}/format")
         results.append(plant.job("backup"))
         plant.disk(1).remove_tree(REPOSITORY)
         assert "check that its volume is mounted" in plant.failure("verify")
-        for _ in range(2):  # a refusal creates nothing that the next attempt could take for the repository
-            assert "add --new-history" in plant.failure("backup")
-        results.append(plant.job("backup", new_history=True))
-        assert [(result["created"], len(result["warnings"])) for result in results] == [
-            (True, 0),
-            (False, 0),
-            (False, 0),
-            (True, 0),
-        ]
+        for _ in range(2):
+            assert "mounted on this node. If it is lost, add --new-repository" in plant.failure("backup")
+        assert not plant.disk(1).exists(REPOSITORY)
+        results += [plant.job("backup", new_repository=True), plant.job("backup")]
+        assert [result["created"] for result in results] == [True, False, False, True, False]
 
 
 def test_set_schedule_waits_until_the_node_can_report_a_silent_repository() -> None:

@@ -166,7 +166,7 @@ def test_a_directory_of_one_node_gets_all_backups_and_no_other_gets_any() -> Non
         site.write(range(4))
         site.set_schedule(3)  # node 3 keeps a repository of its own at that path
         foreign = site.next_snapshot()
-        site.set_schedule(2, **OFTEN)
+        site.set_schedule(2, new_repository=True, **OFTEN)
         first = site.next_snapshot()
         site.crash(2)
         site.poll(lambda: site.schedule.failures > 1)

@@ -50,6 +50,13 @@ def test_unclear_lists_are_refused(text: str, message: str) -> None:
     assert message in done.stderr
 
 
+def test_a_file_of_secrets_must_be_utf8(tmp_path: Path) -> None:
+    (tmp_path / "secrets.csv").write_text("user,secret\nKühl2,x\n", encoding="cp1252")
+    done = run_iotdb("accounts", "revoke", "--keep", tmp_path / "secrets.csv")
+    assert done.returncode == 1
+    assert "secrets.csv: line 2: the text is not UTF-8; save it as UTF-8" in done.stderr
+
+
 def test_a_workbook_keeps_long_numbers_and_leading_zeros(tmp_path: Path) -> None:
     workbook = openpyxl.Workbook()
     for value in "serial", 7, 352099001761481:

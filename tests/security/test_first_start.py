@@ -11,7 +11,7 @@ import pytest
 
 from iotdb_cluster.cluster.config import BadConfiguration, LoadedSettings, Settings
 from iotdb_cluster.cluster.config.keys import KEYS
-from iotdb_cluster.cluster.config.unknown_keys import is_security_key
+from iotdb_cluster.cluster.config.unknown_keys import STORAGE_KEYS, is_security_key
 from iotdb_cluster.server.arguments import parse_arguments, read_settings
 from iotdb_cluster.server.other_machines import check_peer_security
 from iotdb_cluster.simulation.nodes import node_main, node_settings
@@ -175,6 +175,13 @@ def test_every_slip_in_a_security_key_stops_the_start(tmp_path: Path, name: str)
     for slip in sorted(misspellings(name))[:: 1 + len(name) // 8]:
         with pytest.raises(BadConfiguration, match=r"iotdb-cluster.properties:2: unknown key .* a security key"):
             load(tmp_path, f"# comment\n{slip}=false")
+
+
+@pytest.mark.parametrize("name", sorted(STORAGE_KEYS))
+def test_a_slip_in_a_storage_key_stops_the_start(tmp_path: Path, name: str) -> None:
+    for slip in sorted(misspellings(name))[:: 1 + len(name) // 4]:
+        with pytest.raises(BadConfiguration, match=rf"unknown key .*did you mean {name}\? .* a storage key"):
+            load(tmp_path, f"{slip}=3")
 
 
 def test_the_security_keys_are_those_that_restrict_access() -> None:

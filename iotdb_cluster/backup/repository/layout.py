@@ -157,8 +157,8 @@ class ObjectListing:
 class Repository:
     """An open repository. The constructor and all methods block, and raise CallerError, CorruptData or OSError.
 
-    `is_new` is set if the constructor has created it. With `must_exist`, `create` only writes a lost marker again.
-    A salvage reads spares in place of damaged metadata.
+    `is_new` is set if the constructor has created it. A salvage reads spares in place of damaged metadata.
+    One that `is_expected` is not created, because it would land on the wrong disk while its volume is not mounted.
     """
 
     def __init__(
@@ -168,8 +168,8 @@ class Repository:
         retries: RetryPolicy,
         *,
         create: bool = False,
-        must_exist: bool = False,
         is_salvage: bool = False,
+        is_expected: bool = False,
     ) -> None:
         self.world = world
         self.location = location
@@ -189,11 +189,12 @@ class Repository:
         # Snapshots distinguish a repository that has lost its marker from a wrong location. A marker with other content
         # is never overwritten, because it may be that of a newer format.
         has_snapshots = any(self.store.names(SNAPSHOTS))
-        if marker is None and must_exist and not has_snapshots:
+        if marker is None and is_expected and not has_snapshots:
+            cause = "the bucket and its endpoint" if is_shared(location) else "that its volume is mounted on this node"
             raise CallerError(
                 Status.ILLEGAL_PARAMETER,
-                f"this cluster has written backups to {location} before, but they are not there: check that the "
-                "volume is mounted, and that this is the same node. To begin a new repository, add --new-history",
+                f"this cluster has used the backup repository {location} before, but it is not there: check {cause}. "
+                "If it is lost, add --new-repository to create an empty one",
             )
         if marker is None and create:
             self.is_new = not has_snapshots

@@ -6,7 +6,7 @@ from msgspec import UNSET, structs
 
 from iotdb_cluster.backup.capture import BARRIER_MS
 from iotdb_cluster.backup.destinations import check_destination
-from iotdb_cluster.backup.job_steps import BRIEF_RETRIES, open_repository, reporting_faults
+from iotdb_cluster.backup.job_steps import BRIEF_RETRIES, open_destination, open_repository, reporting_faults
 from iotdb_cluster.backup.repository.history import cluster_id_of
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.pruning import expired_snapshots
@@ -60,7 +60,7 @@ class ScheduleCommands:
             return nodetool.ScheduleReport(self._status())
 
         await reporting_faults(check_destination(node, parse_location(request.repository)))
-        repository = await open_repository(node, request.repository, BRIEF_RETRIES, create=True)
+        repository = await open_destination(node, request.repository, BRIEF_RETRIES, may_replace=request.new_repository)
         if not request.confirmed:
             await self._check_retention(repository, retention, current)
         await self._start(repository, interval_ms, retention)

@@ -18,6 +18,7 @@ from iotdb_cluster.cli.client.connection import Disconnected, RequestRefused
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.sources import READ_ERRORS, TemporaryCopy
+from iotdb_cluster.common.warning_text import about, labeled
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.exit_codes import REFUSED, UNREACHABLE, CommandFailed
@@ -134,9 +135,9 @@ def _read_list(options: dict[str, Any]) -> list[str]:
 
     shown = warnings if options["dry_run"] else warnings[:SHOWN_MAX]
     for warning in shown:
-        click.echo(f"warning: {source}: {warning}", err=True)
+        click.echo(labeled(about(source, warning), lower=True), err=True)
     if len(shown) < len(warnings):
-        click.echo(f"warning: --dry-run shows all {len(warnings)} warnings", err=True)
+        click.echo(f"--dry-run shows all {len(warnings)} warnings", err=True)
     if options["dry_run"]:
         click.echo("\n".join(names))
         click.get_current_context().exit()

@@ -15,6 +15,7 @@ from iotdb_cluster.cli.import_export.files.formulas import unescape_texts
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.sources import read_text
 from iotdb_cluster.common.secrets import is_secret, user_name_problem
+from iotdb_cluster.common.warning_text import WarningText
 
 SECRETS_HEADER = ["user", "secret"]
 TITLE_ROWS_MAX = 30  # above the header
@@ -44,7 +45,7 @@ class DeviceNames(NamedTuple):
     """The distinct names of a list in their order, and what the user should check about it."""
 
     names: list[str]
-    warnings: list[str]
+    warnings: list[WarningText]
 
 
 def _title(text: str) -> str:
@@ -162,9 +163,9 @@ def _checked(cells: dict[int, str]) -> DeviceNames:
     warnings = []
     for line, name in cells.items():
         if not name:
-            warnings.append(f"line {line} has no name, and is skipped")
+            warnings.append(WarningText(f"line {line} has no name, and is skipped"))
         elif name.startswith("# "):
-            warnings.append(f"line {line} is a comment, and is skipped")
+            warnings.append(WarningText(f"line {line} is a comment, and is skipped"))
         elif is_secret(name):
             raise DataFileError(f"line {line} has a secret instead of a name: choose another --column")
         elif _DAMAGED.fullmatch(name):
@@ -172,12 +173,19 @@ def _checked(cells: dict[int, str]) -> DeviceNames:
         elif (problem := user_name_problem(name)) is not None:
             raise DataFileError(f"line {line}: the name {name!r} {problem}")
         elif lines.setdefault(name, line) != line:
-            warnings.append(f"line {line} repeats {name!r} of line {lines[name]}: both get the same account")
+            warnings.append(
+                WarningText(f"line {line} repeats {name!r} of line {lines[name]}: both get the same account")
+            )
         elif not unicodedata.is_normalized("NFC", name):
-            warnings.append(f"line {line}, {name!a}, has a separate accent: the device must spell it the same way")
+            warnings.append(
+                WarningText(f"line {line}, {name!a}, has a separate accent: the device must spell it the same way")
+            )
     names = list(lines)
     if not names:
         raise DataFileError("it has no names")
     unusual = [name for name in dict.fromkeys((names[0], names[-1])) if _stands_out(name, names)]
-    warnings += [f"line {lines[name]}, {name!r}, is unlike the others: check that it is a device" for name in unusual]
+    warnings += [
+        WarningText(f"line {lines[name]}, {name!r}, is unlike the others: check that it is a device")
+        for name in unusual
+    ]
     return DeviceNames(names, warnings)

@@ -17,14 +17,21 @@ from pathlib import Path
 from typing import TextIO
 
 from iotdb_cluster.cli.accounts.device_lists import SECRETS_HEADER, read_tables
+from iotdb_cluster.cli.import_export.files.formats.workbooks import is_workbook
 from iotdb_cluster.cli.import_export.files.formulas import escape_texts
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.private_files import open_private
 from iotdb_cluster.common.secrets import is_secret
+from iotdb_cluster.common.text_files import UndecodableText, decode_text
 
 
 def read_secrets(path: Path, *, formula_escape: bool = True) -> dict[str, str]:
     """Return the secrets of a file by user. Raises DataFileError if it has any other content."""
+    try:
+        if not is_workbook(path):
+            decode_text(path.read_bytes())  # the error of `read_tables` suggests --encoding, which is only for lists
+    except UndecodableText as error:
+        raise DataFileError(f"{error}; save it as UTF-8") from None
     tables = read_tables(path, formula_escape=formula_escape)
     rows = next((rows for rows in tables if rows and rows[0].titles == SECRETS_HEADER), None)
     if rows is None:

@@ -7,9 +7,12 @@ from collections.abc import Callable
 
 from iotdb_cluster.cli.client.connection import Disconnected, RemoteResultSet, RequestRefused, ServerConnection
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.warning_text import WarningText, labeled
 from iotdb_cluster.dialects import CURRENT_DIALECT
 
-NOTICE = "Note: this is not 0.12 SQL, so it was run in the current dialect (the default of `iotdb sql`)."
+NOTICE = labeled(
+    WarningText("this is not 0.12 SQL, so it was run in the current dialect (the default of `iotdb sql`).")
+)
 _CURRENT_PARSE_ERROR = CURRENT_DIALECT.status.code(CallerError(Status.SQL_PARSE_ERROR, ""))
 
 
@@ -44,7 +47,7 @@ class DialectFallback:
         try:
             current = self._fallback_session(connection)
         except RequestRefused as error:  # for example, the password has changed since the first login
-            self._notify(f"Note: the current dialect was not tried because a second login failed: {error}")
+            self._notify(f"The current dialect was not tried because a second login failed: {error}")
             raise parse_error from None
         try:
             result = current.execute(text)

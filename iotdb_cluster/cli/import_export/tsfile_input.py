@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -43,6 +44,7 @@ from iotdb_cluster.cli.tsfile.index import FIELD, TAG, TsFile, TsFileColumn
 from iotdb_cluster.cli.tsfile.paths import internal_node, internal_path, split_nodes
 from iotdb_cluster.cli.tsfile.reader import TsFileBlock, TsFileReader
 from iotdb_cluster.common.blocks import Tablet, client_shape
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import dialect_of_release
@@ -50,6 +52,7 @@ from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import Category
 
 BATCH_CELLS_MAX, BATCH_TABLETS_MAX = 100_000, 2_000
+_RECENT_MS = range(10**12, 4 * 10**12)  # 2001 to 2096
 _TREE = ""  # instead of a table name: the devices of the tree, which `--table` stores with their path as a tag
 _DEVICE_TAG = TsFileColumn("device", ClientType.STRING, TAG)
 # The options that do not apply, by field of `Options`.
@@ -63,7 +66,7 @@ _TEXT_OPTIONS = {
 } | {
     name: "--" + name.replace("_", "-")
     for name in (
-        *("measurement_column", "wide", "time", "time_format", "separator", "decimal", "encoding", "quoting"),
+        *("measurement_column", "wide", "time", "separator", "decimal", "encoding", "quoting"),
         *("formula_escape", "sheet", "skip_rows", "names", "rename", "block_tag", "group_column", "default_policy"),
     )
 }
@@ -81,6 +84,20 @@ def block_tablets(block: TsFileBlock, device: str) -> Iterator[Tablet]:
     names, types, columns = zip(*block.fields, strict=True)
     shape = client_shape(tuple(map(internal_node if isinstance(block.device, str) else exact_node, names)), types)
     return split_rows((AlignedTablet if block.is_aligned else Tablet)(device, shape, block.times, list(columns)))
+
+
+def _check_time_unit(path: Path, index: TsFile, precision: str) -> None:
+    """Raise DataFileError if a file's first device has recent times in another unit. A TsFile does not record it."""
+    try:
+        times = [chunks[-1].statistics.end for _, device in islice(index.devices(), 1) for chunks in device.series]
+    except TsFileError:
+        return  # the import reports this when it reads the device
+    for unit in ("ms", "us", "ns"):
+        if unit != precision and times and max(times) // from_ms(1, unit) in _RECENT_MS:
+            raise DataFileError(
+                f"{path} seems to have times in {unit}, but the server's precision is {precision}. "
+                f"Create the cluster with timestamp_precision={unit}, or add --time-format {precision} if that is right"
+            )
 
 
 @dataclass(kw_only=True)
@@ -113,6 +130,10 @@ class TsFileInput(PlannedInput):
                 raise DataFileError(
                     f"{option} does not apply to TsFiles, which define their own names, types and times"
                 )
+        if options.time_format not in (None, options.precision):
+            raise DataFileError(
+                f"--time-format does not convert the times of TsFiles: the server's precision is {options.precision}"
+            )
         self.source = InputSource(Path(os.path.abspath(first_name)), str(first_name))
         self._files = [file for file in files if file.database not in INTERNAL_DATABASES]
         self._skipped = len(files) - len(self._files)
@@ -127,6 +148,8 @@ class TsFileInput(PlannedInput):
             try:
                 with closing(self._open(file, failures.append)) as reader:
                     self._plan_tables(file, reader.file)
+                    if options.time_format is None:
+                        _check_time_unit(file.path, reader.file, options.precision)
             except TsFileError as error:
                 failures.append(f"{file.path}: {error}")
         if failures:

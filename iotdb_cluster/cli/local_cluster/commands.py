@@ -12,10 +12,11 @@ from shlex import quote
 import click
 from click.core import ParameterSource
 
-from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, LoopbackNode, StartError, login_hint
+from iotdb_cluster.cli.local_cluster.loopback import LoopbackCluster, LoopbackNode, StartError, login_hint, warn
 from iotdb_cluster.cli.local_cluster.stop import pid_on_port, stop_node
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.processor import require_instructions
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.exit_codes import DONE, TERMINATED, CommandFailed
 from iotdb_cluster.server.homes import CHECKOUT, DATA, DEMO_DATA, running_homes, running_node
@@ -128,10 +129,10 @@ def _start(cluster: LoopbackCluster, default_nodes: int, options: StartOptions, 
     if first.postgres_port is not None:
         click.echo(f"PostgreSQL clients: postgresql://root@127.0.0.1:{first.postgres_port}/DATABASE")
     if cluster.enables_postgres and any(member.postgres_port is None for member in present):
-        click.echo("warning: --postgres has no effect on running nodes: stop them, and repeat this command", err=True)
+        warn(WarningText("--postgres has no effect on running nodes: stop them, and repeat this command"))
     _print_mqtt_ports(present)
     if cluster.enables_mqtt and any(member.mqtt_port is None for member in present):
-        click.echo("warning: --mqtt has no effect on running nodes: stop them, and repeat this command", err=True)
+        warn(WarningText("--mqtt has no effect on running nodes: stop them, and repeat this command"))
     last = f" .. node{cluster.nodes}" if cluster.nodes > 1 else ""
     click.echo(f"replication {cluster.replication}; data and logs in {cluster.directory}/node1{last}")
     steps = [

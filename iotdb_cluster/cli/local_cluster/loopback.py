@@ -36,6 +36,7 @@ from iotdb_cluster.cluster.config.keys import CLUSTER_FILE
 from iotdb_cluster.cluster.config.property_files import PropertyFile, behavior_keys, parse_properties, shared_keys
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.common.warning_text import WarningText, labeled
 from iotdb_cluster.server.arguments import read_property_files
 from iotdb_cluster.server.command_names import name_of
 from iotdb_cluster.server.credentials import PASSWORD_VARIABLE, SECRET_FILE
@@ -480,9 +481,7 @@ class LoopbackCluster:
             _write_property_files(member, properties, model)
         # a file from an earlier release
         elif not any("rpc_address" in property_file.text for property_file in _property_files(member)):
-            click.echo(
-                f"warning: {file} does not set rpc_address=127.0.0.1: clients can connect from any address", err=True
-            )
+            warn(WarningText(f"{file} does not set rpc_address=127.0.0.1: clients can connect from any address"))
         self._configure_postgres(member)
         self._configure_mqtt(member)
         command = [sys.executable, "-P", "-m", "iotdb_cluster", "node", "-c", str(member.conf)]
@@ -607,6 +606,10 @@ def _wait_for_ports(ports: Sequence[int]) -> HeldPorts:
     return held
 
 
+def warn(warning: WarningText) -> None:
+    click.echo(labeled(warning, lower=True), err=True)
+
+
 def _check_ports(stopped: Sequence[LoopbackNode]) -> None:
     """Raise `StartError` if a port that a node needs is in use, and warn about the optional ones."""
     in_use = {port: member.name for member in stopped for port in member.needed_ports if port_taken(port)}
@@ -626,7 +629,7 @@ def _check_ports(stopped: Sequence[LoopbackNode]) -> None:
     for member in stopped:
         for service, port in (("nodetool", member.nodetool_port), ("web", member.web_port)):
             if port_taken(port):
-                click.echo(f"warning: port {port} is in use: {member.name} runs without {service}", err=True)
+                warn(WarningText(f"port {port} is in use: {member.name} runs without {service}"))
 
 
 def _property_files(member: LoopbackNode) -> list[PropertyFile]:
@@ -650,7 +653,7 @@ def _assign_port(member: LoopbackNode, protocol: str, key: str, default: str) ->
         _set_key(member, key, port)
     if port_taken(int(port)):
         advice = f"change {key} in {member.conf}"
-        click.echo(f"warning: port {port} is in use: {member.name} runs without it; {advice}", err=True)
+        warn(WarningText(f"port {port} is in use: {member.name} runs without it; {advice}"))
 
 
 def _write_property_files(member: LoopbackNode, properties: Mapping[str, Any], model: LoopbackNode | None) -> None:

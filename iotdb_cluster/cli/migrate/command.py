@@ -44,6 +44,12 @@ def _source_login(arguments: dict[str, Any]) -> LoginOptions:
         raise click.BadParameter("expected HOST:PORT, such as iotdb1:6667", param_hint="--from")
     if (address[1], int(address[2])) == (arguments["host"], arguments["port"]):
         raise click.BadParameter("this is the target; --host and --port select another target", param_hint="--from")
+    if arguments["from_user"] != "root" and not arguments["visible_only"]:
+        raise click.BadParameter(
+            "the source hides data from other users than root, so the copy could be incomplete without any error. "
+            "Log in as root, or add --visible-only to copy what this user can read",
+            param_hint="--from-user",
+        )
     password = arguments["from_password"]
     if password == _PROMPT_FOR_PASSWORD:
         password = click.prompt("Password on the source", hide_input=True)
@@ -160,6 +166,7 @@ def _migrate(arguments: dict[str, Any]) -> bool:
     default="root",
     help="Prompts if no value follows.",
 )
+@click.option("--visible-only", is_flag=True, help="Accept that a --from-user other than root may not see all data.")
 @click.option("--from-tls", is_flag=True, help="Use TLS for the source.")
 @click.option("--from-ca", metavar="FILE", help="Use TLS for the source and trust this certificate authority (PEM).")
 @click.option("--from-compact", is_flag=True, help="Use the compact Thrift protocol for the source.")

@@ -92,6 +92,9 @@ class MigrationRun:
         if options.dry_run:
             print_line(f"{points:,} points to copy or verify. Nothing was written (--dry-run)")
         else:
+            for table in starmap(MigratedTable, state.get("tables")):
+                devices = DeviceSync(self._tables, table, options.sync, state)
+                call_with_retries(devices.report_left_out, options.sync.retry_s)
             rate = (totals.copied - copied_before) / max(seconds, 1e-3)
             print_line(f"{totals.copied:,} points copied and verified in {seconds:.1f} s ({rate:,.0f} points/s)")
             if totals.equal:

@@ -13,12 +13,14 @@ from iotdb_cluster.cli.migrate.state import MigrationStateFile
 from iotdb_cluster.cli.migrate.sync import EARLIEST, LATEST, SyncOptions
 from iotdb_cluster.cli.migrate.table_schema import MigratedTable
 from iotdb_cluster.common.postgres.quoting import quote_name, quote_string
+from iotdb_cluster.common.wording import count_of
 
 TAG_TESTS_PER_STATEMENT = 100
 _CHANGED = (
     "SELECT s.attributes, t.attributes, tags FROM source_devices s JOIN target_devices t USING (tags) "
     "WHERE s.attributes != t.attributes ORDER BY 1, 2"
 )
+_SOURCE_ONLY = "SELECT tags FROM source_devices WHERE tags NOT IN (SELECT tags FROM target_devices)"
 _TARGET_ONLY = "SELECT tags FROM target_devices WHERE tags NOT IN (SELECT tags FROM source_devices)"
 
 
@@ -45,6 +47,19 @@ class DeviceSync:
             return
         self._update_attributes()
         self._remove_devices()
+
+    def report_left_out(self) -> None:
+        """Report the devices whose attributes the target lacks after the copy, because they had no rows to copy."""
+        if not self._attributes:
+            return
+        try:
+            self._list(self._endpoints.reader, "target_devices")
+            self._list(self._endpoints.source, "source_devices")
+        except RequestRefused as error:
+            self._state.error(f"devices of {self._table.title}: they cannot be listed: {error}")
+            return
+        if count := self._state.count(_SOURCE_ONLY):
+            self._state.note(f"attributes of {count_of(count, 'devices')} of {self._table.title} without copied rows")
 
     def _list(self, server: MigrationSession, destination: str) -> int:
         """Fill a table of the state file with the server's devices, and return their number."""

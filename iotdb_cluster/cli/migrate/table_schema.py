@@ -122,6 +122,8 @@ def _list_tables(
         elif _is_view(row):
             state.note(f"view {database}.{name}: create it again on the target")
             continue
+        if row.get("comment"):
+            state.note(f"comment on table {database}.{name}")
         table = _describe(source, database, name, parse_ttl(row["ttl(ms)"]))
         for column, kind, _ in table.columns:
             if kind not in ClientType.__members__:

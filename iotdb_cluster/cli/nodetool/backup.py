@@ -14,6 +14,7 @@ import msgspec
 from iotdb_cluster.cli.client.admin_client import NodetoolClient, exit_with
 from iotdb_cluster.cli.nodetool.backup_options import (
     given,
+    new_repository_option,
     repository_option,
     retention_options,
     text_option,
@@ -41,13 +42,14 @@ def _require_one_location(options: dict[str, Any]) -> None:
 @click.argument("directory", required=False)
 @repository_option()
 @click.option("--local-replicas", is_flag=True, help="Copy the connected node's replicas instead of the leaders'.")
-@click.option("--new-history", is_flag=True, help="Go on after the cluster was copied, or its repository lost.")
+@click.option("--new-history", is_flag=True, help="Continue under a new label if this cluster was copied or moved.")
+@new_repository_option
 @click.pass_obj
 def backup(client: NodetoolClient, /, **options: Any) -> None:
     """Add a snapshot to a repository, or back up to a new directory on the connected node"""
     _require_one_location(options)
-    if options["new_history"] and not options["repository"]:
-        raise click.UsageError("--new-history needs --repository")
+    if (options["new_history"] or options["new_repository"]) and not options["repository"]:
+        raise click.UsageError("--new-history and --new-repository need --repository")
     _run_job(client, nodetool.Backup, options)
 
 

@@ -85,6 +85,11 @@ def retention_options(count_min: int) -> Callable[[_CommandT], _CommandT]:
     return add_options
 
 
+new_repository_option = click.option(
+    "--new-repository", is_flag=True, help="Create the repository again if the earlier one at that location is lost."
+)
+
+
 def given(options: dict[str, Any]) -> dict[str, Any]:
     """Return the options that the operator has given, as the fields of a request."""
     return {name: value for name, value in options.items() if value or type(value) is int}

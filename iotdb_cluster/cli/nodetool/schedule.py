@@ -12,6 +12,7 @@ from iotdb_cluster.cli.nodetool.backup_options import (
     duration_option,
     format_duration,
     given,
+    new_repository_option,
     repository_option,
     retention_options,
 )
@@ -28,6 +29,7 @@ TIMEOUT_S = 300.0  # longer than the node waits for a silent repository, so that
 @duration_option("--every", "interval_ms", help="The interval between backups, such as 15m, 6h or 1d.")
 @retention_options(count_min=0)
 @click.option("--yes", "confirmed", is_flag=True, help="Apply a retention that is shorter, or that removes snapshots.")
+@new_repository_option
 @click.pass_obj
 def set_schedule(client: NodetoolClient, /, **options: Any) -> None:
     """Back up to a repository now and at an interval, and prune it

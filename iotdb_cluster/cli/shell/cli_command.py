@@ -13,9 +13,8 @@ from thriftpy2.thrift import TApplicationException
 
 from iotdb_cluster.cli.client.connection import Disconnected, LoginOptions, RequestRefused
 from iotdb_cluster.cli.shell.formatting import FORMATS, PROGRAM_FORMATS
-from iotdb_cluster.cli.shell.runner import FAILED, exit_code_of, read_lines, run_shell
+from iotdb_cluster.cli.shell.runner import FAILED, argument_lines, exit_code_of, read_lines, run_shell
 from iotdb_cluster.cli.shell.shell import CONNECTION_ERROR_MESSAGE, PROMPT, Shell
-from iotdb_cluster.cli.shell.splitter import split_lines
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.runtime.sockets import create_context
 from iotdb_cluster.server.command_names import own_name
@@ -146,6 +145,8 @@ def _main(argv: Sequence[str]) -> int:
     try:
         arguments = parse_arguments(argv)
         lines = None if arguments.file is None else read_lines(arguments.file)
+        if arguments.text is not None:
+            lines = [*(lines or ()), *argument_lines(arguments.text)]
     except BadUsage as error:
         print(error, HINT, usage(), sep="\n")
         return BAD_ARGUMENTS
@@ -155,8 +156,6 @@ def _main(argv: Sequence[str]) -> int:
     if arguments.help:
         print(usage())
         return DONE
-    if arguments.text is not None:
-        lines = [*(lines or ()), *split_lines(arguments.text)]
     return _run(arguments, lines)
 
 

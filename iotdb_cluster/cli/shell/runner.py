@@ -25,6 +25,14 @@ def read_lines(path: Path) -> list[str]:
         raise OSError(f"{'standard input' if is_piped else path}, {error}; save it as UTF-8") from None
 
 
+def argument_lines(text: str) -> list[str]:
+    """Return the lines of an -e argument. Raises OSError if the terminal has sent it in another encoding."""
+    try:
+        return split_lines(decode_text(text.encode(errors="surrogateescape")))
+    except UndecodableText as error:
+        raise OSError(f"-e, {error}; convert it to UTF-8") from None
+
+
 def _piped_lines() -> Iterator[str]:
     for number, line in enumerate(sys.stdin.buffer, 1):
         try:

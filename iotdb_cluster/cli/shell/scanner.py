@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from iotdb_cluster.cli.shell.statement_forms import begins_with_verb
 from iotdb_cluster.common import lexical_rules
-from iotdb_cluster.common.lexical_rules import BLOCK_COMMENT, COMMENTS, TABLE, TREE, TREE_0_12, Span, closed, opening
+from iotdb_cluster.common.lexical_rules import BLOCK_COMMENT, COMMENTS, LEGACY_TREE, TABLE, TREE, Span, closed, opening
 from iotdb_cluster.dialects import Dialect
 
 
@@ -26,7 +26,9 @@ class _Quotes:
 
 _TABLE_QUOTES = _Quotes(TABLE.quotes)
 _TREE_QUOTES = _Quotes(TREE.quotes)
-_LEGACY_QUOTES = _Quotes(TREE_0_12.strings + TREE.names)  # `iotdb cli` runs a statement with backquotes as current SQL
+_LEGACY_QUOTES = _Quotes(
+    LEGACY_TREE.strings + TREE.names
+)  # `iotdb cli` runs a statement with backquotes as current SQL
 _MARK = re.compile(rf"[;()\r]|{opening(TABLE.quotes + COMMENTS)}")  # the openings of the tree are among these
 _COMMENT = re.compile(closed(COMMENTS))
 _INNER_COMMENT = re.compile(rf"\s{BLOCK_COMMENT.opening}")  # a pattern such as /data/*.csv is none

@@ -14,9 +14,8 @@ from iotdb_cluster.cli.client.connection import Disconnected, LoginOptions, Requ
 from iotdb_cluster.cli.client.port_hints import DEFAULT_PORTS
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.cli.shell.formatting import FORMATS
-from iotdb_cluster.cli.shell.runner import exit_code_of, read_lines, run_shell
+from iotdb_cluster.cli.shell.runner import argument_lines, exit_code_of, read_lines, run_shell
 from iotdb_cluster.cli.shell.shell import Shell
-from iotdb_cluster.cli.shell.splitter import split_lines
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
 from iotdb_cluster.server.exit_codes import CommandFailed
@@ -139,10 +138,8 @@ def sql(
 
 def _scripts(file: Path | None, inline_sql: Sequence[str]) -> list[list[str]]:
     """Return the scripts to run, as lists of lines: the -f file first, then each -e argument."""
-    scripts = [split_lines(text) for text in inline_sql]
-    if file is None:
-        return scripts
     try:
-        return [read_lines(file), *scripts]
+        scripts = [argument_lines(text) for text in inline_sql]
+        return scripts if file is None else [read_lines(file), *scripts]
     except OSError as error:
         raise CommandFailed(f"cannot read the statements: {error}") from None

@@ -182,9 +182,9 @@ def _add_assignment(reader: _Reader, file: PropertyFile, number: int, name: str,
     location = f"{file.path}:{number}"
     keys = [key for key in KEYS.get(name, []) if key.file == file.name] or KEYS.get(name, [])
     if not keys:
-        message, is_refused = describe_unknown_key(name, value)
-        if is_refused:
-            raise BadConfiguration(f"{location}: {message} (it looks like a security key: correct or remove the line)")
+        message, refusal = describe_unknown_key(name, value)
+        if refusal is not None:
+            raise BadConfiguration(f"{location}: {message} ({refusal}: correct or remove the line)")
         reader.notices.append(f"{location}: {message}")
         return
     key = keys[0]

@@ -14,7 +14,7 @@ from lark.common import LexerConf
 from lark.lexer import Lexer, Token
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.lexical_rules import ESCAPING_DOUBLE_QUOTED, ESCAPING_SINGLE_QUOTED, TREE_0_12, opening
+from iotdb_cluster.common.lexical_rules import ESCAPING_DOUBLE_QUOTED, ESCAPING_SINGLE_QUOTED, LEGACY_TREE, opening
 from iotdb_cluster.common.limits import STATEMENT_DEPTH_MAX, STATEMENT_TOKENS_MAX
 from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.sql.lexer import SHARED_SYMBOLS
@@ -56,7 +56,7 @@ _TOKEN = re.compile(
     rf"[ \t\r\n]*+(?:(?P<word>{_NAME})"
     r"|(?P<symbol>[,.()\[\];*]|==?|>=?|<[=>]?|!=?|\|\|?|-)"
     rf"|(?P<SINGLE_QUOTED>{ESCAPING_SINGLE_QUOTED.closed})|(?P<DOUBLE_QUOTED>{ESCAPING_DOUBLE_QUOTED.closed})"
-    rf"|(?P<open>{opening(TREE_0_12.quotes)})|(?P<other>.))",
+    rf"|(?P<open>{opening(LEGACY_TREE.quotes)})|(?P<other>.))",
     re.DOTALL,
 )
 _DATE = re.compile(

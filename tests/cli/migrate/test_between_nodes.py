@@ -222,6 +222,16 @@ def test_migrate_keeps_name_of_time_column(tables: Any) -> None:
     assert rows(new, "SELECT time, v FROM t ORDER BY 1") == [(1, 1), (2, 2), (3, 3)]
 
 
+def test_migrate_lists_comments_and_devices_without_rows(tables: Any) -> None:
+    old, _, run = tables
+    assert "Not copied" not in run()
+    execute(old, "INSERT INTO t(ts, k, a, v) VALUES (4, 'idle', 'q', 4)", "DELETE FROM t WHERE ts = 4")
+    execute(old, "COMMENT ON TABLE t IS 'pumps'")
+    output = run()
+    assert "Not copied: attributes of 1 device of db.t" in output
+    assert "Not copied: comment on table db.t" in output
+
+
 def test_migrate_updates_attributes_without_copying_rows(tables: Any) -> None:
     old, new, run = tables
     execute(old, "UPDATE t SET a = null WHERE a != 'y'", "UPDATE untagged SET a = null")
@@ -306,6 +316,8 @@ def test_migrate_reports_checksum_mismatch(
 
 def test_migrate_rejects_invalid_arguments(migrate: Migrate, tmp_path: Path) -> None:
     assert migrate("--from", "nowhere")[0] == migrate("--since", "soon")[0] == 1
+    assert "add --visible-only" in migrate("--from-user", "anna")[1]
+    assert "add --visible-only" not in migrate("--from-user", "anna", "--visible-only")[1]
     assert "0.11 is not supported" in migrate("--source-version", "0.11")[1]
     assert "matches nothing" in migrate("--path", "root.absent", "--no-users")[1]
     with socket.socket() as unused:

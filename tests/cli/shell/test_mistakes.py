@@ -272,6 +272,14 @@ def test_a_pipe_stops_at_text_in_another_encoding(table: Meters, encoding: str) 
     assert b"standard input, line 3: the text is not UTF-8" in process.stderr
 
 
+@pytest.mark.parametrize("command", ["sql", "cli"])
+def test_nothing_runs_from_an_argument_in_another_encoding(tree: Meters, command: str) -> None:
+    script = b"DELETE FROM root.g.a.*;\nSHOW TIMESERIES root.K\xfcche".decode(errors="surrogateescape")
+    code, output, changed = tree.run("-e", script, command=command)
+    assert (code, changed) == (1, set())
+    assert "-e, line 2: the text is not UTF-8" in output
+
+
 def test_a_closed_output_fails_a_script_that_it_cuts_short(table: Meters) -> None:
     reading, writing = os.pipe()
     os.close(reading)

@@ -106,6 +106,17 @@ def test_tsfile_import_reports_truncation_type_mismatch_and_invalid_path(
     assert "1 point stored" in result.output
 
 
+def test_tsfile_import_refuses_times_in_another_unit(node: ServerConnection, tmp_path: Path) -> None:
+    time_us = 1_700_000_000_123_456
+    write_tsfile(tmp_path / "fine.tsfile", [("root.fine.d", "s", {time_us: 1.5})])
+    result = run(node, tmp_path / "fine.tsfile")
+    assert (result.exit_code, rows(node, "SHOW DATABASES root.fine")) == (1, [])
+    assert "timestamp_precision=us" in result.output
+    assert run(node, tmp_path / "fine.tsfile", "--time-format", "us").exit_code == 1
+    result = run(node, tmp_path / "fine.tsfile", "--time-format", "ms")
+    assert f"check whether the timestamp {time_us} is correct" in result.output  # the server has received it
+
+
 def test_tsfile_import_stores_table_rows(node: ServerConnection, tmp_path: Path) -> None:
     samples = sorted((HERE / "samples").glob("table_*.tsfile"))
     assert "use --database" in run(node, "--state", tmp_path, *samples).output

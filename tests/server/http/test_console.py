@@ -161,6 +161,7 @@ def test_passwords_reach_neither_the_url_nor_the_history(page: Any) -> None:
         "ALTER /* */ USER reader1 SET -- new\n PASSWORD 'secret-1844'",
         "CREAT USER reader2 'secret-1845'",
         "ALTER USR reader1 SET PASWORD 'secret-1847'",
+        "SHOW DATABASES\nALTR USR reader1 SET PASWORD 'secret-1848'",
         "SHOW VERSION -- CREATE USER reader3 'secret-1846'",
     ):
         field.fill(text)

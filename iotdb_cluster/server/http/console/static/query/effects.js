@@ -50,7 +50,8 @@ function outlineOf({ sql, database }) {
  *   "unknown"   anything else, such as DROP
  */
 export function effectOf(statement) {
-  const quoted = IMMEDIATE.test(statement.sql) && tokens(statement.sql.replace(IMMEDIATE, ""), true)[0].text.slice(1, -1);
+  const rest = statement.sql.replace(IMMEDIATE, "");
+  const quoted = rest !== statement.sql && tokens(rest, true)[0].text.slice(1, -1);
   if (quoted) return effectOf({ ...statement, sql: quoted.replaceAll("''", "'") });
   const outline = outlineOf(statement);
   if (QUERY.test(outline)) return /\binto\b/.test(outline) ? "bounded" : "read";
