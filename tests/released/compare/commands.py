@@ -47,6 +47,7 @@ COMMANDS = (
     f"{_SQL} --database plant -e 'INSERT INTO m (time, kww) VALUES (1, 1)'",
     f"{_DOCTOR} # after one mistyped INSERT",
     f"{_SQL} -e 'SELEC 1'",
+    f"{_SQL} --database plant --format csv -e 'SELEC 1; SELECT 2 AS went_on'",
     f"{_SQL} --password wrong -e 'SHOW DATABASES'",
     f"{_SQL} --no-such-option",
     f"{_EXPORT} --database plant missing",
