@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.config import LoadedSettings
 from iotdb_cluster.cluster.maintenance import Maintenance
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.login_history import LoginHistory
@@ -276,7 +277,7 @@ class Coordinator:
             self._postgres_writer = writer
         return self._postgres_writer
 
-    async def _kept_warning(self, user: str, account: str) -> str:
+    async def _kept_warning(self, user: str, account: str) -> WarningText:
         return await self.mqtt.keeper.dropped_account_warning(user, account)
 
     async def _end_undo(self, deadline: Deadline) -> list[str]:

@@ -16,7 +16,7 @@ from iotdb_cluster.auth.privileges import privilege_of
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.warning_text import WarningText, unconverted
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.access.grant_limits import check_role
 from iotdb_cluster.coordinator.access.grant_warnings import (
     completion_with,
@@ -53,7 +53,7 @@ class AccountStatements:
     """Executes statements that change users, roles and privileges. The caller checks the session's privileges."""
 
     def __init__(
-        self, node: NodeContext, hashing: HashingQueue, kept_warning: Callable[[str, str], Awaitable[str]]
+        self, node: NodeContext, hashing: HashingQueue, kept_warning: Callable[[str, str], Awaitable[WarningText]]
     ) -> None:
         self._node = node
         self._hashing = hashing
@@ -96,7 +96,7 @@ class AccountStatements:
         account = account_of(state.auth, statement.user) or ""
         command = commands.DropUser(statement.user, issuer=issuer_of(state, undo.user), behavior=statement.behavior)
         await self._settle(undo.drop(command, deadline), deadline)
-        return completion_with(*unconverted([await self._kept_warning(statement.user, account)]))
+        return completion_with(await self._kept_warning(statement.user, account))
 
     async def alter_user(self, session: Session, statement: st.AlterUser, deadline: Deadline) -> None:
         """Set a password. Call this without a pause after the check of the session's privileges."""
