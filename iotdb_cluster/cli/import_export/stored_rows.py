@@ -122,7 +122,7 @@ class StoredRows:
                 devices.append(device)
             elif not self._skips_hidden and self._catalog(device):
                 raise QueryRefused(f"this account lacks READ_DATA on {display_path(device)}")
-        overlap = {}
+        overlap: dict[str, TimeSpan] = {}
         for start in range(0, len(devices), QUERIED_DEVICES_MAX):
             chosen = {device: spans[device] for device in devices[start : start + QUERIED_DEVICES_MAX]}
             stored = self._stored_spans(chosen)
@@ -180,6 +180,19 @@ class _StoredTable:
         rows = f"FROM {self._quoted_name} WHERE {' AND '.join(conditions)}"
         if not self._session.select(f"SELECT {self._time} {rows} LIMIT 1", lambda pages: sum(p.rows for p in pages)):
             return None
+        span = self._shared_span(extent, rows)
+        if span is None or (times := extent.times()) is None:
+            return span
+
+        def has_written_time(pages: Iterator[ResultPage]) -> bool:
+            stored = (np.asarray(page.columns[0].cells.values) for page in pages)
+            return any((times.take(times.searchsorted(each), mode="clip") == each).any() for each in stored)
+
+        statement = f"SELECT DISTINCT {self._time} {rows} AND {self._time_condition(span)}"
+        return None if self._session.read(statement, has_written_time) is False else span
+
+    def _shared_span(self, extent: TableExtent, rows: str) -> TimeSpan | None:
+        """Return the times in which a device has both stored and written rows. `rows` has FROM and WHERE."""
         tags = self.names(Category.TAG)
 
         def shared_spans(pages: Iterator[ResultPage]) -> list[TimeSpan]:

@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.cli.client.connection import Disconnected, LoginOptions, ServerConnection
 from iotdb_cluster.cli.import_export import stored_changes, stored_rows, tablet_sender
-from iotdb_cluster.cli.import_export.files import records
+from iotdb_cluster.cli.import_export.files import planning, records
 from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from tests.cli.import_export.import_database import ImportDatabase, fetch, write_lines
 from tests.support.commands import run_iotdb
@@ -123,6 +123,7 @@ def test_exactly_the_files_that_change_a_value_are_refused(
     monkeypatch.setattr(stored_changes, "COMPARED_BYTES_MAX", random.choice([1, 10_000]))
     monkeypatch.setattr(stored_rows, "LISTED_TAGS_MAX", random.choice([1, 100]))
     monkeypatch.setattr(stored_rows, "QUERIED_DEVICES_MAX", random.choice([1, 100]))
+    monkeypatch.setattr(planning, "KEPT_FILE_BYTES_MIN", seed % 2 * 10_000)
     model: dict[tuple[int, str, str], float] = {}
     outcomes = set()
     for _ in range(12):
@@ -160,6 +161,21 @@ def test_values_of_every_type_equal_themselves(target: Target) -> None:
         assert f".m.{'abcdefgh'[index]} at " in target.load(file, code=1)
 
 
+@pytest.mark.parametrize("file", ["m.csv.gz", "m.jsonl", "m.parquet"])
+def test_an_export_equals_its_table(db: ImportDatabase, file: str) -> None:
+    db.create("(dev TAG, kind ATTRIBUTE, kw FLOAT, n INT64, note TEXT, due DATE, raw BLOB)")
+    values = (
+        f"({T0}, 'it''s \\', 'x', 0.1, 7, '=1', '2025-03-01', X'ff'), ({T0}, null, null, 'NaN', null, '', null, null)"
+    )
+    db.tables.execute(f"INSERT INTO {db.name}.m VALUES {values}")
+    assert (
+        run_iotdb("export", "-p", db.tree.port, "--database", db.name, "m", "-o", Path(file).resolve()).returncode == 0
+    )
+    db.load_table(file)
+    db.tables.execute(f"UPDATE {db.name}.m SET n = 8 WHERE n = 7")
+    assert "is 7, but 8 is stored" in db.load_table(file, code=1)
+
+
 def test_a_series_that_queries_round_can_be_imported_again(db: ImportDatabase) -> None:
     db.tree.execute(f"CREATE TIMESERIES root.{db.name}.m.v(`it's`) WITH DATATYPE=FLOAT, ENCODING=RLE")
     target = Target(db, is_table=False)
@@ -186,13 +202,15 @@ def test_rows_of_other_devices_and_other_times_are_not_read(
         lines = lines if suffix == "csv" else [f"m,site={site} v=1.5 {time}" for time, site in rows]
         db.load_table(write_lines(f"f.{suffix}", *lines), *(("--tag", "site") if suffix == "csv" else ()))
 
-    load(a=range(10), b=range(20))
+    monkeypatch.setattr(planning, "KEPT_FILE_BYTES_MIN", 0)
+    load(a=range(10), b=range(20), d=range(0, 20, 2))
     monkeypatch.setattr(stored_rows.StoredRows, "read", lambda *_: pytest.fail("stored rows were read"))
     load(c=range(20))
     load(a=range(50, 60), b=range(50, 60))
     if suffix == "csv":
         load(a=range(10, 30), b=range(20, 30))
-    assert len(db.select("v")) == (100 if suffix == "csv" else 70)
+        load(d=range(1, 20, 2))
+    assert len(db.select("v")) == (120 if suffix == "csv" else 80)
 
 
 @pytest.mark.parametrize("suffix", ["csv", "lp"])

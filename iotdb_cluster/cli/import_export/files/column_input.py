@@ -224,6 +224,7 @@ class _ColumnInput(PlannedInput):
             lambda name: values.get(name, ("",)),
             lambda tags: devices.get(tuple(tags.get(name, "") for name in table.tags)),
             self._written_columns,
+            lambda: None if self._plan.parsed is None else self._plan.parsed.sorted_times(self._plan.rows),
         )
 
     @cached_property

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple, TypeVar
 
+from iotdb_cluster.common.columns import Int64Array
+
 _Key = TypeVar("_Key")
 
 
@@ -40,6 +42,7 @@ class TableExtent(NamedTuple):
     tag_values: Callable[[str], Collection[str] | None]  # by the tag's name; None if it may have any value
     device_span: Callable[[Mapping[str, str]], TimeSpan | None]  # by a device's tags; None if it gets no row
     columns: Collection[str] | None = None  # None if they are not known
+    times: Callable[[], Int64Array | None] = lambda: None  # of all rows, sorted, if they are known
 
     @classmethod
     def of_values(cls, database: str, table: str, span: TimeSpan, values: Collection[str] | None) -> TableExtent:

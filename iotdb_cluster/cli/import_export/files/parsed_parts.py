@@ -15,6 +15,7 @@ import pyarrow as pa
 from iotdb_cluster.cli.import_export.files.records import PartCells
 from iotdb_cluster.common.columns import Int64Array
 
+SORTED_TIMES_MAX = 10_000_000
 KEPT_BYTES_MAX = 1 << 30  # for all files of a command; further parts are parsed again
 FREE_SPACE_SHARE_MAX = 0.25  # the check for overwrites needs temporary space too
 
@@ -85,6 +86,14 @@ class ParsedParts:
         batch = pa.record_batch([*columns, pa.array(times)], names=[""] * (len(columns) + 1))
         if (place := self._file.append(batch)) is not None:
             self._places[line] = place
+
+    def sorted_times(self, rows: int) -> Int64Array | None:
+        """Return the times of all of an input's `rows`. Return None if some were not kept, or there are too many."""
+        if rows > SORTED_TIMES_MAX or not self._places:
+            return None
+        times = np.concatenate([np.array(self._file.read(place).columns[-1]) for place in self._places.values()])
+        times.sort()
+        return times if len(times) == rows else None
 
     def cells(self, line: int) -> PartCells | None:
         """Return a part with its times but without the cells of its time columns, or None if it was not kept."""

@@ -13,13 +13,13 @@ from iotdb_cluster.cli.import_export.files.headers import time_rank
 from iotdb_cluster.cli.import_export.files.layout import FileLayout, header_names, is_header_like
 from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.records import RecordBlock, outside_quotes
-from iotdb_cluster.cli.import_export.files.sources import count_byte
 
 SHOWN_LINES_MAX = 8
 BLOCK_STARTS_MAX = 100_000
 _SHOWN_CHARS_MAX = 80
 _BOM = b"\xef\xbb\xbf"  # joined files have one in front of each first line
-_BLANK = "(?:[ \t]|\u00a0|\u2007|\u202f|\u3000)"
+_BLANKS = " \t\u00a0\u2007\u202f\u3000"
+_BLANK = f"(?:{'|'.join(_BLANKS)})"
 
 
 @dataclass(slots=True)
@@ -74,6 +74,7 @@ class TextBody:
         self._key = key.encode()
         self._key_cell = re.compile(rf'{re.escape(key)}(?=[" ]*(?:{separator}|[\r\n]|\Z))'.encode())
         self._blank = f'(?:{_BLANK}|{separator}|"{_BLANK}*"(?!"))*+'.encode()
+        self._starts_blank = np.isin(np.arange(256), list(f'{_BLANKS}{layout.dialect.separator}"\r\n'.encode()))
         self.tally: LineTally | None = None
 
     def rows(self, blocks: Iterator[RecordBlock]) -> Iterator[RecordBlock]:
@@ -146,9 +147,14 @@ class TextBody:
         data, line_end = block.data, block.line_end
         # The same offsets now find the line break in front of each line.
         text = line_end + (data if data.endswith(line_end) else data + line_end)
-        tally.read += count_byte(text, line_end) - 1
-        blank = re.compile(line_end + self._blank + (rb"\r?(?=\n)" if line_end == b"\n" else rb"(?=\r)"))
-        tally.empty += len(_lines_at(block, [match.start() for match in blank.finditer(text)]))
+        codes = np.frombuffer(text, np.uint8)
+        starts = np.flatnonzero(codes[:-1] == line_end[0]) + 1
+        tally.read += len(starts)
+        # The pattern is slow, and the first bytes of the lines usually show that none is empty.
+        first_bytes = codes.take(starts + (codes.take(starts) == ord('"')))
+        if self._starts_blank.take(first_bytes).any():
+            blank = re.compile(line_end + self._blank + (rb"\r?(?=\n)" if line_end == b"\n" else rb"(?=\r)"))
+            tally.empty += len(_lines_at(block, [match.start() for match in blank.finditer(text)]))
         comments = [match.start() for match in re.finditer(line_end + b"#", text)] if b"#" in data else []
         reasons = {start: (end, reason) for start, end, reason in removed}
         line, previous = block.line, 0
