@@ -73,7 +73,7 @@ class TextBody:
         separator = re.escape(layout.dialect.separator)
         self._key = key.encode()
         self._key_cell = re.compile(rf'{re.escape(key)}(?=[" ]*(?:{separator}|[\r\n]|\Z))'.encode())
-        self._blank = f'(?:{_BLANK}|{separator}|"{_BLANK}*"(?!"))*+'.encode()
+        self._blank = f'(?>{_BLANK}|{separator}|"{_BLANK}*"(?!"))*+'.encode()
         self._starts_blank = np.isin(np.arange(256), list(f'{_BLANKS}{layout.dialect.separator}"\r\n'.encode()))
         self.tally: LineTally | None = None
 
