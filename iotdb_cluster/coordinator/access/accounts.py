@@ -53,11 +53,11 @@ class AccountStatements:
     """Executes statements that change users, roles and privileges. The caller checks the session's privileges."""
 
     def __init__(
-        self, node: NodeContext, hashing: HashingQueue, kept_warning: Callable[[str, str], Awaitable[WarningText]]
+        self, node: NodeContext, hashing: HashingQueue, describe_kept: Callable[[str, str], Awaitable[WarningText]]
     ) -> None:
         self._node = node
         self._hashing = hashing
-        self._kept_warning = kept_warning  # about the MQTT messages of a dropped user and account
+        self._describe_kept = describe_kept  # about the MQTT messages of a dropped user and account
         self.handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             st.CreateUser: self._create_user,
             st.CreateRole: self._create_role,
@@ -96,7 +96,7 @@ class AccountStatements:
         account = account_of(state.auth, statement.user) or ""
         command = commands.DropUser(statement.user, issuer=issuer_of(state, undo.user), behavior=statement.behavior)
         await self._settle(undo.drop(command, deadline), deadline)
-        return completion_with(await self._kept_warning(statement.user, account))
+        return completion_with(await self._describe_kept(statement.user, account))
 
     async def alter_user(self, session: Session, statement: st.AlterUser, deadline: Deadline) -> None:
         """Set a password. Call this without a pause after the check of the session's privileges."""
