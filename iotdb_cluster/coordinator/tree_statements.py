@@ -67,7 +67,7 @@ class TreeStatements:
         accounts: AccountStatements,
         administration: Administration,
         continuous: ContinuousQueryRunner,
-        before_ttl_change: Callable[[Session, st.SetTtl | st.UnsetTtl], Awaitable[str]],
+        before_ttl_change: Callable[[Session, st.SetTtl | st.UnsetTtl | st.SetStorageGroup], Awaitable[str | None]],
         delete_warning: Callable[[Session, st.Statement], Completion | None],
         end_undo: Callable[[Deadline], Awaitable[list[Any]]],
         audit: AuditLog,
@@ -81,7 +81,7 @@ class TreeStatements:
         self._privileges = privileges
         self._accounts = accounts
         self._continuous = continuous
-        self._before_ttl_change = before_ttl_change  # returns a warning, or an empty string
+        self._before_ttl_change = before_ttl_change  # returns any warning
         self._delete_warning = delete_warning
         self._end_undo = end_undo  # returns warnings
         self._audit = audit
@@ -238,6 +238,8 @@ class TreeStatements:
         if isinstance(statement, st.ChangePrivileges | st.RevokeRoleFromUser):
             change = self._accounts.change_grants(session.user, statement, deadline)
             return await self._audit.run_statement(session, statement, change)
+        if isinstance(statement, st.SetStorageGroup):
+            await self._before_ttl_change(session, statement)  # it only checks the TTL, because no rows exist yet
         if isinstance(statement, st.SetTtl | st.UnsetTtl):
             return await self._audit.run_statement(session, statement, self._change_ttl(session, statement))
         if isinstance(statement, st.CreateSeries):
@@ -352,7 +354,7 @@ class TreeStatements:
             await self._changes.unset_path_ttl(statement.path, self._node.write_deadline())
         else:
             await self._changes.set_ttl(statement.path, None, self._node.write_deadline())
-        return notice.completion(warning)
+        return notice.completion(warning or "")
 
     # --- utilities ----------------------------------------------------------------------------------------------------
 

@@ -221,8 +221,13 @@ class ChangeTrackers:
 
     # --- refreshes ----------------------------------------------------------------------------------------------------
 
-    def claim(self, view: int, source: TrackedSource, request: RequestId, stored: Iterable[int], step: int = 0) -> None:
-        """Claim a view's pending changes. `stored` are the ids of the databases that have data in this group."""
+    def claim(
+        self, view: int, source: TrackedSource, request: RequestId, stored: Iterable[int], step: int = 0
+    ) -> ChangeTracker:
+        """Claim a view's pending changes. `stored` are the ids of the databases that have data in this group.
+
+        Returns the tracker, but with the inserts that were just claimed as its `pending_inserts`.
+        """
         tracker = self.by_view.get(view)
         if tracker is None or tracker.source != source:
             tracker = self._start(view, source, stored)
@@ -230,6 +235,7 @@ class ChangeTrackers:
             tracker.detail = tracker.detail or TrackerDetail(step)
             tracker.detail.step = step
         tracker.claimed = merge_ranges(tracker.claimed, tracker.pending)
+        inserts = tracker.insert_times()
         if detail := tracker.detail:
             for change in detail.pending:
                 tracker.claimed = add_change(detail.claimed, tracker.claimed, change.times, change.selectors)
@@ -241,6 +247,9 @@ class ChangeTrackers:
         tracker.claim = request.node, request.start, request.sequence
         tracker.claimed_devices = tuple(sorted({*tracker.claimed_devices, *tracker.pending_devices}))
         tracker.pending, tracker.pending_devices = (), ()
+        return msgspec.structs.replace(
+            tracker, detail=detail and msgspec.structs.replace(detail, pending_inserts=inserts)
+        )
 
     def _start(self, view: int, source: TrackedSource, stored: Iterable[int]) -> ChangeTracker:
         tracker = self.by_view.setdefault(view, ChangeTracker(source))

@@ -482,8 +482,9 @@ def _claim_changes(entry: EntryContext, body: ClaimChanges) -> ChangeTracker:
     state = entry.state
     state.check_exists(entry.database_id)
     if not entry.is_duplicate:
-        state.trackers.claim(entry.database_id, body.source, entry.header.request, state.stored_databases(), body.step)
-    elif entry.database_id not in state.trackers.by_view:
+        request = entry.header.request
+        return state.trackers.claim(entry.database_id, body.source, request, state.stored_databases(), body.step)
+    if entry.database_id not in state.trackers.by_view:
         raise invalid_entry("the request id of a claim was used for another entry")
     return state.trackers.by_view[entry.database_id]
 

@@ -60,6 +60,7 @@ class Features(NamedTuple):
     creation_grace: bool  # a TTL that is given at creation has a grace period
     collision_checks: bool  # a leader reports colliding rows without storing the others
     confirmed_edges: bool  # a site accepts another edge only after a statement at the center
+    first_fills: bool  # a materialized view records that its first fill is running, so that queries wait for it
 
 
 FEATURE_LEVELS: Final = {
@@ -88,6 +89,7 @@ FEATURE_LEVELS: Final = {
     "creation_grace": 12,
     "collision_checks": 12,
     "confirmed_edges": 12,
+    "first_fills": 12,
 }
 
 

@@ -95,7 +95,8 @@ def record_state(rollup: Rollup, change: changes.RollupStateChange) -> Rollup:
         lowered = rollup.expired.lowered(Cutoffs(dict(change.expected)), Cutoffs(dict(change.targets)))
         unfrozen = structs.replace(rollup, expired_before=INT64_MIN, expired_by_path=())
         return with_expiry(unfrozen, lowered) if change.revision == rollup.revision else rollup
-    return structs.replace(rollup, stale_since_ms=change.stale_since_ms)
+    is_filling = UNSET if change.filled_revision == rollup.revision else rollup.is_filling
+    return structs.replace(rollup, stale_since_ms=change.stale_since_ms, is_filling=is_filling)
 
 
 def with_expiry(rollup: Rollup, cutoffs: Cutoffs) -> Rollup:

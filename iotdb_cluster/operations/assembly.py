@@ -57,6 +57,7 @@ class Operations:
                 *backup_commands.warnings(),
                 *pending_expiry.warnings(),
                 *coordinator.rollup_jobs.warnings(),
+                *(finding for report in coordinator.scheduler.reporters for finding in report()),
             ]
 
         sickness = SicknessReport(node, maintenance.health)

@@ -169,6 +169,7 @@ class Rollup(msgspec.Struct, frozen=True):
     * `renamed_columns` are the `source_columns` with their latest names, if the source has renamed any while the view
       kept readings. They identify a restored source. Since level 11.
     * `alert` is set if its rows are the episodes of an alert. Since level 11.
+    * `is_filling` is set, and queries wait, until the rows of a new query have been computed once. Since level 12.
     """
 
     query: str
@@ -188,6 +189,7 @@ class Rollup(msgspec.Struct, frozen=True):
     stalled: Intervals | msgspec.UnsetType = msgspec.UNSET
     renamed_columns: tuple[tuple[str, int], ...] | msgspec.UnsetType = msgspec.UNSET
     alert: AlertRule | msgspec.UnsetType = msgspec.UNSET
+    is_filling: bool | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def lookback(self) -> int:

@@ -217,10 +217,14 @@ class SetViewTypes(CatalogChange, frozen=True):
 
 
 class RecordRefresh(CatalogChange, frozen=True):
-    """Store the refresh state of a materialized view; see `Rollup`. Since level 6."""
+    """Store the refresh state of a materialized view; see `Rollup`. Since level 6.
+
+    `filled_revision` ends the first fill, unless the view has another query by now. Since level 12.
+    """
 
     table_id: int
     stale_since_ms: int | None
+    filled_revision: int | msgspec.UnsetType = msgspec.UNSET
 
 
 class RecordExpiry(CatalogChange, frozen=True):

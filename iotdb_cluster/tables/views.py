@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.requests import MatchSets, Steps
 from iotdb_cluster.sql.names import display_path, node_named
@@ -47,10 +48,10 @@ def is_unquoted(value: str) -> bool:
 
 def view_columns(
     source: TreeSource, tags: int, specs: Sequence[ColumnSpec], *, all_fields: bool
-) -> Steps[tuple[tuple[TableColumn, ...], str]]:
+) -> Steps[tuple[tuple[TableColumn, ...], WarningText | None]]:
     """Complete the columns of a view from the series that the user may read. `all_fields` adds one for each of them.
 
-    Also return a warning if the type of a field excludes some of its series, and otherwise an empty string.
+    Also return a warning if the type of a field excludes some of its series.
     """
     selection: DeviceSelection = yield MatchSets((device_patterns([source.prefix], tags, source.restrict),))
     types: dict[str, set[str]] = {}
@@ -67,7 +68,7 @@ def view_columns(
     return columns, _exclusion_warning(selection, columns)
 
 
-def _exclusion_warning(selection: DeviceSelection, columns: Sequence[TableColumn]) -> str:
+def _exclusion_warning(selection: DeviceSelection, columns: Sequence[TableColumn]) -> WarningText | None:
     sources = {column.source for column in columns}
     covered = {(column.source, kind.name) for column in columns for kind in source_types(column)}
     excluded = [
@@ -77,9 +78,9 @@ def _exclusion_warning(selection: DeviceSelection, columns: Sequence[TableColumn
         if measurement.name in sources and (measurement.name, measurement.declared_type) not in covered
     ]
     if not excluded:
-        return ""
+        return None
     examples = ", ".join(example for _, example in excluded[:EXAMPLES_MAX])
-    return (
+    return WarningText(
         f"The view is defined, but its queries will fail for {sum(count for count, _ in excluded)} series of other "
         f"types, such as {examples}. Use a wider type, or add a field for each type."
     )

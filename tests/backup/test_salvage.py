@@ -213,9 +213,9 @@ def test_view_that_has_lost_frozen_rows_in_a_salvage_is_incomplete(selection: di
         result = plant.job("restore", salvage=True, **selection)
         assert texts(result) == ["plant.h: rows from 1970-01-01T00:00:00.000Z to 1970-01-15T00:00:00.000Z"]
         assert result["stopped_views"] == []
-        assert "INCOMPLETE" in plant.sql.message("REFRESH MATERIALIZED VIEW h")
+        assert "INCOMPLETE" in plant.sql.response("REFRESH MATERIALIZED VIEW h")
         assert plant.sql("SELECT sum(n) FROM h") == [(20,)]
-        assert "INCOMPLETE" not in plant.sql.message("REFRESH MATERIALIZED VIEW h WHERE time >= 0")
+        assert "INCOMPLETE" not in plant.sql.response("REFRESH MATERIALIZED VIEW h WHERE time >= 0")
         assert plant.sql("SELECT sum(n) FROM h") == [(30,)]
 
 

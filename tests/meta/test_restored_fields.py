@@ -87,7 +87,7 @@ RESTORED = {
     "SavedQuery": "text zone owner sources revision",
     "QuerySource": "written_database written_name database table_id columns used_ids",
     "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
-    "stale_since_ms expired_by_path missed suspect max_age stalled renamed_columns alert",
+    "stale_since_ms expired_by_path missed suspect max_age stalled renamed_columns alert is_filling",
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
     "TableGrants": "_scopes size_bytes",
@@ -130,6 +130,7 @@ ROLLUP = Rollup(
     ((("a", None), 500),),
     max_age=600,
     renamed_columns=(("rate", 1),),
+    is_filling=True,
     alert=AlertRule(
         "pumps",
         60,

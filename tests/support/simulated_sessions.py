@@ -60,6 +60,11 @@ class SqlSession:
         done = self._complete(text)
         return "" if done is None or ((done.counts or done.undo) and done.message == EXECUTED) else str(done.message)
 
+    def response(self, text: str) -> str:
+        """Execute a statement without a result set, and return its warnings and any message other than success."""
+        done = self._complete(text)
+        return "" if done is None else " ".join(filter(EXECUTED.__ne__, (done.message, *done.warnings)))
+
     def counts(self, text: str) -> dict[str, int] | None:
         """Execute a statement that changes rows, and return its row counts."""
         done = self._complete(text)

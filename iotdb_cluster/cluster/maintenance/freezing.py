@@ -60,6 +60,10 @@ class SourceTtls:
 
     def is_shortened_by(self, paths: Collection[str], ttl_ms: int | None) -> bool:
         """Return whether SET TTL on these paths, or with None UNSET TTL, gives any device a shorter TTL."""
+        return not self.cutoffs(0, "ms").covers(self.after(paths, ttl_ms).cutoffs(0, "ms"))
+
+    def after(self, paths: Collection[str], ttl_ms: int | None) -> SourceTtls:
+        """Return the TTLs after SET TTL on these paths, or with None UNSET TTL."""
         databases, rules = dict(self.databases), dict(self.rules)
         for path in paths:
             rules.pop(path, None)
@@ -68,7 +72,7 @@ class SourceTtls:
                 rules.pop(path + SUBTREE_SUFFIX, None)
             elif ttl_ms is not None:
                 rules[path] = ttl_ms
-        return not self.cutoffs(0, "ms").covers(replace(self, databases=databases, rules=rules).cutoffs(0, "ms"))
+        return replace(self, databases=databases, rules=rules)
 
     @cached_property
     def by_path(self) -> dict[TagPath, int | None]:

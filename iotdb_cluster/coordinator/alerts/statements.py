@@ -24,9 +24,9 @@ from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
+from iotdb_cluster.coordinator.tables.view_waiting import REFRESH_TIMEOUT_MS
 from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.coordinator.views.saved_queries import checked_zone
-from iotdb_cluster.coordinator.views.waiting import REFRESH_TIMEOUT_MS
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.rpc.handler import Completion, ResultSet
 from iotdb_cluster.rpc.zones import zone_info

@@ -18,6 +18,7 @@ from msgspec import structs
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.limits import (
     CONTINUOUS_QUERIES_MAX,
     CONTINUOUS_RETRY_MS,
@@ -43,6 +44,8 @@ logger = logging.getLogger("iotdb_cluster.cluster.coordinator.read.continuous")
 
 CLOCKS_WAIT_MS_MAX = 5_000
 CLOCKS_POLL_MS = 100
+BLOCKED_RETRY_MS = 5_000  # pause after an error that needs a user's action
+QUERIES_NAMED_MAX = 5  # in a finding
 _CQ_EXISTS, _CQ_MISSING = 1402, 1400  # status codes for 1.0+ clients
 
 
@@ -63,8 +66,10 @@ class ContinuousQueryRunner:
     def __post_init__(self) -> None:
         self._query_ids: dict[str, int] = {}  # query id of the running window, by name
         self._inactive: set[str] = set()
+        self._blocked: dict[str, str] = {}  # the error that a query's due window keeps failing with, by name
         self._permits = asyncio.Semaphore(CONTINUOUS_RUNNING_MAX)
         self._scheduler.sources.append(self._jobs)
+        self._scheduler.reporters.append(self._findings)
 
     # --- statements ---------------------------------------------------------------------------------------------------
 
@@ -123,6 +128,14 @@ class ContinuousQueryRunner:
 
     # --- windows ------------------------------------------------------------------------------------------------------
 
+    def _findings(self) -> Iterator[Finding]:
+        """Yield a problem for each of the first queries whose window waits for a user's action."""
+        for name, message in sorted(self._blocked.items())[:QUERIES_NAMED_MAX]:
+            yield Finding.problem(
+                f"continuous query {name} cannot write its results: {message}",
+                "remove the cause, and it catches up; to skip the waiting ranges, drop and recreate it",
+            )
+
     def _has_owner(self, query: ContinuousQuery) -> bool:
         return self._node.meta.state.auth.password_of(query.user) is not None
 
@@ -159,14 +172,15 @@ class ContinuousQueryRunner:
                     if query is None or due is None or not self._has_owner(query):
                         return
                     error = await self._run_window(query, due)
-                    if error is not None and is_permanent(error):
+                    if error is not None and error.code is Status.OUT_OF_TTL:
                         rejections += 1
-                    if (error is None or rejections == CONTINUOUS_TRIES) and await self._record_window(query, due):
+                    if (error is None or rejections >= CONTINUOUS_TRIES) and await self._record_window(query, due):
                         rejections = 0
                         continue
-                await asyncio.sleep(CONTINUOUS_RETRY_MS / 1000)
+                await asyncio.sleep((BLOCKED_RETRY_MS if name in self._blocked else CONTINUOUS_RETRY_MS) / 1000)
         finally:
             self._query_ids.pop(name, None)
+            self._blocked.pop(name, None)
 
     async def _run_window(self, query: ContinuousQuery, due: int) -> CallerError | None:
         """Run one window of a query. Return its error, or None on success."""
@@ -175,14 +189,19 @@ class ContinuousQueryRunner:
         try:
             await self._execute(query, self._select_of(query, due), query_id)
         except CallerError as error:
-            rejected = is_permanent(error)
-            consequence = (
-                f"it is skipped after {CONTINUOUS_TRIES} attempts" if rejected else "it is retried until it succeeds"
-            )
+            if self._blocked.get(query.name) == error.message:
+                return error
+            consequence = "it is retried until it succeeds"
+            if error.code is Status.OUT_OF_TTL:  # waiting would only make its results older
+                consequence = f"it is skipped after {CONTINUOUS_TRIES} attempts"
+                self._blocked.pop(query.name, None)
+            elif is_permanent(error):
+                self._blocked[query.name] = error.message
             logger.warning(
                 "continuous query %s from %d to %d failed: %s; %s", query.name, start, end, error.message, consequence
             )
             return error
+        self._blocked.pop(query.name, None)
         return None
 
     async def _record_window(self, query: ContinuousQuery, due: int) -> bool:

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.meta import META_GROUP
@@ -51,6 +52,7 @@ class JobScheduler:
         self._node = node
         self._running: set[Hashable] = set()
         self.sources: list[Callable[[], Iterable[RecurringJob]]] = []
+        self.reporters: list[Callable[[], Iterable[Finding]]] = []  # of the jobs that wait for a user's action
 
     @property
     def is_active(self) -> bool:

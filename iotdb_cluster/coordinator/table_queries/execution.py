@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from sys import getsizeof
 from typing import TYPE_CHECKING, Any
@@ -26,6 +27,7 @@ from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.table_queries.engine_pool import EngineLease, EnginePool
 from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.first_fill import ViewFilling, fill_deadline, wait_for_fill
 from iotdb_cluster.query.budget import NODE_KEY, MemoryShortage
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet
@@ -87,6 +89,19 @@ class TableQueries:
         self, call: StatementCall, create: ExecutionFactory, *, needs_latest: bool = False, confirms: bool = False
     ) -> tuple[ResultSet, Execution]:
         """Run a query to its first rows. If it `needs_latest`, it reads at strong consistency."""
+        deadline = None
+        while True:
+            try:
+                return await self._execute_once(call, create, needs_latest, confirms)
+            except ViewFilling as filling:
+                deadline = deadline or fill_deadline(self._node, call)
+                await wait_for_fill(self._node, self._queries, call, filling, deadline)
+                call = replace(call, indexes=None)
+                needs_latest = True  # an earlier read index may precede the fill
+
+    async def _execute_once(
+        self, call: StatementCall, create: ExecutionFactory, needs_latest: bool, confirms: bool
+    ) -> tuple[ResultSet, Execution]:
         await self._engines.load()
         from iotdb_cluster.coordinator.table_queries.small_queries import SmallTableQueries, TableStatementRun
 

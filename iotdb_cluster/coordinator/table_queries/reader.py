@@ -13,6 +13,8 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.postgres.queries import PostgresSession
 from iotdb_cluster.coordinator.table_queries.system_tables import SystemTables
 from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.first_fill import ViewFilling
+from iotdb_cluster.coordinator.tables.view_binding import is_filling
 from iotdb_cluster.query.requests import FindPartitions, ReadCounters, Steps
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.arrays import array_of
@@ -40,6 +42,8 @@ from iotdb_cluster.tables.scans.view_types import require_readable
 class ClusterTableReader:
     """A statement's `TableReader`. Its requests must be served by a `StatementReads` for the same user."""
 
+    reads_unfilled_views = False
+
     def __init__(self, node: NodeContext, session: Session, now_ms: int) -> None:
         self._node = node
         self._access = TableAccess(node, session)
@@ -59,6 +63,8 @@ class ClusterTableReader:
         return self._access.stored_scope(ObjectName(database, name))
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
+        if not self.reads_unfilled_views and is_filling(self._node.meta.state, table):
+            raise ViewFilling(self._access, table)
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
         if wanted.short_form is ListForm.MERGED and not self._can_read_unlisted(table):
             wanted = replace(wanted, short_form=ListForm.COMPLETE)

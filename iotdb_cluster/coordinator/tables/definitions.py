@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.maintenance import freeze_before_drop, freeze_erased_
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.access.accounts import grouped_command
 from iotdb_cluster.coordinator.access.grant_limits import check_grant, check_new_view
 from iotdb_cluster.coordinator.access.grant_warnings import completion_with, grant_warning
@@ -59,19 +60,19 @@ _AFFECTS_READERS = (changes.DropTable, changes.DropColumn, changes.SetColumnType
 class DefinitionStatements:
     """Executes the CREATE, ALTER, DROP, GRANT and REVOKE statements of table sessions.
 
-    `before_change` prepares the materialized views of a table for its change, and returns a warning or "".
+    `before_change` prepares the materialized views of a table for its change, and returns any warning.
     `view_field_types` returns the fields of those views that are widened together with a field of the table.
     `rounding_warning` returns a warning or "" for the values that such a widening would round.
-    `review_readers` updates the saved queries over a table after its change, and returns a warning or "".
+    `review_readers` updates the saved queries over a table after its change, and returns any warning.
     """
 
     _services: ReadServices
     _widenings: AnnouncedWidenings
     _dropped_columns: DroppedColumnPurger
-    _before_change: Callable[[StatementCall, Table, changes.AnyChange], Awaitable[str]]
+    _before_change: Callable[[StatementCall, Table, changes.AnyChange], Awaitable[WarningText | None]]
     _view_field_types: Callable[[TableAccess, Table], Awaitable[tuple[changes.ViewFieldType, ...]]]
     _rounding_warning: Callable[[StatementCall, Table, changes.SetColumnType], Awaitable[str]]
-    _review_readers: Callable[[Table], Awaitable[str]]
+    _review_readers: Callable[[Table], Awaitable[WarningText | None]]
     _update_tree: Callable[[Session, tree.ChangePrivileges], Awaitable[object]]
 
     def __post_init__(self) -> None:
@@ -130,7 +131,7 @@ class DefinitionStatements:
         if isinstance(change, changes.DropColumn) and before and not before.view and not (undo and undo.is_recorded):
             await self._dropped_columns.purge(before, deadline)
         if before is not None and isinstance(change, _AFFECTS_READERS):
-            warning = f"{warning} {await self._review_readers(before)}".strip()
+            warning = f"{warning} {await self._review_readers(before) or ''}".strip()
         return notice.completion(warning)
 
     async def _columns(
@@ -152,7 +153,8 @@ class DefinitionStatements:
         if source is None:
             return tuple(spec.column() for spec in specs), ""
         steps = view_columns(source, tags, specs, all_fields=all_fields)
-        return await read_schema(self._services, call.session, call.timeout_ms, steps)
+        columns, warning = await read_schema(self._services, call.session, call.timeout_ms, steps)
+        return columns, warning or ""
 
     async def _grant(self, call: StatementCall, grant: st.Grant) -> Completion | None:
         """Grant or revoke privileges. Global privileges are those of the tree model."""

@@ -69,6 +69,12 @@ def current_view(state: MetaState, database: str, table_id: int) -> tuple[Table,
     return view, view.rollup
 
 
+def is_filling(state: MetaState, table: Table | None) -> bool:
+    """Return whether a table is a materialized view that has not been computed once with its present query."""
+    view = state.tables.by_id(table.database, table.id) if table and table.rollup else None
+    return bool(view and view.rollup and view.rollup.is_filling)
+
+
 def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
     """Resolve the newest definition of a view. Raises CallerError if it cannot be refreshed."""
     view, rollup = current_view(state, view.database, view.id)

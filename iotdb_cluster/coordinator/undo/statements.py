@@ -40,7 +40,7 @@ class UndoStatements:
     _node: NodeContext
     _queries: QueryExecutor
     _purger: UndoPurger
-    _review_readers: Callable[[Table], Awaitable[str]]
+    _review_readers: Callable[[Table], Awaitable[WarningText | None]]
 
     def add_handlers(self, handlers: StatementHandlers) -> None:
         handlers.add(st.Undo, self._undo)
@@ -102,7 +102,7 @@ class UndoStatements:
     async def _resume_readers(self, table: Table) -> str:
         if table.rollup is not None:  # rows of its source may have expired meanwhile
             await freeze_erased_windows(self._node, table, self._node.write_deadline())
-        return await self._review_readers(table)
+        return await self._review_readers(table) or ""
 
     async def _show(self, _: StatementCall, __: st.ShowUndo) -> ResultSet:
         node, precision = self._node, self._node.settings.timestamp_precision

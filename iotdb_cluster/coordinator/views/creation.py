@@ -13,19 +13,20 @@ from iotdb_cluster.common.cutoffs import shifted_cutoff
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.sql_names import sql_name
-from iotdb_cluster.common.warning_text import unconverted
+from iotdb_cluster.common.warning_text import WarningText, present
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.inherited_tags import tags_of_view
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before, hidden_before, source_cutoff
+from iotdb_cluster.coordinator.tables.view_listing import view_label
 from iotdb_cluster.coordinator.views.counter_probe import impossible_reading_warnings
 from iotdb_cluster.coordinator.views.health import current_time, time_text
-from iotdb_cluster.coordinator.views.nesting import crossed_window_warnings
+from iotdb_cluster.coordinator.views.nesting import check_nesting
 from iotdb_cluster.coordinator.views.saved_queries import QUERY_CHARS_MAX, SavedQueryStatements, checked_zone
 from iotdb_cluster.coordinator.views.services import RefreshServices
-from iotdb_cluster.coordinator.views.source_changes import short_ttl_warning
+from iotdb_cluster.coordinator.views.ttl_limits import check_own_ttl, check_source_ttls
 from iotdb_cluster.meta.rollups import inherits_readings
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
@@ -41,20 +42,17 @@ if TYPE_CHECKING:
     from iotdb_cluster.table_sql.views.analysis import RollupPlan
 
 
-def _property_warnings(statement: st.CreateMaterializedView, plan: RollupPlan, zone: str, precision: str) -> list[str]:
-    """Return a warning for each property that probably does not have the intended effect."""
-    warnings = []
-    if statement.zone is not None and plan.windows.ignores_zone(zone_info(zone)):
-        warnings.append(
-            "The windows are aligned to UTC, although time_zone is set. For local windows, use date_trunc, or pass "
-            "the zone to time_bucket."
-        )
-    if statement.ttl_ms is not None and 0 <= from_ms(statement.ttl_ms, precision) < plan.windows.length:
-        warnings.append(
-            f"The view's TTL of {statement.ttl_ms} ms is shorter than its windows, so each row expires before it is "
-            "complete. Raise the TTL, and give it a unit, as in TTL=30d."
-        )
-    return warnings
+_ALIGNED_TO_UTC = WarningText(
+    "The windows are aligned to UTC, although time_zone is set. For local windows, use date_trunc, or pass the zone "
+    "to time_bucket."
+)
+
+
+def _needs_fill(old: Table | None, rollup: Rollup) -> bool:
+    """Return whether a definition makes a view's rows incomplete, or outdated by another query, until a refresh."""
+    if old is None or old.rollup is None or old.rollup.is_filling:
+        return True
+    return (old.rollup.query, old.rollup.zone) != (rollup.query, rollup.zone)
 
 
 class RollupStatements:
@@ -90,17 +88,18 @@ class RollupStatements:
             times = replace(context, zone=zone_info(zone))
             check_quoted_names(statement.query, times, lookup)
             plan = plan_rollup(statement.query, times, lookup)
-            crossed = crossed_window_warnings(node.meta.state, statement.query, times, lookup)
-            return replace(plan, warnings=plan.warnings + crossed), zone
+            if is_effective:
+                check_nesting(node.meta.state, statement.query, times, lookup)
+            return plan, zone
 
+        is_effective = not (statement.if_not_exists and node.meta.state.tables.get(*statement.table))
         await self._services.queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)
         query_call = replace(call, text=statement.query, zone=zone_info(zone))
         warnings = plan.warnings + await impossible_reading_warnings(self._services, query_call, plan)
         windows = await node.world.workers.run(plan.windows.signature, pool=Pool.SHORT)
-        mistakes = await node.world.workers.run(
-            _property_warnings, statement, plan, zone, context.precision, pool=Pool.SHORT
-        )
+        if statement.zone and await node.world.workers.run(plan.windows.ignores_zone, zone_info(zone), pool=Pool.SHORT):
+            warnings += (_ALIGNED_TO_UTC,)
         session.require_open()
         owner = None if session.user == node.meta.state.auth.administrator else session.user
         source = plan.source.database, plan.source.id, plan.source_columns
@@ -110,16 +109,19 @@ class RollupStatements:
         old = node.meta.state.tables.get(*statement.table)
         if old is not None and statement.replace and not statement.if_not_exists:
             self._check_replacement(old, rollup)
+        if is_effective:
+            self._check_ttls(access, statement, old, plan.source, rollup)
+        if node.meta.state.features.first_fills and _needs_fill(old, rollup):
+            rollup = structs.replace(rollup, is_filling=True)
         if old is not None and old.rollup is not None and old.rollup.source_id != plan.source.id:
             # The old source's TTL no longer protects the stored rows, and the new one's expiry was not recorded.
             cutoff = max(shifted_cutoff(frozen_before(node, old), -rollup.lookback), hidden_before(node, plan.source))
             trusted_ms = node.clock.without_steps(node.meta.state.grace, context.now_ms)
             latest = max(old.rollup.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
             rollup = structs.replace(rollup, expired_before=min(cutoff, latest))
-        orphans = ""
         if old is not None and statement.replace and not statement.if_not_exists:
             rollup, orphans = await self._with_orphans_frozen(call, old, plan, rollup)
-            warnings += self._lost_reading_warnings(old, plan, rollup)
+            warnings += present(orphans, self._lost_reading_warning(old, plan, rollup))
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
         (database, name), deadline = statement.table, self._node.write_deadline()
         change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields=True)
@@ -127,56 +129,66 @@ class RollupStatements:
         inherited = await tags_of_view(node.meta.state, statement.table, plan.source, copies)
         await change_catalog(node, structs.replace(change, granted_tags=inherited or UNSET), deadline)
         await node.meta.settle(deadline)
-        ttls_ms = plan.source.ttl_ms, *SourceTtls.of(node.meta.state, plan.source).by_path.values()
-        warning = short_ttl_warning("this view", rollup, ttls_ms, node.settings.timestamp_precision)
-        if old is None and (view := node.meta.state.tables.get(database, name)) is not None:
-            warning = warning or self._erasure_warning(view, plan.source)
         if old is not None:
-            warning = f"{warning} {await self._saved_queries.review_readers(old)}".strip()
-        warning = " ".join(filter(None, [orphans, warning, *mistakes]))
-        return Completion(warning or EXECUTED, warnings=unconverted(warnings)) if warning or warnings else None
+            warnings += present(await self._saved_queries.review_readers(old))
+        elif (view := node.meta.state.tables.get(database, name)) is not None:
+            warnings += present(self._erasure_warning(view, plan.source))
+        return Completion(EXECUTED, warnings=warnings) if warnings else None
+
+    def _check_ttls(
+        self, access: TableAccess, statement: st.CreateMaterializedView, old: Table | None, source: Table, new: Rollup
+    ) -> None:
+        """Refuse a TTL of the source or of the view that is too short for it, or for a view that reads it."""
+        state, precision = self._node.meta.state, self._node.settings.timestamp_precision
+        check_source_ttls("this view", new, [source.ttl_ms, *SourceTtls.of(state, source).by_path.values()], precision)
+        if statement.ttl_ms == changes.DEFAULT_TTL:
+            return
+        check_own_ttl(new, statement.ttl_ms, precision)
+        for view in state.tables.materialized_views() if old else ():
+            if old and view.rollup and view.rollup.source_id == old.id and not view.alert:
+                check_source_ttls(view_label(access, view), view.rollup, [statement.ttl_ms], precision)
 
     async def _with_orphans_frozen(
         self, call: StatementCall, old: Table, plan: RollupPlan, rollup: Rollup
-    ) -> tuple[Rollup, str]:
-        """Freeze the windows that a new source would empty, if the old one is gone. Also return a warning, or ""."""
+    ) -> tuple[Rollup, WarningText | None]:
+        """Freeze the windows that a new source would empty, if the old one is gone. Also return any warning."""
         from iotdb_cluster.coordinator.views.orphaned_windows import OrphanSearch
 
         node = self._node
         if old.rollup is None or old.rollup.windows != rollup.windows or node.meta.state.tables.source_of(old):
-            return rollup, ""
+            return rollup, None
         current, last = plan.windows.bounds(current_time(node))
         first = plan.windows.first_start_from(shifted_cutoff(rollup.expired_before, rollup.lookback))
         if (end := await OrphanSearch(self._services, call, old, plan).newest(first, last)) is None:
-            return rollup, ""
+            return rollup, None
         before = min(end + 1, current)
-        warning = (
+        current_loss = " The current window cannot be frozen, and loses the rows that the source lacks."
+        warning = WarningText(
             "The view has rows in windows for which the new source has none. To keep them, the windows before "
             f"{time_text(before, node.settings.timestamp_precision)} are now frozen, and ignore the source. To "
             f"recompute those whose source rows are complete, run REFRESH MATERIALIZED VIEW {old.sql_name} WHERE "
             f"{sql_name(old.time.name)} >= START AND {sql_name(old.time.name)} < END."
+            + (current_loss if end >= current else "")
         )
-        if end >= current:
-            warning += " The current window cannot be frozen, and loses the rows that the source lacks."
         return structs.replace(rollup, expired_before=max(rollup.expired_before, before - rollup.lookback)), warning
 
-    def _lost_reading_warnings(self, old: Table, plan: RollupPlan, rollup: Rollup) -> tuple[str, ...]:
+    def _lost_reading_warning(self, old: Table, plan: RollupPlan, rollup: Rollup) -> WarningText | None:
         """Return a warning if the counters of a new query cannot use the readings that the view has kept."""
         if old.rollup is None or plan.counters is None or inherits_readings(old.rollup, rollup, plan.source):
-            return ()
+            return None
         if self._node.meta.state.tables.readings_of(old) is None or frozen_before(self._node, old) == INT64_MIN:
-            return ()
-        return (
+            return None
+        return WarningText(
             "The view forgets the last readings that it has kept, because the source's columns or the owner differ. "
-            "A device's first reading in the source has no step, unless you insert the reading before it.",
+            "A device's first reading in the source has no step, unless you insert the reading before it."
         )
 
-    def _erasure_warning(self, view: Table, source: Table) -> str:
-        """Return a warning if a new view leaves out windows in which its source can show rows, or an empty string."""
+    def _erasure_warning(self, view: Table, source: Table) -> WarningText | None:
+        """Return a warning if a new view leaves out windows in which its source can show rows."""
         if source_cutoff(self._node, view) <= hidden_before(self._node, source):
-            return ""
+            return None
         cutoff = frozen_before(self._node, view)
-        return (
+        return WarningText(
             f"The view leaves out the windows before {time_text(cutoff, self._node.settings.timestamp_precision)}, "
             "because an earlier TTL has erased source rows there. If they are back, run "
             f"REFRESH MATERIALIZED VIEW {view.sql_name} WHERE {sql_name(view.time.name)} >= START."

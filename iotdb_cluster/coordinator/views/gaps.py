@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, NamedTuple
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs, shifted_cutoff
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.time_ranges import Intervals, bounded, intersect, subtract, unite
+from iotdb_cluster.common.time_ranges import Intervals, bounded, coarsen, intersect, subtract, unite
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, current_view, frozen_before
 from iotdb_cluster.coordinator.views.health import is_stuck
 from iotdb_cluster.data.change_tracking import ChangeTracker
+from iotdb_cluster.data.changed_ranges import RANGES_MAX
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import RecordMissed, RecordStalled
@@ -55,6 +56,7 @@ class MissedWindows:
         self._binding = binding
         self._windows = windows
         self._reads = reads
+        self._awaited_inserts: Intervals = ()  # the times of claimed rows that have not reached the view yet
 
     def _recorded(self) -> Intervals:
         view = self._binding.view
@@ -93,7 +95,7 @@ class MissedWindows:
     async def record_frozen_changes(self, trackers: Sequence[ChangeTracker], interruption: Interruption) -> None:
         """Record the changed windows that froze while the view was not refreshed, or before they had ended.
 
-        Other changes in frozen windows are late rows and deletes, which such windows ignore by design.
+        A late row in a frozen window is missed too. A delete is not, because such a window outlives its rows.
         """
         node = self._node
         now_ms = node.world.clock.wall_ms()
@@ -107,17 +109,42 @@ class MissedWindows:
             starts = (already_frozen, self._hidden(now_ms).latest)
             lost.append(intersect([changed, _between(*map(self._windows.first_start_from, starts))]))
         inserts = unite([tracker.insert_times() for tracker in trackers])
+        lost.append(self._in_frozen_rows(unite([inserts, self._awaited_inserts])))
         if pending and (interruption.was_stopped or is_stuck(node, view, self._windows)):
             # A release cuts "all times" down to the domain, and a slot move makes the rest of that claim pending again.
             dated = bounded(pending, self._windows.domain)
-            lost.append(await self._new_windows(unite([inserts, dated]), frozen_before(node, view)))
-        elif interruption.is_new_leader:
-            # Elections are routine, so a delete that reaches into frozen times must not pass for new rows there.
-            lost.append(await self._new_windows(inserts, self._hidden(now_ms).earliest))
+            lost.append(await self._new_windows(dated, frozen_before(node, view)))
         if self._binding.rollup.lookback and (interruption.is_new_leader or interruption.was_stopped):
             lost.append(await self._unfinished_windows(changed))
-        if ranges := unite(lost):
-            await self.update(await node.world.workers.run(self._windows.covering, ranges, pool=Pool.LONG), ())
+        await self._record(unite(lost))
+
+    async def follow_inserts(self, claimed: Intervals, refreshed: Intervals) -> None:
+        """Record the windows of claimed rows that are frozen, and remember the others until they are refreshed."""
+        self._awaited_inserts = coarsen(subtract(unite([self._awaited_inserts, claimed]), refreshed), RANGES_MAX)
+        await self._record(self._in_frozen_rows(self._awaited_inserts))
+
+    async def _record(self, times: Intervals) -> None:
+        if times:
+            await self.update(await self._node.world.workers.run(self._windows.covering, times, pool=Pool.LONG), ())
+            self._awaited_inserts = subtract(self._awaited_inserts, times)
+
+    def _in_frozen_rows(self, inserts: Intervals) -> Intervals:
+        """Return those times of new source rows at which their row of the view may be frozen."""
+        if not inserts:
+            return ()
+        node, binding, windows = self._node, self._binding, self._windows
+        _, rollup = current_view(node.meta.state, binding.view.database, binding.view.id)
+        hidden = self._hidden(max(node.world.clock.wall_ms(), self._reads.latest_ms))
+        cutoffs = hidden | rollup.expired.shifted(rollup.lookback)
+        if cutoffs.by_path != hidden.by_path or len(self._reads.plan.tag_columns) < len(binding.source.tags):
+            return intersect([inserts, _between(INT64_MIN, windows.first_start_from(cutoffs.latest))])
+
+        # Each device has rows of its own, and accepts inserts only from its own cutoff on.
+        frozen = [
+            _between(windows.bounds(shifted_cutoff(cutoff, -rollup.lookback))[0], windows.first_start_from(cutoff))
+            for cutoff in set(cutoffs.by_path.values())
+        ]
+        return intersect([inserts, unite([_between(INT64_MIN, cutoffs.earliest), *frozen])])
 
     async def _new_windows(self, changes: Intervals, cutoff: int) -> Intervals:
         """Return the frozen changes that are in the view's newest window or later, and so cannot be late rows."""

@@ -118,8 +118,9 @@ def _stalled_defect(node: NodeContext, view: Table, recompute: str) -> Defect | 
     return Defect(
         INCOMPLETE,
         f"rows in the windows from {ranges_text(stalled, node.settings.timestamp_precision)} ignore changes, because "
-        f"a counter's previous reading is gone: insert that reading again and run {recompute}; or select a single "
-        f"window to compute it without that step; or run ALTER MATERIALIZED VIEW {view.sql_name} ACCEPT GAPS",
+        f"a counter's previous reading is gone: insert that reading again and run {recompute}, or select a single "
+        f"window to compute it without that step; for any gap that remains, run ALTER MATERIALIZED VIEW "
+        f"{view.sql_name} ACCEPT GAPS",
     )
 
 

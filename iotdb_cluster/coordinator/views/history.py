@@ -10,6 +10,7 @@ from iotdb_cluster.cluster.transport import ROLLUP_STATUS, RefreshFailure
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
+from iotdb_cluster.common.warning_text import WarningText, present
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -17,12 +18,13 @@ from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup, current_view, frozen_before
 from iotdb_cluster.coordinator.tables.view_listing import failure_text, view_label
+from iotdb_cluster.coordinator.tables.view_waiting import REFRESH_TIMEOUT_MS, refresh_order, wait_until_current
 from iotdb_cluster.coordinator.views import health
 from iotdb_cluster.coordinator.views.gaps import update_stalled
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.views.suspects import clear_suspects
-from iotdb_cluster.coordinator.views.waiting import REFRESH_TIMEOUT_MS, refresh_order, wait_until_current
 from iotdb_cluster.meta import META_GROUP
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
@@ -67,12 +69,12 @@ class HistoryStatements:
             if failure := await wait_until_current(self._node, self._services.executor, call, view):
                 raise self._error(call, view, failure)
 
-    async def _defect_warning(self, view: Table) -> str:
-        """Return a sentence about a view that is stuck or has gaps, or an empty string."""
+    async def _defect_warning(self, view: Table) -> WarningText | None:
+        """Return a warning if a view is stuck or has gaps."""
         for status in await self._node.send_to_leader(META_GROUP, ROLLUP_STATUS, None, self._node.write_deadline()):
             if status.table == view.id and status.failure and status.state in (health.STUCK, health.INCOMPLETE):
-                return f"'{view.full_name}' is {status.state}: {status.failure.message}."
-        return ""
+                return WarningText(f"'{view.full_name}' is {status.state}: {status.failure.message}.")
+        return None
 
     async def _refresh(self, call: StatementCall, statement: st.RefreshMaterializedView) -> Completion | None:
         """Wait until a view reflects all earlier changes, including those of the views that it is computed from."""
@@ -82,7 +84,7 @@ class HistoryStatements:
         warning = await self._defect_warning(view)
         if warning and any(health.is_stuck(self._node, member, None) for member in chain):
             raise semantic_error(warning.removesuffix("."))
-        return Completion(warning) if warning else None
+        return Completion(EXECUTED, warnings=(warning,)) if warning else None
 
     async def _recomputer(self, view: Table) -> RangeRecomputer:
         await self._services.queries.load()
@@ -111,8 +113,8 @@ class HistoryStatements:
         outcome = await self._services.executor.compute(unlimited, lambda _: self._recompute(call, view, starts))
         await wait_until_current(node, self._services.executor, call, view)
         await node.meta.barrier(self._node.write_deadline())
-        sentences = *self._describe(view, outcome), await self._defect_warning(view)
-        return Completion(" ".join(filter(None, sentences)))
+        message = " ".join(filter(None, self._describe(view, outcome)))
+        return Completion(message, warnings=present(await self._defect_warning(view)))
 
     async def _recompute(self, call: StatementCall, view: Table, starts: Intervals) -> RecomputedRange:
         try:
@@ -163,17 +165,22 @@ class HistoryStatements:
         await self._node.meta.barrier(self._node.write_deadline())
         await clear_suspects(self._node, view, ALL_TIME)
         await update_stalled(self._node, view, (), ALL_TIME)
+        _, rollup = current_view(self._node.meta.state, view.database, view.id)
+        if rollup.is_filling:  # its first fill fails, or that of its source
+            change = changes.RecordRefresh(view.database, view.id, rollup.stale_since_ms, rollup.revision)
+            await change_catalog(self._node, change, self._node.write_deadline())
+            await self._node.meta.settle(self._node.write_deadline())
 
     async def _freeze(self, call: StatementCall, statement: st.FreezeWindows) -> Completion | None:
         """Refresh a view, and freeze its windows that start before a time."""
         if (view := self._altered_view(call, statement)) is None:
             return None
-        node, warning = self._node, ""
+        node, warning = self._node, None
         limit = health.current_time(node)
         try:
             limit = (await self._recomputer(view)).windows.bounds(limit)[0]
         except RollupStopped:
-            warning = f"'{view.full_name}' is stopped, so its frozen windows may lack recent changes."
+            warning = WarningText(f"'{view.full_name}' is stopped, so its frozen windows may lack recent changes.")
         limit -= view.rollup.lookback if view.rollup else 0
         if statement.before > limit:
             raise semantic_error(
@@ -185,4 +192,4 @@ class HistoryStatements:
         deadline = self._node.write_deadline()
         await change_catalog(node, changes.RecordExpiry(view.database, view.id, (((), statement.before),)), deadline)
         await node.meta.settle(deadline)
-        return Completion(" ".join(filter(None, [self._frozen_text(view), warning])))
+        return Completion(self._frozen_text(view), warnings=present(warning))

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
+from msgspec import UNSET
+
 from iotdb_cluster.cluster.transport import (
     AWAIT_REFRESH,
     ROLLUP_STATUS,
@@ -27,9 +29,16 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob, is_permanent
 from iotdb_cluster.coordinator.jobs.time_shares import fair_share
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, RollupStopped, bind_rollup, current_view
+from iotdb_cluster.coordinator.tables.view_binding import (
+    RollupBinding,
+    RollupStopped,
+    bind_rollup,
+    current_view,
+    is_filling,
+)
 from iotdb_cluster.coordinator.views.gaps import Interruption
 from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, frozen_suspects, gaps_of
+from iotdb_cluster.coordinator.views.nesting import NestingAudit
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.views.suspects import assess_view, needs_assessment
 from iotdb_cluster.runtime.tasks import completes_within
@@ -99,6 +108,7 @@ class ViewProgress:
     failure: RefreshFailure | None = None
     is_first_failure: bool = False  # the refresh before the failed one did not fail
     failing_since_ms: float = 0  # on the monotonic clock
+    filled_revision: int | None = None  # of the last query that was computed in full, from a filled source
     refresher: Refresher | None = None
     counters: Counter[str] = field(default_factory=Counter)
     ended: asyncio.Event = field(default_factory=asyncio.Event)
@@ -122,6 +132,7 @@ class RollupJobs:
         self._services, self._node, self._clock = services, services.node, services.node.world.clock
         self.progress: dict[int, ViewProgress] = {}
         self._begun = 0
+        self._nesting = NestingAudit(services)
         services.scheduler.sources.append(self._jobs)
         self._node.calls.serve(AWAIT_REFRESH, self._await_refresh)
         self._node.calls.serve(ROLLUP_STATUS, self._serve_status)
@@ -174,6 +185,8 @@ class RollupJobs:
         began_ms, upstream = self._clock.monotonic_ms(), self._upstream(progress)
         current_ms = self._clock.wall_ms() if upstream is None else upstream.current_ms
         progress.due_ms = began_ms + ROUND_MS_MIN
+        source_id = progress.view.rollup and progress.view.rollup.source_id
+        has_whole_source = upstream is None or not is_filling(self._node.meta.state, upstream.view)
         try:
             refresher = await self._refresher(progress)
             began_ms = self._clock.monotonic_ms()  # loading the libraries is not a recurring cost
@@ -206,6 +219,8 @@ class RollupJobs:
             return RefreshFailure(result.window_error.message, is_lasting=True, may_quote_rows=True)
         if result.is_complete:
             progress.completed, progress.current_ms = number, current_ms
+            if has_whole_source and refresher.binding.rollup.source_id == source_id:
+                progress.filled_revision = refresher.binding.rollup.revision
         return None
 
     async def _refresh_in_share(self, progress: ViewProgress, refresher: Refresher) -> RefreshResult:
@@ -272,14 +287,15 @@ class RollupJobs:
         return min([math.inf, *(max(ROUND_MS_MIN, margin_ms / 4) for margin_ms in margins_ms)])
 
     async def _record(self, progress: ViewProgress) -> None:
-        """Store in the catalog since when a view is stale, so that its lag outlasts this leader."""
+        """Store in the catalog that a view is filled, and since when it is stale, so that both outlast this leader."""
         try:
             view, rollup = current_view(self._node.meta.state, progress.view.database, progress.view.id)
             stale_since_ms = rollup.stale_since_ms
             if progress.failure is not None or progress.completed == progress.finished:
                 stale_since_ms = progress.current_ms if progress.failure else None
-            if stale_since_ms != rollup.stale_since_ms and self._services.scheduler.is_active:
-                change = RecordRefresh(view.database, view.id, stale_since_ms)
+            ends_fill = rollup.is_filling and progress.filled_revision == rollup.revision
+            if (ends_fill or stale_since_ms != rollup.stale_since_ms) and self._services.scheduler.is_active:
+                change = RecordRefresh(view.database, view.id, stale_since_ms, rollup.revision if ends_fill else UNSET)
                 await change_catalog(self._node, change, self._node.write_deadline())
         except CallerError as error:
             logger.info("cannot record the state of %s: %s", progress.view.full_name, error.message)
@@ -328,6 +344,7 @@ class RollupJobs:
         if names := [item.view.full_name for item in self.progress.values() if self._stays_suspect(item)]:
             what = f"materialized views may have wrong values from release 0.6.0 ({', '.join(names)})"
             yield Finding.problem(what, "recompute or accept them; see docs/upgrade-notes.md, Wrong values of 0.6.0")
+        yield from self._nesting.findings()
 
     def _stays_suspect(self, progress: ViewProgress) -> bool:
         """Return whether a view has suspect windows that are frozen, or that it cannot refresh."""
@@ -367,6 +384,8 @@ class RollupJobs:
         elif (defect := self._defect(progress)) is not None:
             state = defect.state
             failure = RefreshFailure(defect.message, is_lasting=True)
+        elif is_filling(self._node.meta.state, progress.view):
+            state = "REFRESHING"
         elif 0 < progress.completed == progress.finished and lag_ms < CURRENT_LAG_MS_MAX:
             state = "CURRENT"
         else:

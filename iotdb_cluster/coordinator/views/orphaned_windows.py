@@ -12,9 +12,9 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.time_ranges import subtract, unite
 from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.tables.view_waiting import REFRESH_TIMEOUT_MS
 from iotdb_cluster.coordinator.views.reader import ScopedReader
 from iotdb_cluster.coordinator.views.services import RefreshServices
-from iotdb_cluster.coordinator.views.waiting import REFRESH_TIMEOUT_MS
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.analysis import RollupPlan
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS

@@ -24,6 +24,8 @@ class ScopedReader(ClusterTableReader):
     It lists only the devices in `scope`. `keys` has the table's column for each label that is a key of the view.
     """
 
+    reads_unfilled_views = True
+
     def __init__(
         self,
         node: NodeContext,

@@ -74,6 +74,8 @@ class ViewRefresher:
         trackers = [response.tracker for response in responses if response.tracker is not None]
         await self._missed.record_frozen_changes(trackers, interruption)
         claim = await self._trackers.claim(self._tracked) if self._has_work(trackers, len(responses)) else None
+        if claim is not None:
+            await self._missed.follow_inserts(claim.inserts, ())
         if claim is not None and intersect([claim.changes.times, self._searched_suspects]):
             self._searched_suspects = ()
         await self._writer.confirm_binding()
@@ -204,6 +206,7 @@ class ViewRefresher:
             await self._refresh_in_order(stale, new, result)
         except (CallerError, RefreshSuperseded) as error:
             if result.refreshed:  # without this, frequent faults could keep a long fill from advancing
+                await self._missed.follow_inserts((), result.refreshed)
                 await self._clear_suspects(result)
                 await self._release(claim, result.refreshed, derived)
             if isinstance(error, CallerError):  # such as a full disk, which can last until these windows freeze
@@ -214,6 +217,7 @@ class ViewRefresher:
         # After several failures, further windows are not attempted.
         missed = unite([result.failed, outstanding]) if result.failed else ()
         await self._missed.update(missed, intersect([result.refreshed, unfrozen]))
+        await self._missed.follow_inserts((), result.refreshed)
         await self._clear_suspects(result)
         # Windows that a TTL only hides stay claimed, because a longer TTL makes them computable again.
         computable = intersect([((self._writer.expired.earliest, INT64_MAX),), (self.windows.domain,)])

@@ -12,13 +12,13 @@ from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.common.warning_text import unconverted
+from iotdb_cluster.common.warning_text import WarningText, present
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
-from iotdb_cluster.coordinator.views.nesting import crossed_window_warnings
+from iotdb_cluster.coordinator.views.nesting import check_nesting, check_readers
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.rpc.zones import canonical_zone, zone_info
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from iotdb_cluster.table_sql.views.saved_queries import ViewPlan
 
 QUERY_CHARS_MAX = 64 * KIB
+_BROKEN_READER = WarningText(f"A view that depends on this cannot be read now: drop it, or {REPLACE_ADVICE}.")
 
 
 def checked_zone(name: str) -> str:
@@ -42,6 +43,16 @@ def checked_zone(name: str) -> str:
         return canonical_zone(name)
     except ValueError as error:
         raise semantic_error(f"time_zone must be a name such as 'Europe/Berlin', or an offset: {error}") from None
+
+
+def _redefined(view: Table, plan: ViewPlan, text: str, zone: str) -> Table:
+    """Return a saved query as its readers would see it with a new definition. A column keeps its id with its name."""
+    ids = {column.name: column.id for column in view.columns}
+    columns = tuple(
+        structs.replace(column, id=ids.get(column.name, view.next_column_id + position))
+        for position, column in enumerate(plan.columns)
+    )
+    return structs.replace(view, columns=columns, query=SavedQuery(text, zone, view.owner, plan.sources))
 
 
 @dataclass(eq=False, repr=False)
@@ -76,8 +87,10 @@ class SavedQueryStatements:
             times = replace(context, zone=zone_info(zone))
             check_quoted_names(statement.query, times, lookup)
             plan = plan_view(statement.query, names, times, lookup)
-            crossed = crossed_window_warnings(node.meta.state, statement.query, times, lookup)
-            return plan._replace(warnings=plan.warnings + crossed), zone
+            check_nesting(node.meta.state, statement.query, times, lookup)
+            if old is not None and old.query is not None and statement.replace:
+                check_readers(node.meta.state, _redefined(old, plan, statement.query, zone), times)
+            return plan, zone
 
         await self._queries.load()
         plan, zone = await node.world.workers.run(analyze, pool=Pool.LONG)
@@ -91,26 +104,24 @@ class SavedQueryStatements:
         deadline = node.write_deadline()
         await change_catalog(node, changes.DefineView(database, name, columns, query, *options), deadline)
         await node.meta.settle(deadline)
-        warning = "" if old is None else await self.review_readers(old)
-        return (
-            Completion(warning or EXECUTED, warnings=unconverted(plan.warnings)) if warning or plan.warnings else None
-        )
+        warnings = plan.warnings + present(old and await self.review_readers(old))
+        return Completion(EXECUTED, warnings=warnings) if warnings else None
 
-    async def review_readers(self, changed: Table) -> str:
+    async def review_readers(self, changed: Table) -> WarningText | None:
         """Update the listed types of the views over a table that has changed. Return a warning if one now fails."""
         node = self._node
         if not node.meta.state.tables.saved_queries():
-            return ""
+            return None
         readers = await node.world.workers.run(node.meta.state.tables.saved_queries_over, changed, pool=Pool.SHORT)
         if not readers:
-            return ""
+            return None
         await self._queries.load()
         updates, has_failures = await node.world.workers.run(self._type_updates, readers, pool=Pool.LONG)
         for update in updates:
             await change_catalog(node, update, node.write_deadline())
         if updates:
             await node.meta.settle(node.write_deadline())
-        return f"A view that depends on this cannot be read now: drop it, or {REPLACE_ADVICE}." if has_failures else ""
+        return _BROKEN_READER if has_failures else None
 
     def _type_updates(self, views: Sequence[Table]) -> tuple[list[changes.SetViewTypes], bool]:
         """Return the changes for the views whose types are outdated, and whether any view cannot be planned."""

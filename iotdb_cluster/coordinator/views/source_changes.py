@@ -2,33 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC
 
 from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_binding import with_query_names
 from iotdb_cluster.coordinator.tables.view_listing import view_label
-from iotdb_cluster.coordinator.views.waiting import lacks_disk_space, refresh_order, wait_until_current
+from iotdb_cluster.coordinator.tables.view_waiting import lacks_disk_space, refresh_order, wait_until_current
+from iotdb_cluster.coordinator.views.ttl_limits import check_own_ttl, check_source_ttls
 from iotdb_cluster.meta.column_types import with_wider_fields
+from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import PathPattern
 from iotdb_cluster.sql import ParseContext
-from iotdb_cluster.sql.ast.statements import SetTtl, UnsetTtl
+from iotdb_cluster.sql.ast.statements import SetStorageGroup, SetTtl, UnsetTtl
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Rollup, Table
 from iotdb_cluster.tables.changes import ViewFieldType
 from iotdb_cluster.tables.errors import semantic_error
 
-_STOPPED_VIEWS = "Materialized views depended on this. They keep their rows, but are no longer refreshed."
-_STOPPED_ALERTS = "Alerts depended on this. They and any materialized views keep their rows, but no longer run."
+_STOPPED_VIEWS = WarningText("Materialized views depended on this. They keep their rows, but are no longer refreshed.")
+_STOPPED_ALERTS = WarningText(
+    "Alerts depended on this. They and any materialized views keep their rows, but no longer run."
+)
 
 
 class _ViewWouldFail(Exception):
@@ -89,74 +93,75 @@ def _view_types(view: Table, rollup: Rollup, source: Table, precision: str) -> I
             raise _ViewWouldFail(view, f"'{column.name}' would change from {column.type.name} to {result.type.name}")
 
 
-def short_ttl_warning(label: str, rollup: Rollup, ttls_ms: Iterable[int | None], precision: str) -> str:
-    """Return a warning if one of the source's TTLs is too short for a view's windows, or an empty string."""
-    first, last, *_ = rollup.windows
-    ttl_ms = min((ttl for ttl in ttls_ms if ttl is not None), default=None)
-    if ttl_ms is None or from_ms(ttl_ms, precision) > last - first + 1 + 2 * rollup.lookback:
-        return ""
-    if rollup.lookback:
-        return (
-            f"The source's TTL of {ttl_ms} ms is not longer than a window of {label} plus twice its "
-            "MAX_AGE, so windows can freeze before they are complete. Raise the TTL, or lower MAX_AGE."
-        )
-    return (
-        f"The source's TTL of {ttl_ms} ms is not longer than the windows of {label}, so each window "
-        "freezes before it is complete. Raise the TTL, or compute the view from one with shorter windows."
-    )
-
-
 class SourceChangeGuard:
-    """Prepares materialized views for a change to their source. Each method returns a warning, or an empty string."""
+    """Prepares materialized views for a change to their source. Each method returns a warning, or None.
+
+    They raise CallerError for a TTL that is too short for a view, or before which a view cannot be refreshed.
+    """
 
     def __init__(self, node: NodeContext, executor: QueryExecutor, next_query_id: Callable[[], int]) -> None:
         self._node, self._executor, self._next_query_id = node, executor, next_query_id
         self._precision = node.settings.timestamp_precision
 
-    async def before_table_change(self, call: StatementCall, table: Table, change: changes.AnyChange) -> str:
+    async def before_table_change(
+        self, call: StatementCall, table: Table, change: changes.AnyChange
+    ) -> WarningText | None:
         """Refresh the views of a table if its TTL becomes shorter, and warn of a change that stops them."""
-        catalog, warning = self._node.meta.state.tables, ""
+        catalog, warning = self._node.meta.state.tables, None
+        views = [view for view in catalog.materialized_views() if view.rollup and view.rollup.source_id == table.id]
         ttl_ms = catalog.ttl_for(table, change.ttl_ms) if isinstance(change, changes.SetTableTtl) else None
-        for view in catalog.materialized_views():
-            if view.rollup is None or view.rollup.source_id != table.id:
-                continue
-            if ttl_ms is not None and (table.ttl_ms is None or ttl_ms < table.ttl_ms):
-                warning = await self._before_shorter_ttl(call, view, view.rollup, ttl_ms) or warning
-            elif _stops_view(change, table, view.rollup):
+        if ttl_ms is not None and (table.ttl_ms is None or ttl_ms < table.ttl_ms):
+            if table.rollup is not None and not table.alert:
+                check_own_ttl(table.rollup, ttl_ms, self._precision)
+            return await self._before_shorter_ttls(call, [(view, [ttl_ms]) for view in views])
+        for view in views:
+            if view.rollup and _stops_view(change, table, view.rollup):
                 warning = _STOPPED_ALERTS if view.alert else warning or _STOPPED_VIEWS
         return warning
 
-    async def before_tree_ttl(self, session: Session, statement: SetTtl | UnsetTtl) -> str:
+    async def before_tree_ttl(
+        self, session: Session, statement: SetTtl | UnsetTtl | SetStorageGroup
+    ) -> WarningText | None:
         """Refresh the views over the tree in which a statement shortens the TTL of any device."""
-        node, warning = self._node, ""
-        ttl_ms = statement.ttl if isinstance(statement, SetTtl) else None
-        if isinstance(statement, SetTtl) and ttl_ms is None:
-            return ""
+        node = self._node
+        ttl_ms = None if isinstance(statement, UnsetTtl) else statement.ttl
+        if ttl_ms is None and not isinstance(statement, UnsetTtl):
+            return None
         await node.meta.barrier(node.write_deadline())
         state, paths = node.meta.state, [statement.path]
+        if isinstance(statement, SetStorageGroup):
+            paths = [statement.path + SUBTREE_SUFFIX]
+        elif not statement.any_path:
+            paths = [database.path for database in state.databases(PathPattern.parse(statement.path))]
+        shortened = []
         for view in state.tables.materialized_views():
-            if view.rollup is None or (source := state.tables.source_of(view)) is None or source.view is None:
-                continue
-            if not statement.any_path:
-                paths = [database.path for database in state.databases(PathPattern.parse(statement.path))]
-            if await node.world.workers.run(SourceTtls.of(state, source).is_shortened_by, paths, ttl_ms):
-                text = f"refresh before a change of the TTL of {statement.path}"
-                call = StatementCall(session, text, UTC, 0, 0, self._next_query_id())
-                warning = await self._before_shorter_ttl(call, view, view.rollup, ttl_ms) or warning
+            if (source := state.tables.source_of(view)) is not None and source.view is not None:
+                ttls = SourceTtls.of(state, source)
+                if ttls_ms := await node.world.workers.run(_shortened_ttls, ttls, paths, ttl_ms):
+                    shortened.append((view, ttls_ms))
+        text = f"refresh before a change of the TTL of {statement.path}"
+        call = StatementCall(session, text, UTC, 0, 0, self._next_query_id())
+        return await self._before_shorter_ttls(call, shortened, has_rows=not isinstance(statement, SetStorageGroup))
+
+    async def _before_shorter_ttls(
+        self, call: StatementCall, shortened: Sequence[tuple[Table, Sequence[int | None]]], *, has_rows: bool = True
+    ) -> WarningText | None:
+        """Check views against the new TTLs of their sources, and refresh them if rows may now expire."""
+        access, warning = TableAccess(self._node, call.session), None
+        # An alert is seconds behind, and must not keep a TTL from freeing space.
+        views = [(view, view.rollup, ttls_ms) for view, ttls_ms in shortened if view.rollup and not view.alert]
+        for view, rollup, ttls_ms in views:
+            check_source_ttls(view_label(access, view), rollup, ttls_ms, self._precision)
+        for view, _, _ in views if has_rows else ():
+            warning = await self._refresh(call, view) or warning
         return warning
 
-    async def _before_shorter_ttl(self, call: StatementCall, view: Table, rollup: Rollup, ttl_ms: int | None) -> str:
-        if view.alert:  # it is seconds behind, and must not keep a TTL from freeing space
-            return ""
-        label = view_label(TableAccess(self._node, call.session), view)
-        return await self._refresh(call, view) or short_ttl_warning(label, rollup, [ttl_ms], self._precision)
-
-    async def _refresh(self, call: StatementCall, view: Table) -> str:
+    async def _refresh(self, call: StatementCall, view: Table) -> WarningText | None:
         """Refresh a view before its source rows expire.
 
         Raises CallerError if that fails, unless the view is stopped or the disk is full.
         """
-        warning = ""
+        warning = None
         for member in refresh_order(self._node, view):
             if (failure := await wait_until_current(self._node, self._executor, call, member)) is None:
                 continue
@@ -164,7 +169,7 @@ class SourceChangeGuard:
             label = view_label(access, member)
             if lacks_disk_space(failure):  # the TTL may be the only way to free space
                 name = f"'{member.full_name}'" if access.sees(member) else label
-                warning = (
+                warning = WarningText(
                     f"The disk is too full to refresh {name}: it will lack the latest changes to rows that now expire."
                 )
                 continue
@@ -173,8 +178,19 @@ class SourceChangeGuard:
                 raise CallerError(Status.TIME_OUT, f"{text}: try again")
             if not failure.is_stopped:
                 raise semantic_error(f"{text}: fix its error (see SHOW MATERIALIZED VIEWS), or drop it")
-            warning = "A materialized view of this data is stopped, and will lack the rows that now expire."
+            warning = WarningText(
+                "A materialized view of this data is stopped, and will lack the rows that now expire."
+            )
         return warning
+
+
+def _shortened_ttls(ttls: SourceTtls, paths: Sequence[str], ttl_ms: int | None) -> list[int | None]:
+    """Return the TTLs that SET or UNSET TTL would give to devices of a source, if it shortens that of any."""
+    if not ttls.is_shortened_by(paths, ttl_ms):
+        return []
+    return [
+        ttl for path, ttl in ttls.after(paths, ttl_ms).by_path.items() if (path, ttl) not in ttls.by_path.items()
+    ] or [None]
 
 
 def _stops_view(change: changes.AnyChange, source: Table, rollup: Rollup) -> bool:

@@ -6,8 +6,10 @@ from collections.abc import Callable
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_binding import source_cutoff
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.schema import Glob, PathPattern, split_path
 from iotdb_cluster.sql.ast.statements import Delete, DeletePartition, DeleteStorageGroups, DeleteTimeseries, Statement
@@ -57,7 +59,8 @@ def _warning(node: NodeContext, session: Session, is_affected: Callable[[Table],
         return None
     names = [view.full_name for view in filter(TableAccess(node, session).sees, views)]
     listed = f" ({', '.join(names[:VIEWS_SHOWN_MAX])})" if names else ""
-    return Completion(
+    warning = WarningText(
         f"The deleted rows also leave the unfrozen windows of materialized views{listed}. To delete rows and keep "
         "their aggregates, first run ALTER MATERIALIZED VIEW ... FREEZE BEFORE."
     )
+    return Completion(EXECUTED, warnings=(warning,))

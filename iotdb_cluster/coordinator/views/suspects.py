@@ -10,8 +10,8 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect, subtract, unite
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import current_view
+from iotdb_cluster.coordinator.tables.view_waiting import refresh_order
 from iotdb_cluster.coordinator.views.services import RefreshServices
-from iotdb_cluster.coordinator.views.waiting import refresh_order
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import ClearSuspects

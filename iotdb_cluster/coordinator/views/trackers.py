@@ -51,6 +51,11 @@ class ViewClaim:
         return ViewChanges(unite([detail.new_common for detail in details]), tuple(by_device))
 
     @property
+    def inserts(self) -> Intervals:
+        """The times of the source's rows that were written since the claim with the `replaced_ids`."""
+        return unite([tracker.insert_times() for tracker in self.trackers.values()])
+
+    @property
     def removals(self) -> Intervals:
         return unite([tracker.detail.claimed_removals for tracker in self.trackers.values() if tracker.detail])
 

@@ -359,11 +359,12 @@ class RollupExpiryWorkload(TableWorkload):
     def _expire(self, windows: int) -> str:
         """Return a statement that expires this many windows, the last one in part."""
         self._expiring = max(self._expiring, windows)
-        days = (self.WINDOWS + 1 - windows) * self.WINDOW_DAYS - self.CUTOFF_DAY
+        days = (self.WINDOWS + 2 - windows) * self.WINDOW_DAYS - self.CUTOFF_DAY
         return f"ALTER TABLE plant.recent SET PROPERTIES TTL={days * DAY_MS}"
 
     async def set_up(self, session: SimulatedTableSession) -> None:
-        self._start_ms = session.world.clock.wall_ms() - self.WINDOWS * self.WINDOW_DAYS * DAY_MS
+        # The windows have ended long enough ago for each TTL to exceed their length.
+        self._start_ms = session.world.clock.wall_ms() - (self.WINDOWS + 1) * self.WINDOW_DAYS * DAY_MS
         rows = (f"({self._time(window, day)}, 'fixed')" for window, day in product(range(self.WINDOWS), self.ROW_DAYS))
         query = (
             f"SELECT date_bin({self.WINDOW_DAYS}d, time, {self._time(0, 0)}) AS time, "
@@ -397,11 +398,15 @@ class RollupExpiryWorkload(TableWorkload):
         if (await session.execute("REVOKE SELECT ON DATABASE plant FROM USER anna")).succeeded:
             self._is_revoked = True
 
-    async def _insert(self, session: SimulatedTableSession, window: int, day: int) -> None:
+    async def _insert(self, session: SimulatedTableSession, window: int, day: int) -> str | None:
+        """Insert a row of a new device, and return that device if the row is acknowledged."""
         device = f"{'secret' if self._is_revoked else 'open'}{next(self._numbers)}"
         statement = f"INSERT INTO plant.recent (time, k) VALUES ({self._time(window, day)}, '{device}')"
-        if (await session.execute(statement, may_be_rejected=True)).succeeded and window >= self._expiring:
+        if not (await session.execute(statement, may_be_rejected=True)).succeeded:
+            return None
+        if window >= self._expiring:
             self._required[window].add(device)
+        return device
 
     async def _read(self, session: SimulatedTableSession, view: str) -> list[list[str]]:
         """Return the devices in each window of a view, after checking what must hold at any time."""
@@ -418,11 +423,16 @@ class RollupExpiryWorkload(TableWorkload):
         await session.execute("FLUSH", may_be_rejected=True)  # it fails if a node stays down
         await asyncio.sleep(EXPIRED_S)
         await session.execute_all(self._expire(0))
-        for window in range(self.WINDOWS):
-            await self._insert(session, window, self.ROW_DAYS[-1])
+        await session.execute_all("ALTER MATERIALIZED VIEW plant.kept ACCEPT GAPS")
+        late = [await self._insert(session, window, self.ROW_DAYS[-1]) for window in range(self.WINDOWS)]
         await session.execute_all("REFRESH MATERIALIZED VIEW plant.kept")
-        for required, devices in zip(self._required, await self._read(session, "kept"), strict=True):
+        states = await session.select(
+            "SELECT state FROM information_schema.materialized_views WHERE table_name = 'kept'"
+        )
+        for required, device, devices in zip(self._required, late, await self._read(session, "kept"), strict=True):
             require(required <= set(devices), "a row expired before it reached the view", sorted(required), devices)
+            is_accounted_for = device is None or device in devices or states[0][0] != "CURRENT"
+            require(is_accounted_for, "a view that lacks a late row is CURRENT", device, devices)
         await self._read(session, "shared")
         await session.execute_all("DROP MATERIALIZED VIEW plant.kept", "DROP MATERIALIZED VIEW plant.shared")
         await asyncio.sleep(DROPPED_S)

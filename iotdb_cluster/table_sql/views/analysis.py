@@ -55,7 +55,7 @@ class RollupPlan:
     tag_columns: Mapping[int, int]
     counters: ViewCounters | None
     zone_rules: str
-    warnings: tuple[str, ...]
+    warnings: tuple[WarningText, ...]
     key_columns: Mapping[int, int]
     is_window_local: bool
     hold: ViewHold | None

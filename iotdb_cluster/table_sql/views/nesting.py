@@ -1,4 +1,4 @@
-"""Warns if a new view groups rows that stand for windows, and one of those reaches across a bound of its own."""
+"""Finds out whether a view groups rows that stand for windows, and one of those reaches across a bound of its own."""
 
 from __future__ import annotations
 
@@ -21,16 +21,18 @@ from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.plan.held_spans import time_limit, window_around
 from iotdb_cluster.table_sql.plan.nodes import Aggregate
-from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.table_sql.views.windows import RollupWindows
+from iotdb_cluster.tables.catalog import Rollup, Table
 
 COMPARED_YEARS = 5  # before and after now; zones had other offsets long ago
 MILLISECOND_US = 1_000
 CONSECUTIVE_WINDOWS = 48  # from now on, that are compared besides those of each month and clock change
-_MINUTES = (60, 30, 15, 5, 1)  # the widths that a warning can suggest
-_SEE = "; see docs/materialized-views.md#views-of-views."
+_MINUTES = (60, 30, 15, 5, 1)  # the widths that an error can suggest
+_CALENDAR_UNITS = ("hour", "day", "week", "month", "quarter", "year")
+_SEE = "; see docs/materialized-views.md#views-of-views"
 _UNCOMPARED = (
-    "The windows of a source view are unknown, because its query can no longer run. Check that each of them lies "
-    f"within one window of this view{_SEE}"
+    "the windows of a source view are unknown, because its query can no longer run: repair it with CREATE OR REPLACE "
+    f"MATERIALIZED VIEW, or copy its rows to a table{_SEE}"
 )
 
 Lookup: TypeAlias = Callable[[str | None, str], Table]
@@ -56,24 +58,41 @@ class _Grouping(NamedTuple):
     views: Sequence[Table]
 
 
-def nesting_warnings(new: Definition, definition_of: Callable[[Table], Definition]) -> tuple[str, ...]:
-    """Return the warnings for a valid definition. `definition_of` is called for each materialized view below it."""
-    warnings = []
+def describe_crossing(new: Definition, definition_of: Callable[[Table], Definition]) -> str:
+    """Return the error message if a valid definition may split windows of its source, or else an empty string.
+
+    `definition_of` is called for each materialized view below it.
+    """
     for outer, is_label, inner, views in _Groupings(new).all():
-        sources = [*inner, *_windows_below(views, definition_of)]
+        sources = [*inner, *_windows_below(views, definition_of, outer)]
         known = [each for each in sources if each is not None and (is_label or each.longest <= outer.longest)]
         if crossing := [each for each in known if not _fits(each, outer, new.times.now)]:
-            warnings.append(
-                "A window of a view or subquery from which the rows come reaches across a bound of the new windows, "
-                "and counts entirely for the one in which it starts. Select from the table, or from a view that "
+            return (
+                "a window of a view or subquery from which the rows come reaches across a bound of the new windows, "
+                "and would count entirely for the one in which it starts: select from the table, or from a view that "
                 f"groups it by {_fitting_windows(crossing[-1], outer, new.times.now)}{_SEE}"
             )
-        elif None in sources:
-            warnings.append(_UNCOMPARED)
-    return tuple(dict.fromkeys(warnings))
+        if None in sources:
+            return _UNCOMPARED
+    return ""
 
 
-def _windows_below(views: Sequence[Table], definition_of: Callable[[Table], Definition]) -> Iterator[Bins | None]:
+def _stored_windows(rollup: Rollup, outer: Bins) -> Bins | None:
+    """Recognize the windows of a view whose query cannot be planned by their stored samples, or return None."""
+    first, last, *_ = rollup.windows
+    candidates = [
+        unit_bins(unit, replace(outer.calendar, zone=zone), outer.source)
+        for unit in _CALENDAR_UNITS
+        for zone in (outer.calendar.zone, UTC)
+    ]
+    candidates.append(Bins(replace(outer.calendar, zone=UTC), outer.source, width=last - first + 1, origin=first))
+    matching = (bins.simplified() for bins in candidates if RollupWindows(bins).signature() == rollup.windows)
+    return next(matching, None)
+
+
+def _windows_below(
+    views: Sequence[Table], definition_of: Callable[[Table], Definition], outer: Bins
+) -> Iterator[Bins | None]:
     """Yield the windows of some materialized views and of all that they are computed from, or None if unknown."""
     pending = list(views)
     seen = set()
@@ -84,7 +103,7 @@ def _windows_below(views: Sequence[Table], definition_of: Callable[[Table], Defi
         try:
             groupings = list(_Groupings(definition_of(view)).all())
         except CallerError:  # the view's status has the reason
-            yield None
+            yield view.rollup and _stored_windows(view.rollup, outer)
             continue
         for grouping in groupings:
             if grouping.is_label:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.table_sql.bind.queries import bind_view_query
 from iotdb_cluster.table_sql.bind.scopes import RelationField
@@ -24,7 +25,7 @@ class ViewPlan(NamedTuple):
 
     columns: tuple[TableColumn, ...]
     sources: tuple[QuerySource, ...]
-    warnings: tuple[str, ...]
+    warnings: tuple[WarningText, ...]
 
 
 def plan_view(

@@ -8,6 +8,7 @@ import pytest
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.coordinator.views import source_changes
 from iotdb_cluster.dialects import V0_12
 from tests.coordinator.views.support import DAY, HOUR, WEEK, advance_clocks, refreshed, status
 from tests.support.doctor import findings
@@ -352,7 +353,15 @@ def test_node_with_a_wrong_clock_gives_the_answers_of_the_cluster() -> None:
 # --- materialized views -----------------------------------------------------------------------------------------------
 
 
+@pytest.fixture
+def any_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Allow TTLs that are shorter than a view's windows, as a node of the previous release does."""
+    for check in "check_source_ttls", "check_own_ttl":
+        monkeypatch.setattr(source_changes, check, lambda *_: None)
+
+
 @pytest.mark.parametrize(("free_share", "late_rows"), [(0.75, 1), (0.1, 0)], ids=["reserve", "no reserve"])
+@pytest.mark.usefixtures("any_ttl")
 def test_view_does_not_block_a_ttl_on_a_full_disk(plant: Plant, free_share: float, late_rows: int) -> None:
     plant.sql(DAILY)
     plant.sql("REFRESH MATERIALIZED VIEW v")
@@ -436,12 +445,13 @@ def test_new_view_leaves_out_a_partly_erased_window_of_a_restored_source(plant: 
     for selection in ({"database": "plant"}, {"database": "root.grid", "new_database": "root.copy"}):
         assert not run_job(plant, "restore", repository="/backup", without_ttl=True, **selection)["failure"]
     plant.sql("CREATE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.copy.**")
-    assert "leaves out the windows before" in plant.sql.message(DAILY.replace("FROM m", f"FROM {source}"))
+    assert "leaves out the windows before" in plant.sql.response(DAILY.replace("FROM m", f"FROM {source}"))
     assert plant.count(source) == 27
     assert refreshed(plant.sql, "v") == plant.days(6)
 
 
 @pytest.mark.parametrize("duration_ms", [10_000, 70_000])  # the source's rows expire in between
+@pytest.mark.usefixtures("any_ttl")
 def test_view_keeps_the_windows_that_freeze_while_its_own_ttl_is_mistyped(plant: Plant, duration_ms: int) -> None:
     plant.sql("CREATE TABLE brief (kw DOUBLE) WITH (TTL=40s)")
     plant.sql(DAILY.replace("1d", "1s").replace("FROM m", "FROM brief"))
@@ -480,7 +490,7 @@ def test_gap_whose_rows_are_only_hidden_asks_for_a_correction_of_the_clock(plant
     plant.sql("REFRESH MATERIALIZED VIEW v")
     plant.write_line(plant.today)
     advance_clocks(plant, YEARS_5)
-    assert "only hidden so far, so correct the clock" in plant.sql.message("REFRESH MATERIALIZED VIEW v")
+    assert "only hidden so far, so correct the clock" in plant.sql.response("REFRESH MATERIALIZED VIEW v")
 
 
 def test_new_view_covers_a_backfill_if_nothing_was_erased(plant: Plant) -> None:
@@ -491,6 +501,7 @@ def test_new_view_covers_a_backfill_if_nothing_was_erased(plant: Plant) -> None:
 
 
 @pytest.mark.parametrize("mistake", ["ttl", "clock"])
+@pytest.mark.usefixtures("any_ttl")
 def test_view_catches_up_with_a_device_that_a_mistake_has_hidden(plant: Plant, mistake: str) -> None:
     plant.tree("SET TTL TO root.grid.a 30d")
     plant.sql("CREATE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.grid.**")

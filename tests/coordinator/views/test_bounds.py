@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.time_ranges import unite
 from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
 from iotdb_cluster.coordinator.views import nan_gaps, orphaned_windows, parts
@@ -47,7 +48,7 @@ def test_recomputation_reports_what_it_writes_keeps_skips_and_unfreezes(sql):
         sql(f"{FREEZE} {(before := rng.randrange(4, 12))}")
         cutoff = max(cutoff, before)
         last = cutoff - rng.choice((0, 1, 1, 5))
-        assert bool(sql.message(f"DELETE FROM meters WHERE time BETWEEN {last - 1} AND {last}")) == (last >= cutoff)
+        assert bool(sql.response(f"DELETE FROM meters WHERE time BETWEEN {last - 1} AND {last}")) == (last >= cutoff)
         added = dict.fromkeys(rng.sample(list(product(range(12), "ab")), 4), step)
         insert(sql, [(*key, step) for key in added])
         raw = {key: kw for key, kw in raw.items() if not last - 1 <= key[0] <= last} | added
@@ -64,7 +65,7 @@ def test_recomputation_reports_what_it_writes_keeps_skips_and_unfreezes(sql):
         while (cutoff - 1) // 3 in windows and (cutoff - 1) // 3 > max(kept, default=-1):
             cutoff -= 1
 
-        message = sql.message(f"REFRESH MATERIALIZED VIEW hourly WHERE time BETWEEN {low} AND {high}")
+        message = sql.response(f"REFRESH MATERIALIZED VIEW hourly WHERE time BETWEEN {low} AND {high}")
         assert list(map(int, re.findall(r": (\d+)", message))) == [len(written), *[len(kept)] * bool(kept)]
         assert ("Skipped" in message, status(sql)["frozen_before"]) == (is_skipped, cutoff)
         assert stored(sql) == sorted((3 * window, meter, kw) for (window, meter), kw in view.items())
@@ -119,7 +120,7 @@ def test_new_source_freezes_up_to_the_last_window_that_it_lacks(sql, monkeypatch
         insert(sql, [(time, "a", 1) for time in times])
         reached = {later // 3 * 3 for time in times for later in range(time, time + age + 1)}
         earlier, cutoff = cutoff, max((start + 3 for start in windows - reached), default=None)
-        assert ("are now frozen" in sql.message(create), status(sql)["frozen_before"]) == (cutoff != earlier, cutoff)
+        assert ("are now frozen" in sql.response(create), status(sql)["frozen_before"]) == (cutoff != earlier, cutoff)
 
 
 @pytest.mark.parametrize("keys", ["model, site", "site, meter"])
@@ -145,12 +146,12 @@ def test_warnings_begin_exactly_at_their_bounds(trial, sql):
     for session, statement, warning in [
         (sql, HELD, ""),
         (sql, f"{ttl}=12", ""),
-        (sql, f"{ttl}=11", "twice its MAX_AGE"),
+        (sql, f"{ttl}=11", "refused: with a TTL of 11ms"),
         (sql, drop, ""),
-        (sql, SUMS.replace(" AS ", " WITH (TTL=2) AS ", 1), "shorter than its windows"),
+        (sql, SUMS.replace(" AS ", " WITH (TTL=2) AS ", 1), "refused: with a TTL of 2ms"),
         (sql, SUMS.replace(" AS ", " WITH (TTL=3) AS ", 1), ""),
         (sql, f"{ttl}=4", ""),
-        (sql, f"{ttl}=3", "not longer than the windows"),
+        (sql, f"{ttl}=3", "refused: with a TTL of 3ms"),
         (sql, "ALTER TABLE meters DROP COLUMN IF EXISTS absent", ""),
         (sql, "ALTER TABLE meters DROP COLUMN note", ""),
         (sql, "ALTER TABLE meters DROP COLUMN kw", "no longer refreshed"),
@@ -166,12 +167,14 @@ def test_warnings_begin_exactly_at_their_bounds(trial, sql):
         (tree, "DELETE FROM root.other.a.kw, root.grid.a.kw", "(plant.hourly)"),
         (tree, "SET TTL TO root.other.** 3", ""),
         (tree, "SET TTL TO root.grid.a 4", ""),
-        (tree, "SET TTL TO root.grid.b 3", "not longer than the windows"),
-        (sql, SUMS.replace("meters", "grid"), "TTL of 3 ms"),
+        (tree, "SET TTL TO root.grid.b 3", "refused: with a TTL of 3ms"),
         (sql, "CREATE OR REPLACE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.other.**", "no longer refreshed"),
         (sql, "DROP TABLE meters", "no longer refreshed"),
     ]:
-        message = session.message(statement)
+        try:
+            message = session.response(statement)
+        except CallerError as error:
+            message = f"refused: {error.message}"
         assert warning in message if warning else not message, statement
 
 
@@ -182,7 +185,7 @@ def test_recomputation_under_hold_skips_the_windows_that_erased_values_may_reach
     sql(f"{FREEZE} {cutoff}")
     sql(f"DELETE FROM meters WHERE time < {cutoff}")
     insert(sql, [(restored, "a", 1)])
-    message = sql.message("REFRESH MATERIALIZED VIEW hourly WHERE time BETWEEN 3 AND 20")
+    message = sql.response("REFRESH MATERIALIZED VIEW hourly WHERE time BETWEEN 3 AND 20")
     assert [int(end) for ends in re.findall(r"Skipped \S+\.(\d+)Z to \S+\.(\d+)Z", message) for end in ends] == skipped
     assert status(sql)["frozen_before"] == (cutoff + 4 if skipped else 3)
 
@@ -209,5 +212,5 @@ def test_statements_are_accepted_up_to_their_limits(trial, sql):
             ("plant", "other.v", HOURLY_QUERY),
         ):
             sql.session.database = database
-            assert not sql.message(f"CREATE {kind} {name} AS {query}")
+            assert not sql.response(f"CREATE {kind} {name} AS {query}")
             sql(f"DROP {kind} {name}")

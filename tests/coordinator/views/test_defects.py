@@ -43,8 +43,9 @@ def test_missed_window_is_a_gap_from_the_moment_that_it_freezes(node, name, look
     ("name", "reasons", "kind", "newest", "expected"),
     [
         ("hourly", {}, "pending", -7, []),
-        ("hourly", {"is_new_leader": True}, "pending", -7, [-7, -6, -5]),
-        ("hourly", {"is_new_leader": True}, "pending", None, [-9, -8, -7, -6, -5]),
+        ("hourly", {}, "inserted", -7, [-9, -8, -7, -6, -5]),
+        ("hourly", {"is_new_leader": True}, "pending", -7, []),
+        ("hourly", {"is_new_leader": True}, "inserted", None, [-9, -8, -7, -6, -5]),
         ("hourly", {"is_new_leader": True}, "claimed", -9, []),
         ("hourly", {"was_stopped": True}, "pending", -6, [-6, -5]),
         ("hourly", {"was_stopped": True}, "pending", -4, [-9, -8, -7, -6, -5]),
@@ -57,16 +58,20 @@ def test_missed_window_is_a_gap_from_the_moment_that_it_freezes(node, name, look
         ("held", {"is_new_leader": True}, "claimed", -10, []),
     ],
 )
-def test_frozen_changes_are_missed_only_after_an_interruption(node, name, reasons, kind, newest, expected):
+def test_frozen_deletes_are_missed_only_after_an_interruption_and_inserts_always(
+    node, name, reasons, kind, newest, expected
+):
     """The last nine hours have changed, the source keeps four, and the view has a row only in the `newest` hour."""
 
     async def newest_stored_time(high):
         return None if newest is None or START + newest * HOUR > high else START + newest * HOUR
 
     node.set_ttl(4 * HOUR)
-    reads = SimpleNamespace(newest_stored_time=newest_stored_time)
+    reads = SimpleNamespace(newest_stored_time=newest_stored_time, latest_ms=0, plan=analyzed(name)[1])
     missed = MissedWindows(node, bind_rollup(node.meta.state, node.table(name)), analyzed(name)[1].windows, reads)
-    tracker, applied = ChangeTracker(None, **{kind: hours(*range(-9, 0), origin=START)}), node.meta.state.applied
+    changed, applied = hours(*range(-9, 0), origin=START), node.meta.state.applied
+    detail = TrackerDetail(1, pending_inserts=changed if kind == "inserted" else ())
+    tracker = ChangeTracker(None, detail=detail, **{"claimed" if kind == "claimed" else "pending": changed})
     for _ in range(2):
         node.run(missed.record_frozen_changes([tracker], ROUTINE._replace(**reasons)))
     assert node.table(name).rollup.missed == hours(*expected, origin=START)

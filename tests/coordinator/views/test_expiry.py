@@ -17,6 +17,7 @@ from tests.coordinator.views.support import (
     create_user,
     insert,
     refreshed,
+    refuses,
     start_of_next_hour,
     status,
     stored,
@@ -231,12 +232,10 @@ def test_ttl_of_a_device_freezes_only_the_rows_that_it_contributes_to(trial: Tri
     assert counts() == frozen
 
 
-def test_the_warning_about_a_short_ttl_names_the_view_only_if_it_is_visible(trial: Trial, sql: SqlSession) -> None:
+def test_the_refusal_of_a_short_ttl_names_the_view_only_if_it_is_visible(trial: Trial, sql: SqlSession) -> None:
     sql(CREATE_HOURLY)
-    warning = "not longer than the windows of the materialized view 'plant.hourly'"
-    assert warning not in sql.message("ALTER TABLE meters SET PROPERTIES TTL=2h")
-    assert warning in sql.message("ALTER TABLE meters SET PROPERTIES TTL=1h")
+    sql("ALTER TABLE meters SET PROPERTIES TTL=2h")
+    refuses(sql, "ALTER TABLE meters SET PROPERTIES TTL=1h", "windows of the materialized view 'plant.hourly'")
     keeper = create_user(trial, "keeper", "ALL ON TABLE plant.meters")
-    message = keeper.message("ALTER TABLE plant.meters SET PROPERTIES TTL=30m")
-    assert "windows of a materialized view on which you have no privilege" in message
-    assert "hourly" not in message
+    hidden = "^(?!.*hourly).*windows of a materialized view on which you have no privilege"
+    refuses(keeper, "ALTER TABLE plant.meters SET PROPERTIES TTL=30m", hidden)

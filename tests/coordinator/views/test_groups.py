@@ -139,6 +139,7 @@ def test_failing_groups_do_not_stop_the_others(sql: SqlSession, monkeypatch: pyt
     insert(sql, [(hour * HOUR, meter, int(meter not in "cg")) for hour in range(2) for meter in METERS])
     sql(CREATE_RATIOS)
     refuses(sql, REFRESH, "in the group 'c'")
+    sql("ALTER MATERIALIZED VIEW hourly ACCEPT GAPS")  # of the first fill
     assert stored(sql) == [(hour * HOUR, meter, 6) for hour in range(2) for meter in "abdefhi"]
     insert(sql, [(1, "a", 2), (1, "g", 3)])
     refuses(sql, REFRESH, "in the group 'c'")
@@ -153,8 +154,9 @@ def test_changes_do_not_wait_for_the_end_of_a_search_for_failing_groups(
 ) -> None:
     monkeypatch.setattr(ranges, "PHASE_MS", 50)
     slow_down(monkeypatch, 0.1)
-    insert(sql, [(0, meter, int(meter in "ai")) for meter in METERS])
     sql(CREATE_RATIOS)
+    sql(REFRESH)
+    insert(sql, [(0, meter, int(meter in "ai")) for meter in METERS])
     trial.poll(lambda: metric(trial, "failing") == 1)
     insert(sql, [(1, "a", 2)])
     trial.poll(lambda: metric(trial, "written_rows_total") >= 2)

@@ -12,7 +12,8 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.meta import commands
-from iotdb_cluster.tables.changes import RecordExpiry
+from iotdb_cluster.meta.commands import ChangeTables
+from iotdb_cluster.tables.changes import RecordExpiry, SetTableTtl
 from tests.coordinator.views.support import (
     DAY,
     HOUR,
@@ -60,15 +61,15 @@ def store_cutoff(trial: Trial, cutoff: int) -> None:
 def test_frozen_view_keeps_the_aggregates_of_deleted_rows(trial: Trial, sql: SqlSession) -> None:
     sql(CREATE_SUMS)
     insert(sql, [(hour * HOUR + offset, "a", 1) for hour in range(4) for offset in (0, 9)])
-    response = sql.message(f"{FREEZE} {2 * HOUR + 5}")  # it must first read the rows
+    response = sql.response(f"{FREEZE} {2 * HOUR + 5}")  # it must first read the rows
     assert response == "Windows before 1970-01-01T02:00:00.005Z are frozen."
-    assert sql.message(f"DELETE FROM meters WHERE time BETWEEN 0 AND {2 * HOUR + 4}") == ""
+    assert sql.response(f"DELETE FROM meters WHERE time BETWEEN 0 AND {2 * HOUR + 4}") == ""
     trial.restart_all()
-    assert "(plant.hourly)" in sql.message(f"DELETE FROM meters WHERE time = {3 * HOUR}")
+    assert "(plant.hourly)" in sql.response(f"DELETE FROM meters WHERE time = {3 * HOUR}")
     sql(CREATE_SUMS)
     assert refreshed(sql) == [(0, "a", 2), (HOUR, "a", 2), (2 * HOUR, "a", 2), (3 * HOUR, "a", 1)]
     assert (state(sql), status(sql)["frozen_before"]) == ("CURRENT", 2 * HOUR + 5)
-    assert "FREEZE BEFORE" in sql.message("DELETE DEVICES FROM meters")
+    assert "FREEZE BEFORE" in sql.response("DELETE DEVICES FROM meters")
     start_of_next_hour(trial)
     refuses(sql, f"{FREEZE} now()", "new rows would not reach")
 
@@ -80,10 +81,10 @@ def test_deletes_in_the_tree_name_the_views_that_they_change(trial: Trial, sql: 
     sql("CREATE VIEW grid (meter TAG, kw DOUBLE FIELD) AS root.grid.**")
     sql(CREATE_SUMS.replace("meters", "grid"))
     sql(f"{FREEZE} {HOUR}")
-    assert tree.message(f"DELETE FROM root.grid.** WHERE time < {HOUR}") == ""
-    assert tree.message("DELETE FROM root.other.a.kw") == ""
+    assert tree.response(f"DELETE FROM root.grid.** WHERE time < {HOUR}") == ""
+    assert tree.response("DELETE FROM root.other.a.kw") == ""
     for statement in ("DELETE FROM root.*.a.kw", "DELETE TIMESERIES root.grid.a.kw", "DELETE DATABASE root.grid"):
-        assert "(plant.hourly)" in tree.message(statement)
+        assert "(plant.hourly)" in tree.response(statement)
     assert refreshed(sql) == [(0, "a", 5)]
 
 
@@ -94,7 +95,7 @@ def test_recomputation_keeps_rows_and_values_without_source_rows(sql: SqlSession
     sql("DELETE FROM meters")
     insert(sql, [(0, "a", 7), (HOUR, "a", 5), (2 * HOUR, "a", 6), (2 * HOUR, "b", 6), (3 * HOUR, "c", 8)])
     sql(f"INSERT INTO meters (time, meter, note) VALUES ({HOUR}, 'b', 'no reading')")
-    response = sql.message(f"{RECOMPUTE} time > 0")
+    response = sql.response(f"{RECOMPUTE} time > 0")
     assert "added or changed: 4." in response
     assert "returns their values: 1, the newest at 1970-01-01T01:00:00Z" in response
     expected = [(0, "a", 1), (0, "b", 1), (HOUR, "a", 5), (HOUR, "b", 1), (2 * HOUR, "a", 6), (2 * HOUR, "b", 6)]
@@ -110,7 +111,7 @@ def test_partly_erased_window_is_recomputed_only_if_it_is_restored_or_named(sql:
     sql(f"{FREEZE} 5")
     sql("DELETE FROM meters WHERE time < 5")
     for restored in ("a", "b"):
-        assert "Skipped 1970-01-01T00:00:00Z to 1970-01-01T01:00:00Z" in sql.message(f"{RECOMPUTE} time >= 0")
+        assert "Skipped 1970-01-01T00:00:00Z to 1970-01-01T01:00:00Z" in sql.response(f"{RECOMPUTE} time >= 0")
         assert stored(sql) == [(0, "a", 2), (0, "b", 2)]
         insert(sql, [(0, restored, 3)])
     sql(f"{RECOMPUTE} time >= 0")
@@ -126,7 +127,7 @@ def test_recomputation_leaves_out_windows_that_a_ttl_hides(trial: Trial, sql: Sq
     insert(sql, [(start, "a", 1), (start + HOUR - 1, "a", 1)])
     sql(CREATE_SUMS)
     sql(f"ALTER TABLE meters SET PROPERTIES TTL={2 * HOUR}")
-    assert "added or changed: 0. Windows before" in sql.message(f"{RECOMPUTE} time = {start}")
+    assert "added or changed: 0. Windows before" in sql.response(f"{RECOMPUTE} time = {start}")
     assert stored(sql) == [(start, "a", 2)]
 
 
@@ -157,6 +158,7 @@ def test_view_equals_a_model_under_freezes_deletes_and_recomputations() -> None:
         raw: dict[tuple[int, str], int] = {}
         view: dict[tuple[int, str], int] = {}
         frozen = 0  # the number of frozen hours
+        lacking: set[int] = set()  # the frozen hours with rows that the view has not read
         for _ in range(40):
             sql = SqlSession(trial, rng.randint(1, 3))
             first, end = sorted(rng.sample(range(9), 2))
@@ -166,6 +168,7 @@ def test_view_equals_a_model_under_freezes_deletes_and_recomputations() -> None:
                 rows = {(rng.randrange(16) * HOUR // 2, rng.choice("ab")): rng.randint(1, 9) for _ in range(6)}
                 insert(sql, [(*key, value) for key, value in rows.items()])
                 raw |= rows
+                lacking |= {time // HOUR for time, _ in rows}
             elif action == "delete":
                 sql(f"DELETE FROM meters WHERE {condition} AND meter = 'a'")
                 raw = {key: value for key, value in raw.items() if key[1] != "a" or not first <= key[0] // HOUR < end}
@@ -178,11 +181,15 @@ def test_view_equals_a_model_under_freezes_deletes_and_recomputations() -> None:
             if action == "recompute":
                 sql(f"{RECOMPUTE} {condition}")
                 view |= {key: value for key, value in sums.items() if first <= key[0] < end}
+                lacking -= set(range(first, end))
                 if end >= frozen:
                     frozen = min(frozen, max([first, *(hour + 1 for hour, _ in view.keys() - sums.keys())]))
             view = {key: value for key, value in view.items() if key[0] < frozen}
             view |= {key: value for key, value in sums.items() if key[0] >= frozen}
             assert refreshed(sql) == sorted((hour * HOUR, meter, value) for (hour, meter), value in view.items())
+            lacking = {hour for hour in lacking if hour < frozen}
+            assert state(sql) == "INCOMPLETE" or not lacking
+        sql(ACCEPT)
         assert state(sql) == "CURRENT"
 
 
@@ -202,11 +209,11 @@ def test_window_that_froze_while_it_failed_is_a_gap_until_it_is_accepted(trial: 
     sql("FLUSH")
     trial.restart_all()
     sql(CREATE_FAILING)
-    assert "is INCOMPLETE: it lacks changes in the frozen windows" in sql.message("REFRESH MATERIALIZED VIEW hourly")
+    assert "is INCOMPLETE: it lacks changes in the frozen windows" in sql.response("REFRESH MATERIALIZED VIEW hourly")
     assert "ACCEPT GAPS" in status(sql)["last_error"]
     assert "have gaps in their history (plant.hourly)" in warnings(trial)
     assert (metric(trial, "gaps"), metric(trial, "failing")) == (1, 0)
-    assert "is INCOMPLETE" in sql.message(f"{RECOMPUTE} time >= 0")
+    assert "is INCOMPLETE" in sql.response(f"{RECOMPUTE} time >= 0")
     assert not run_job(trial, "backup")["failure"]
     with target_with(dict(files_below(trial.disk(1), "/backup"))) as target:
         advance_clocks(target, 4 * HOUR)
@@ -217,9 +224,9 @@ def test_window_that_froze_while_it_failed_is_a_gap_until_it_is_accepted(trial: 
 def test_gap_is_reported_for_views_of_the_view_and_ends_with_its_acceptance(trial: Trial, sql: SqlSession) -> None:
     freeze_failing_window(trial, sql)
     sql("CREATE MATERIALIZED VIEW daily AS SELECT date_bin(1d, time), sum(kw) AS kw FROM hourly GROUP BY 1")
-    assert "its source is INCOMPLETE" in sql.message("REFRESH MATERIALIZED VIEW daily")
+    assert "its source is INCOMPLETE" in sql.response("REFRESH MATERIALIZED VIEW daily")
     sql(ACCEPT)
-    assert sql.message("REFRESH MATERIALIZED VIEW daily") == ""
+    assert sql.response("REFRESH MATERIALIZED VIEW daily") == ""
     assert sql("SELECT state, last_error FROM information_schema.materialized_views") == [("CURRENT", None)] * 2
     assert "missed" not in str(trial.state().tables.dump())  # as the previous release dumps it
 
@@ -272,11 +279,10 @@ def test_rows_that_expire_before_a_refresh_leave_a_gap(
         monkeypatch.setattr(WriteService, "write_table_rows", reject)
         trial.poll(lambda: metric(trial, "failing") == 1)
         advance_clocks(trial, DAY)
-    else:  # frozen windows ignore late rows and deletes by design
+    else:  # frozen windows ignore deletes by design
         assert state(sql) == "CURRENT"
         advance_clocks(trial, DAY - 3 * HOUR)
         assert state(sql) == "CURRENT"
-        insert(sql, [(start - 2 * HOUR - 1, "a", 1)])
         sql(f"DELETE FROM meters WHERE time BETWEEN {start - 5 * HOUR} AND {start - 3 * HOUR}")
     assert state(sql) == ("CURRENT" if cause is None else "INCOMPLETE")
     assert trial.state().tables.materialized_views()[0].rollup.missed == (
@@ -328,8 +334,8 @@ def test_view_with_a_cutoff_in_the_future_is_stuck_until_it_is_recomputed(trial:
     refuses(sql, "REFRESH MATERIALIZED VIEW hourly", "is STUCK: new rows do not reach it")
     assert (status(sql)["state"], metric(trial, "stuck")) == ("STUCK", 1)
     assert "are stuck and ignore new rows (plant.hourly)" in warnings(trial)
-    assert "is INCOMPLETE" in sql.message(f"{RECOMPUTE} time >= {now}")
-    assert "is INCOMPLETE" not in sql.message(f"{RECOMPUTE} time >= 0")
+    assert "is INCOMPLETE" in sql.response(f"{RECOMPUTE} time >= {now}")
+    assert "is INCOMPLETE" not in sql.response(f"{RECOMPUTE} time >= 0")
     insert(sql, [(now + 1, "a", 4)])
     sql(CREATE_SUMS)
     assert refreshed(sql) == [*history, (now - 2 * HOUR, "a", 2), (now, "a", 7)]
@@ -352,7 +358,7 @@ def test_view_that_0_4_0_left_stuck_is_repaired() -> None:
         history = stored(sql, "a.v")[:-3]
         assert [row[2] for row in history] == [24] * 180
         sql("INSERT INTO a.m (time, meter, kw) VALUES (now(), 'm1', 1), (now(), 'm2', 2)")
-        assert "Rows added or changed: 3." in sql.message("REFRESH MATERIALIZED VIEW a.v WHERE time >= 2026-01-01")
+        assert "Rows added or changed: 3." in sql.response("REFRESH MATERIALIZED VIEW a.v WHERE time >= 2026-01-01")
         sql(f"INSERT INTO a.m (time, meter, kw) VALUES ({today + 1}, 'm2', 5)")
         assert refreshed(sql, "a.v") == [*history, (today, "m0", 1000), (today, "m1", 1), (today, "m2", 7)]
         assert sql("SELECT state FROM information_schema.materialized_views") == [("CURRENT",)]
@@ -364,8 +370,8 @@ def test_current_window_follows_new_rows_again_after_its_source_is_restored(tria
     insert(sql, rows)
     sql(CREATE_SUMS)
     assert not run_job(trial, "backup", repository="/backup")["failure"]
-    sql("ALTER TABLE meters SET PROPERTIES TTL=60000")
-    assert "is STUCK" in sql.message("REFRESH MATERIALIZED VIEW hourly")
+    trial.decide(ChangeTables.of(SetTableTtl("plant", table="meters", ttl_ms=60_000)))  # as an earlier release could
+    assert "is STUCK" in sql.response("REFRESH MATERIALIZED VIEW hourly")
     store_cutoff(trial, now + HOUR // 3)
     sql("DROP TABLE meters")
     assert not run_job(trial, "restore", repository="/backup", database="plant", table="meters")["failure"]
@@ -393,7 +399,7 @@ def test_changes_of_history_need_the_alter_privilege_and_a_writable_cluster(tria
     insert(sql, [(1, "a", 0)])
     refuses(anna, f"{RECOMPUTE} time < 5", "owner and the administrator can see")
     assert status(sql)["frozen_before"] == HOUR
-    assert "hourly" not in create_user(trial, "bert", "DELETE ON plant.meters").message("DELETE FROM meters")
+    assert "hourly" not in create_user(trial, "bert", "DELETE ON plant.meters").response("DELETE FROM meters")
     sql("SET SYSTEM TO READONLY")
     for statement in statements:
         refuses(sql, statement, "read-only")

@@ -166,9 +166,11 @@ def test_recomputing_an_old_range_does_not_move_the_last_reading(sql: SqlSession
     refreshed(sql)
     insert(sql, [(2 * HOUR, "a", 21), (3 * HOUR, "a", 30)])
     recompute = f"REFRESH MATERIALIZED VIEW hourly WHERE time >= {2 * HOUR} AND time < {4 * HOUR}"
-    assert "previous reading is gone" in sql.message(recompute)
+    assert "previous reading is gone" in sql.response(recompute)
     insert(sql, [(HOUR, "a", 10), (WEEK, "a", 57)])
-    assert "INCOMPLETE" not in sql.message(recompute)
+    assert "previous reading is gone" not in sql.response(recompute)
+    assert "from 1970-01-01T01:00:00Z to 1970-01-01T02:00:00Z: " in status(sql)["last_error"]  # the late reading
+    sql("ALTER MATERIALIZED VIEW hourly ACCEPT GAPS")
     assert [energy for *_, energy in refreshed(sql)] == [None, 10, 11, 9, 10, 10, 7]
 
 
@@ -227,6 +229,8 @@ def test_row_that_an_earlier_release_has_stopped_is_a_gap(
     if repair == "insert":
         insert(sql, [(0, "a", 110)])
         sql(f"REFRESH MATERIALIZED VIEW hourly WHERE time >= {HOUR}")
+        assert "from 1970-01-01T00:00:00Z to 1970-01-01T01:00:00Z: " in status(sql)["last_error"]  # that reading
+        sql("ALTER MATERIALIZED VIEW hourly ACCEPT GAPS")
     elif repair == "single window":
         sql(f"REFRESH MATERIALIZED VIEW hourly WHERE time = {HOUR}")
     else:

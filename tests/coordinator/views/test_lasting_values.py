@@ -104,7 +104,7 @@ def test_windows_freeze_before_the_readings_that_last_into_them_expire(trial: Tr
     sql("ALTER TABLE meters SET PROPERTIES TTL='INF'")
     sql(create())
     assert by_hour(sql, now) == expected
-    assert "Skipped" in sql.message("REFRESH MATERIALIZED VIEW hourly WHERE time >= 0")
+    assert "Skipped" in sql.response("REFRESH MATERIALIZED VIEW hourly WHERE time >= 0")
     assert by_hour(sql, now) == expected
 
     insert(sql, [(now - 10 * HOUR, "a", 6)])
@@ -153,11 +153,11 @@ def test_the_upgrade_corrects_windows_that_counted_whole_spans(sql: SqlSession) 
     assert by_hour(sql)[0] == 900
 
 
-def test_unsuitable_definitions_are_refused_or_warned_about(sql: SqlSession) -> None:
+def test_unsuitable_definitions_are_refused(sql: SqlSession) -> None:
     refuses(sql, create(arguments="SIZE => 1h"), "needs a SIZE, and a MAX_AGE")
     refuses(sql, create().replace("window_start", "date_bin(1h, time)"), "GROUP BY window_start")
     sql(f"ALTER TABLE meters SET PROPERTIES TTL={3 * HOUR}")
-    assert "MAX_AGE" in sql.message(create())
+    refuses(sql, create(), "more than 7h, or lower its MAX_AGE")
 
 
 @pytest.mark.slow
@@ -169,4 +169,4 @@ def test_windows_that_freeze_while_the_cluster_is_down_are_a_gap(trial: Trial, s
     advance_clocks(trial, 9 * HOUR)
     trial.restart(1)
     trial.until_serving()
-    assert "INCOMPLETE" in sql.message("REFRESH MATERIALIZED VIEW hourly")
+    assert "INCOMPLETE" in sql.response("REFRESH MATERIALIZED VIEW hourly")

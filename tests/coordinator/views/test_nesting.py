@@ -1,21 +1,25 @@
-"""A new view gets a warning if a window of the views below it reaches across one of its own bounds."""
+"""A new view is refused if a window of the views below it reaches across one of its own bounds."""
 
 import re
+from contextlib import AbstractContextManager
 from datetime import UTC, datetime, timedelta
 from itertools import product
+from unittest.mock import patch
 from zoneinfo import ZoneInfo
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.table_sql.expressions.temporal.bins import Bins, unit_bins
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.tree import EMPTY
 from iotdb_cluster.table_sql.views.nesting import nests
 from tests.coordinator.views.support import HOUR, insert, refreshed
+from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
 INDIAN_DAY = "date_trunc('day', time, 'Asia/Kolkata')"
-# The windows of a source and of a view over it, and those that the warning suggests for the source.
+# The windows of a source and of a view over it, and those that the error suggests for the source.
 PAIRS = [
     ("date_bin(1h, time)", "date_trunc('day', time, 'Europe/Berlin')", None),
     ("date_bin(15m, time)", "date_trunc('week', time, 'Asia/Kathmandu')", None),
@@ -35,9 +39,17 @@ PAIRS = [
 
 
 def define(sql: SqlSession, name: str, window: str, source: str, kind: str = "MATERIALIZED VIEW") -> list[str]:
-    """Create a view, and return the windows that its warnings suggest, or the text of any other warning."""
-    warnings = sql.warnings(f"CREATE {kind} {name} AS SELECT {window} AS time, sum(kw) AS kw FROM {source} GROUP BY 1")
-    return [re.sub(r".* groups it by (.*); see .*", r"\1", warning) for warning in warnings]
+    """Create a view. If that is refused, return the windows that the error suggests, or else its text."""
+    try:
+        sql(f"CREATE {kind} {name} AS SELECT {window} AS time, sum(kw) AS kw FROM {source} GROUP BY 1")
+    except CallerError as error:
+        assert name not in [row[0] for row in sql("SHOW TABLES")]
+        return [re.sub(r".* groups it by (.*); see .*", r"\1", error.message)]
+    return []
+
+
+def as_earlier_release() -> AbstractContextManager[object]:
+    return patch("iotdb_cluster.table_sql.views.nesting.describe_crossing", return_value="")
 
 
 def test_windows_are_compared_across_zones_origins_and_units(sql: SqlSession) -> None:
@@ -60,7 +72,8 @@ def test_chains_and_saved_queries_are_followed(sql: SqlSession) -> None:
     hours = ["date_trunc('hour', time, 'Asia/Kolkata')"]
     month = INDIAN_DAY.replace("day", "month")
     define(sql, "sums", "date_bin(1h, time)", "meters")
-    define(sql, "daily", INDIAN_DAY, "sums")
+    with as_earlier_release():
+        assert not define(sql, "daily", INDIAN_DAY, "sums")
     assert define(sql, "monthly", month, "daily") == hours
     last_spans = "HOLD(sums, 1d, 1d, TIMEZONE => 'Asia/Kolkata') WHERE span_end = window_end"
     assert define(sql, "held", "window_start", last_spans)[-1:] == hours
@@ -74,16 +87,45 @@ def test_chains_and_saved_queries_are_followed(sql: SqlSession) -> None:
     ]
 
 
-def test_repeating_a_definition_checks_an_existing_view(sql: SqlSession) -> None:
+def test_doctor_reports_stored_views_until_they_are_repaired(trial: Trial, sql: SqlSession) -> None:
+    def findings() -> list[str]:
+        trial.simulation.run_until(3_000)
+        return [finding.what for finding in trial.nodes[1].coordinator.rollup_jobs.warnings()]
+
     define(sql, "sums", "date_bin(1h, time)", "meters")
-    assert define(sql, "daily", INDIAN_DAY, "sums") == define(sql, "IF NOT EXISTS daily", INDIAN_DAY, "sums") != []
+    define(sql, "right", "date_bin(1d, time)", "sums", "VIEW")
+    with as_earlier_release():
+        define(sql, "daily", INDIAN_DAY, "sums")
+        define(sql, "days", INDIAN_DAY, "sums", "VIEW")
+    trial.restart_all()
+    (finding,) = findings()
+    assert finding.endswith("(plant.daily, plant.days)")
+    sql = SqlSession(trial)
+    sql("DROP VIEW days")
+    assert not define(sql, "daily", INDIAN_DAY, "meters", "OR REPLACE MATERIALIZED VIEW")
+    assert findings() == []
 
 
-def test_a_source_whose_query_cannot_run_is_reported(sql: SqlSession) -> None:
-    define(sql, "sums", "date_bin(1h, time)", "meters")
+def test_a_saved_query_keeps_windows_that_fit_its_readers(sql: SqlSession) -> None:
+    replace = "CREATE OR REPLACE VIEW steps AS SELECT date_bin({}, time) AS time, sum(kw) AS kw FROM meters GROUP BY 1"
+    sql(replace.format("1h"))
+    assert not define(sql, "days", "date_bin(1d, time)", "steps", "VIEW")
+    with pytest.raises(CallerError, match="replace or drop that view first"):
+        sql(replace.format("7h"))
+    sql(replace.format("6h"))
+
+
+def test_the_windows_of_a_stopped_source_are_recognized(sql: SqlSession) -> None:
+    sources = {"sums": "date_bin(1h, time)", "months": "date_trunc('month', time, 'UTC')"}
+    for name, window in (*sources.items(), ("local", "date_trunc('day', time, 'Europe/Berlin')")):
+        define(sql, name, window, "meters")
     sql("DROP TABLE meters")
-    (warning,) = define(sql, "daily", INDIAN_DAY, "sums")
-    assert "can no longer run" in warning
+    assert define(sql, "daily", INDIAN_DAY, "sums") == ["date_trunc('hour', time, 'Asia/Kolkata')"]
+    assert not define(sql, "daily", "date_bin(1d, time)", "sums")
+    assert not define(sql, "yearly", "date_trunc('year', time, 'UTC')", "months")
+    assert not define(sql, "weekly", "date_trunc('week', time, 'Europe/Berlin')", "local")
+    (error,) = define(sql, "other", "date_trunc('week', time, 'UTC')", "local")
+    assert "can no longer run" in error
 
 
 @pytest.mark.slow

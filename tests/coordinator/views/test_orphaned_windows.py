@@ -31,13 +31,13 @@ def test_rows_since_the_backup_are_frozen(
     assert not run_job(trial, "backup", repository="/backup")["failure"]
     before = refreshed(sql)
     restore_meters(trial, sql)
-    assert not sql.message(replace)
+    assert not sql.response(replace)
     assert (refreshed(sql), status(sql)["frozen_before"]) == (before, None)
 
     insert(sql, [(1, "a", 3), (WEEK, "a", 5)])
     before = refreshed(sql)
     restore_meters(trial, sql)
-    assert "are now frozen" in sql.message(replace)
+    assert "are now frozen" in sql.response(replace)
     assert refreshed(sql) == before
     insert(sql, [(9 * WEEK, "a", 10)])
     assert refreshed(sql)[-1][2] == 10
@@ -50,7 +50,7 @@ def test_current_window_is_not_frozen(trial: Trial, sql: SqlSession) -> None:
     insert(sql, [(now - HOUR, "a", 1), (now, "a", 2)])
     refreshed(sql)
     restore_meters(trial, sql)
-    assert "current window cannot be frozen" in sql.message(REPLACE_HOURLY)
+    assert "current window cannot be frozen" in sql.response(REPLACE_HOURLY)
     insert(sql, [(now + 1, "a", 4)])
     assert refreshed(sql) == [(now - HOUR, "a", 1), (now, "a", 4)]
     assert status(sql)["state"] == "CURRENT"

@@ -123,23 +123,23 @@ def test_renames_and_new_columns_do_not_affect_a_view(high: SqlSession) -> None:
         "ALTER VIEW high RENAME COLUMN kw TO load",
         "ALTER VIEW high RENAME TO peaks",
     ):
-        assert not high.message(statement)
+        assert not high.response(statement)
         assert [stored(high, view) for view in ("everything", "above")] == before
     assert high("SELECT load FROM peaks WHERE meter = 'b'") == [(7.0,)]
 
 
 def test_a_dropped_source_breaks_a_view_until_it_is_replaced(high: SqlSession) -> None:
     high("CREATE VIEW above AS SELECT kw FROM high")
-    assert not high.message("ALTER TABLE meters DROP COLUMN note")
+    assert not high.response("ALTER TABLE meters DROP COLUMN note")
     assert high("SELECT * FROM above ORDER BY 1") == [(5.0,), (7.0,)]
-    assert BROKEN in high.message("ALTER TABLE meters DROP COLUMN kw")
+    assert BROKEN in high.response("ALTER TABLE meters DROP COLUMN kw")
     high("ALTER TABLE meters ADD COLUMN kw DOUBLE")
     refuses(high, "SELECT * FROM above", "'plant.high' cannot be read, because the column 'kw' .* was dropped")
-    assert BROKEN in high.message("DROP TABLE meters")
+    assert BROKEN in high.response("DROP TABLE meters")
     high("CREATE TABLE meters (meter TAG, kw DOUBLE)")
     insert(high, [(8, "c", 8.0)])
     refuses(high, "SELECT * FROM above", "its source 'meters' was dropped")
-    assert not high.message(f"CREATE OR REPLACE VIEW high AS {HIGH}")
+    assert not high.response(f"CREATE OR REPLACE VIEW high AS {HIGH}")
     assert high("SELECT * FROM above") == [(8.0,)]
 
 
@@ -147,10 +147,10 @@ def test_a_replacement_reaches_cached_plans_and_other_views(high: SqlSession) ->
     high("CREATE VIEW above AS SELECT kw FROM high")
     query = "SELECT sum(kw) FROM above WHERE kw < 100"
     assert high(query) == high(query) == [(12.0,)]
-    assert not high.message("CREATE OR REPLACE VIEW high AS SELECT 'x' AS extra, CAST(kw AS INT32) AS kw FROM meters")
+    assert not high.response("CREATE OR REPLACE VIEW high AS SELECT 'x' AS extra, CAST(kw AS INT32) AS kw FROM meters")
     assert high(query) == [(13,)]
     assert high("DESCRIBE above") == [("kw", "INT32", "FIELD")]
-    assert BROKEN in high.message("CREATE OR REPLACE VIEW high AS SELECT note AS other FROM meters")
+    assert BROKEN in high.response("CREATE OR REPLACE VIEW high AS SELECT note AS other FROM meters")
     refuses(high, query, "the column 'kw' of its source 'high' was dropped")
 
 
@@ -161,7 +161,7 @@ def test_a_widened_field_widens_the_views_over_it(sql: SqlSession) -> None:
     sql("CREATE VIEW above AS SELECT half, n FROM halves, peaks")
     sql("INSERT INTO counts VALUES (1, 3)")
     assert sql("SELECT * FROM halves") == [(1,)]
-    assert not sql.message("ALTER TABLE counts ALTER COLUMN n TYPE DOUBLE")
+    assert not sql.response("ALTER TABLE counts ALTER COLUMN n TYPE DOUBLE")
     assert sql("SELECT * FROM halves") == [(1.5,)]
     assert [kind for _, kind, _ in sql("DESCRIBE above")] == ["DOUBLE", "DOUBLE"]
 

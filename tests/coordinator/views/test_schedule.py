@@ -15,12 +15,12 @@ from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.coordinator.jobs import scheduler
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.view_binding import RollupStopped
+from iotdb_cluster.coordinator.tables.view_waiting import wait_until_current
 from iotdb_cluster.coordinator.views import refresher
 from iotdb_cluster.coordinator.views.jobs import RollupJobs
 from iotdb_cluster.coordinator.views.ranges import RefreshResult
 from iotdb_cluster.coordinator.views.services import RefreshSuperseded
 from iotdb_cluster.coordinator.views.source_changes import SourceChangeGuard
-from iotdb_cluster.coordinator.views.waiting import wait_until_current
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.errors import semantic_error
 from tests.coordinator.views.lone_node import QUERIES, START, analyzed, do_nothing
@@ -230,7 +230,7 @@ def test_only_a_shorter_ttl_depends_on_a_refresh(node, leader, outcome, text):
 
     node.set_ttl(DAY)
     leader.start(hourly=[(10, outcome)], held=[(10, DONE)], daily=[(10, REJECTED)])
-    assert [response(ttl_ms) for ttl_ms in (None, DAY + 1, DAY)] == [""] * 3
+    assert [response(ttl_ms) for ttl_ms in (None, DAY + 1, DAY)] == [None] * 3
     if outcome in (FULL, STOPPED):
         assert text in response(DAY - 1)
     else:

@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
 from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
 from iotdb_cluster.coordinator.views import slices
 from iotdb_cluster.coordinator.views.reads import RollupReads
@@ -30,6 +31,11 @@ def trial() -> Iterator[Trial]:
         node.nodes[1].coordinator.link_services.refreshing.scheduler.sources.clear()
         create_meters(node)
         yield node
+
+
+@pytest.fixture(autouse=True)
+def read_unfilled_views(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ClusterTableReader, "reads_unfilled_views", True)
 
 
 class View:

@@ -135,7 +135,7 @@ def test_view_follows_renames_and_keeps_its_rows_when_its_source_is_dropped(sql:
     sql("ALTER MATERIALIZED VIEW hourly RENAME COLUMN mean TO kw")
     refuses(sql, replacement.replace("1h", "2h"), "same columns and windows")
     refuses(sql, replacement.replace("meters", "hourly"), "from itself")
-    assert "are now frozen" in sql.message(replacement)
+    assert "are now frozen" in sql.response(replacement)
     assert refreshed(sql) == [(0, "a", 3), (HOUR, "b", 7)]
 
 
@@ -183,6 +183,7 @@ def test_failing_window_is_reported_and_does_not_block_the_others(trial: Trial, 
     sql(f"INSERT INTO meters (time, note) VALUES (0, '1'), ({HOUR}, 'private'), ({2 * HOUR}, '3')")
     sql(f"CREATE MATERIALIZED VIEW hourly AS SELECT {WINDOW}, max(CAST(note AS INT32)) AS n FROM meters GROUP BY 1")
     refuses(sql, "REFRESH MATERIALIZED VIEW hourly", f"window that starts at {HOUR} .1970-01-01T01:00:00Z.*private")
+    sql("ALTER MATERIALIZED VIEW hourly ACCEPT GAPS")  # of the first fill
     assert stored(sql) == [(0, 1), (2 * HOUR, 3)]
     refuses(sql, f"ALTER TABLE meters SET PROPERTIES TTL={WEEK}", "has not read all rows")
     advance_clocks(trial, HOUR)
@@ -211,7 +212,6 @@ def test_shell_keeps_the_lines_of_a_definition_together() -> None:
         ("time_zone='Asia/Kolkata'", "date_bin(1h, time)", "aligned to UTC"),
         ("time_zone='Europe/Berlin'", "date_bin(1h, time)", ""),
         ("time_zone='+08:00'", "date_trunc('day', time)", ""),
-        ("TTL=30", "date_bin(1d, time)", "TTL of 30 ms"),
         ("TTL=30d", "date_bin(1d, time)", ""),
     ],
 )
@@ -219,5 +219,5 @@ def test_properties_without_their_likely_intent_get_a_warning(
     sql: SqlSession, properties: str, window: str, warning: str
 ) -> None:
     query = f"SELECT {window} AS time, count(*) AS n FROM meters GROUP BY 1"
-    message = sql.message(f"CREATE MATERIALIZED VIEW v WITH ({properties}) AS {query}")
+    message = sql.response(f"CREATE MATERIALIZED VIEW v WITH ({properties}) AS {query}")
     assert warning in message if warning else not message

@@ -35,4 +35,6 @@ def test_rows_that_were_read_before_a_change_are_not_stored(trial, sql, monkeypa
     monkeypatch.setattr(RollupReads, "stored_rows", change_after_reading)
     insert(sql, [(0, "a", 1)])
     refuses(keeper, f"REFRESH MATERIALIZED VIEW hourly {condition}", reason)
+    if change == REPLACE:
+        sql("ALTER MATERIALIZED VIEW hourly ACCEPT GAPS")  # of the first fill
     assert stored(sql) == []

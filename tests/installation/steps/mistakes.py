@@ -39,7 +39,7 @@ async def mistype_side_ttl(installation: Installation, rng: Random) -> None:
     target = rng.choice(("source", "view", "device"))
     table = await pick_side_table(installation, rng)
     unit = rng.choice(UNITS)
-    ttl_ms = rng.choice((365, 3 * DAY))
+    ttl_ms = rng.choice((7 * HOUR, 3 * DAY))  # a still shorter one is refused
     if target == "view":
         statement = f"ALTER MATERIALIZED VIEW cold.{table.name}_hourly SET PROPERTIES TTL="
         await edge.execute(f"{statement}{ttl_ms}")
@@ -55,6 +55,15 @@ async def mistype_side_ttl(installation: Installation, rng: Random) -> None:
     await table.insert(unit, [0])
     await _let_expiry_run(installation)
     await correct()
+
+
+@step(changes=Subject.TTL | Subject.SIDE_TABLES, needs=BOTH_ENDS, needs_upgrade=True)
+async def omit_ttl_unit(installation: Installation, rng: Random) -> None:
+    """Try to give a view or its source a TTL under which no window could be completed."""
+    table = await pick_side_table(installation, rng)
+    source = f"{'VIEW' if table.is_in_tree else 'TABLE'} cold.{table.name}"
+    target = rng.choice((source, f"MATERIALIZED VIEW cold.{table.name}_hourly"))
+    await installation.edge.expect_refusal(f"ALTER {target} SET PROPERTIES TTL=365", "root", "with a TTL of 365ms")
 
 
 @step(0.5, changes=Subject.TTL | Subject.SIDE_TABLES, needs=BOTH_ENDS, is_simulated=True)
