@@ -47,6 +47,7 @@ class View:
         self.sql("DROP MATERIALIZED VIEW IF EXISTS hourly")
         self.sql("DELETE FROM meters")
         self.sql(CREATE_HOURLY.replace(" AS ", f" WITH (TTL={ttl}) AS ", 1))
+        trial.send_command(1, "erase-expired")  # a new TTL has a grace period, during which no row is rejected
         self.rows = [(self.start + hour * HOUR, meter, 1.0) for hour, meter in product(range(3), "ab")]
         insert(self.sql, self.rows)
         self.counters = Counter[str]()
