@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.sql.source import with_hint
 from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.table_sql.execute.options import TableQueryOptions
@@ -56,7 +57,7 @@ class AlertPlan:
     search: str
     evaluation: str
     rows: Table
-    warnings: tuple[str, ...]
+    warnings: tuple[WarningText, ...]
 
 
 def _with_tag_names(source: Table) -> Table:

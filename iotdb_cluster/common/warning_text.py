@@ -35,8 +35,3 @@ def split_warnings(text: str) -> tuple[str, list[WarningText]]:
     """Return the message and the warnings that `with_warnings` has joined."""
     message, *warnings = text.split("\n" + _LABEL)
     return message, [WarningText(warning) for warning in warnings]
-
-
-def unconverted(texts: Iterable[str]) -> tuple[WarningText, ...]:
-    """Pass on warnings that are still plain strings. Only a module that the list marks as pending may call this."""
-    return tuple(WarningText(text) for text in texts)

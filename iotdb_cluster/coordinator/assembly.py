@@ -280,7 +280,7 @@ class Coordinator:
     async def _kept_warning(self, user: str, account: str) -> WarningText:
         return await self.mqtt.keeper.dropped_account_warning(user, account)
 
-    async def _end_undo(self, deadline: Deadline) -> list[str]:
+    async def _end_undo(self, deadline: Deadline) -> list[WarningText]:
         return await self._undo_purger.purge_all(deadline)
 
     def _next_query_id(self) -> int:

@@ -14,6 +14,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status, UnhandledStatement
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.password_masking import without_passwords
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.access.accounts import AccountStatements
 from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.access.list_statements import list_result
@@ -69,7 +70,7 @@ class TreeStatements:
         continuous: ContinuousQueryRunner,
         before_ttl_change: Callable[[Session, st.SetTtl | st.UnsetTtl | st.SetStorageGroup], Awaitable[str | None]],
         delete_warning: Callable[[Session, st.Statement], Completion | None],
-        end_undo: Callable[[Deadline], Awaitable[list[Any]]],
+        end_undo: Callable[[Deadline], Awaitable[list[WarningText]]],
         audit: AuditLog,
     ) -> None:
         self._node = node
@@ -354,7 +355,7 @@ class TreeStatements:
             await self._changes.unset_path_ttl(statement.path, self._node.write_deadline())
         else:
             await self._changes.set_ttl(statement.path, None, self._node.write_deadline())
-        return notice.completion(warning or "")
+        return notice.completion(warning)
 
     # --- utilities ----------------------------------------------------------------------------------------------------
 

@@ -60,8 +60,8 @@ def sites(source: str, kind: str) -> Counter[str]:
 
 
 def _is_plain_text(name: str, annotation: ast.expr | None) -> bool:
-    names = map(_last_name, ast.walk(annotation)) if annotation else ()
-    return bool(_WARNING_NAME.fullmatch(name)) and "str" in names
+    names = set(map(_last_name, ast.walk(annotation))) if annotation else set()
+    return bool(_WARNING_NAME.fullmatch(name)) and "str" in names and "WarningText" not in names
 
 
 def _bypass(node: ast.AST) -> str | None:
@@ -72,8 +72,6 @@ def _bypass(node: ast.AST) -> str | None:
             return "a PostgreSQL notice: use messages.warning()"
         case ast.Call(func=ast.Attribute(value=ast.Name("warnings"), attr="warn")):
             return "a Python warning"
-        case ast.Call(func=ast.Name("unconverted")):
-            return "unconverted()"
         case ast.Call(args=arguments) if "WarningText" in map(_last_name, arguments):
             return "WarningText as an argument: call it where the text is made"
         case ast.alias("WarningText", str()):
@@ -133,15 +131,12 @@ def test_the_check_finds_ways_around_the_type(source: str) -> None:
 def test_each_warning_has_one_reason(kind: str) -> None:
     found = {(module, owner): n for module, text in _sources().items() for owner, n in sites(text, kind).items()}
     listed = {
-        (module, owner): len(reasons)
-        for module, owners in LISTED[kind].items()
-        for owner, reasons in owners.items()
-        if owner != "pending"
+        (module, owner): len(reasons) for module, owners in LISTED[kind].items() for owner, reasons in owners.items()
     }
     assert [
         f"{' '.join(key)}: {found.get(key, 0)} warnings, {listed.get(key, 0)} reasons"
         for key in sorted(found.keys() | listed.keys())
-        if found.get(key) != listed.get(key) and not (kind == "log" and "pending" in LISTED[kind].get(key[0], {}))
+        if found.get(key) != listed.get(key)
     ] == []
 
 
@@ -150,7 +145,7 @@ def test_no_warning_takes_a_way_around_the_type() -> None:
         f"{module} {text}"
         for module, source in _sources().items()
         for text in bypasses(source)
-        if "pending" not in LISTED["user"].get(module, {}) and not (module == NOTICE_ENCODER and "notice" in text)
+        if not (module == NOTICE_ENCODER and "notice" in text)
     ] == []
 
 
@@ -164,5 +159,5 @@ def test_the_console_warns_only_in_listed_scripts() -> None:
 def test_the_list_is_sorted_and_gives_reasons() -> None:
     for modules in LISTED.values():
         assert list(modules) == sorted(modules)
-        reasons = [text for owners in modules.values() for key in owners.keys() - {"pending"} for text in owners[key]]
+        reasons = [text for owners in modules.values() for texts in owners.values() for text in texts]
         assert [reason for reason in reasons if len(reason.split()) < REASON_WORDS_MIN] == []

@@ -61,7 +61,7 @@ def test_create_view_reports_series_omitted_for_their_type(trial: Trial, sql: Sq
     text = "CREATE VIEW narrow (k TAG, v INT64 FIELD) AS root.p.**"
     options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": sql.service.next_query_id()}
     done = trial.run(sql.service.handler.execute(sql.session, text, "any", **options))
-    assert "2 series of other types, such as root.p.a.v (FLOAT), root.p.c.v (DOUBLE)." in done.message
+    assert "2 series of other types, such as root.p.a.v (FLOAT), root.p.c.v (DOUBLE)." in done.warnings[0]
 
 
 @pytest.mark.parametrize(

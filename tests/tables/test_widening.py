@@ -64,10 +64,10 @@ def test_a_widening_warns_if_it_rounds_a_stored_value(values: list[int | None], 
         sql("CREATE TABLE m (wh INT64)")
         for time, value in enumerate(values):
             sql.insert("m", [("wh", INT64, FIELD)], [(time, value)])
-        message = sql.message("ALTER TABLE m ALTER COLUMN wh TYPE DOUBLE")
+        message = "".join(sql.warnings("ALTER TABLE m ALTER COLUMN wh TYPE DOUBLE"))
         assert f"such as {rounded} to {int(float(rounded))}" in message if rounded else message == ""
         assert sql("SELECT wh FROM m ORDER BY time") == [(value and float(value),) for value in values]
-        assert sql.message("ALTER TABLE m ALTER COLUMN wh TYPE DOUBLE") == ""
+        assert not sql.warnings("ALTER TABLE m ALTER COLUMN wh TYPE DOUBLE")
 
 
 def test_the_warning_covers_views_and_shows_no_value_to_a_user_who_may_not_read_it() -> None:
@@ -80,7 +80,7 @@ def test_the_warning_covers_views_and_shows_no_value_to_a_user_who_may_not_read_
         sql("REFRESH MATERIALIZED VIEW v")
         sql("CREATE USER anna 'secret'")
         sql("GRANT ALTER ON DATABASE plant TO USER anna")
-        message = SqlSession(trial, user="anna").message("ALTER TABLE m ALTER COLUMN wh TYPE DOUBLE")
+        (message,) = SqlSession(trial, user="anna").warnings("ALTER TABLE m ALTER COLUMN wh TYPE DOUBLE")
         assert "rounded stored integers of 'top' in 'plant.v'. " in message
 
 

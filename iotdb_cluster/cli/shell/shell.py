@@ -227,8 +227,6 @@ class Shell:
     def _tell(self, message: str, warnings: list[WarningText]) -> None:
         if self._style == "table" and message not in ("", PLAIN_SUCCESS):
             self.print_lines(message)
-        elif "Warning: " in message:  # other formats omit the message, but a GRANT or a rename has its warning there
-            print(message, file=sys.stderr, flush=True)
         for warning in warnings:
             print(labeled(warning), file=sys.stderr, flush=True)
 

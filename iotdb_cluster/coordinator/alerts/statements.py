@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.transport import AWAIT_REFRESH, AwaitRefresh
 from iotdb_cluster.common.errors import CallerError, UnhandledStatement
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.warning_text import WarningText, unconverted
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.grant_reach import scope_of
 from iotdb_cluster.coordinator.access.grant_warnings import completion_with
@@ -131,7 +131,7 @@ class AlertStatements:
 
         first_round = await self._first_round(statement)
         silence = self._receiver_warning(statement.receivers, old)
-        return completion_with(first_round, silence, *unconverted(plan.warnings))
+        return completion_with(first_round, silence, *plan.warnings)
 
     async def _first_round(self, statement: st.CreateAlert) -> WarningText | None:
         """Wait briefly for the first evaluation of a new alert, and return a warning if it fails."""

@@ -80,7 +80,7 @@ class MqttClients:
         except CallerError:
             is_committed = False
         if not is_committed:
-            logger.warning("the latest retained MQTT messages are not recorded, so a bridge's replay may add rows")
+            logger.error("the latest retained MQTT messages are not recorded, so a bridge's replay may add rows")
 
     async def _wait_for_draining_nodes(self, deadline: Deadline) -> None:
         """Keep this node's replicas available to the nodes that were told to stop together with it."""

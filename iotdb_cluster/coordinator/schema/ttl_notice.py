@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.warning_text import WarningText, present
 from iotdb_cluster.common.wording import rounded_duration
 from iotdb_cluster.meta import DatabaseRecord, MetaState
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 
 
@@ -16,10 +18,10 @@ class PendingTtlNotice:
         self._node = node
         self._before = {database.id: policy for database, policy in _policies_with_holds(node.meta.state)}
 
-    def completion(self, warning: str) -> Completion | None:
-        """Return the statement's response, with a warning of the caller's unless that is empty."""
-        text = " ".join(filter(None, [warning, self._text()]))
-        return Completion(text) if text else None
+    def completion(self, *warnings: WarningText | None) -> Completion | None:
+        """Return the statement's response, with the caller's warnings."""
+        text = self._text()
+        return Completion(text or EXECUTED, warnings=present(*warnings)) if text or any(warnings) else None
 
     def _text(self) -> str:
         state, grace_ms = self._node.meta.state, self._node.settings.ttl_grace_ms

@@ -11,6 +11,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import EXACT_DOUBLE_MAX
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.access.internal_sessions import administrator_session
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
@@ -29,12 +30,12 @@ class RoundingCheck:
     _node: NodeContext
     _queries: TableQueries
 
-    async def warning(self, call: StatementCall, table: Table, change: SetColumnType) -> str:
-        """Return a warning if the change rounds a value of the table or of its materialized views, or else ""."""
+    async def warning(self, call: StatementCall, table: Table, change: SetColumnType) -> WarningText | None:
+        """Return a warning if the change rounds a value of the table or of its materialized views."""
         for holder, column in self._widened_integers(table, change):
             if text := await self._describe_rounding(call, holder, column):
-                return f"Warning: {text}. {_REMEDY}"
-        return ""
+                return WarningText(f"{text}. {_REMEDY}")
+        return None
 
     async def rounds(self, call: StatementCall, table: Table, change: SetColumnType) -> bool:
         """Return whether the change rounds a value of the table or of its materialized views. Raises CallerError."""

@@ -13,7 +13,6 @@ from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.common.warning_text import unconverted
 from iotdb_cluster.coordinator.buffered_result import BufferedResult
 from iotdb_cluster.coordinator.read.local_queries import LocalQueries, LocalStatement
 from iotdb_cluster.coordinator.read.local_transport import FastPathUnavailable
@@ -69,7 +68,7 @@ def result_header(execution: Execution) -> ResultHeader:
         "QUERY",
         type_names=[kind.name for kind in kinds],
         physical=range(len(names)),
-        warnings=unconverted(execution.warnings),
+        warnings=execution.warnings,
     )
 
 

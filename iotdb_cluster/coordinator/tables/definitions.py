@@ -62,7 +62,7 @@ class DefinitionStatements:
 
     `before_change` prepares the materialized views of a table for its change, and returns any warning.
     `view_field_types` returns the fields of those views that are widened together with a field of the table.
-    `rounding_warning` returns a warning or "" for the values that such a widening would round.
+    `rounding_warning` returns any warning about the values that such a widening would round.
     `review_readers` updates the saved queries over a table after its change, and returns any warning.
     """
 
@@ -71,7 +71,7 @@ class DefinitionStatements:
     _dropped_columns: DroppedColumnPurger
     _before_change: Callable[[StatementCall, Table, changes.AnyChange], Awaitable[WarningText | None]]
     _view_field_types: Callable[[TableAccess, Table], Awaitable[tuple[changes.ViewFieldType, ...]]]
-    _rounding_warning: Callable[[StatementCall, Table, changes.SetColumnType], Awaitable[str]]
+    _rounding_warning: Callable[[StatementCall, Table, changes.SetColumnType], Awaitable[WarningText | None]]
     _review_readers: Callable[[Table], Awaitable[WarningText | None]]
     _update_tree: Callable[[Session, tree.ChangePrivileges], Awaitable[object]]
 
@@ -100,9 +100,10 @@ class DefinitionStatements:
             access.require(privilege, scope)
         if statement.partition_interval not in (None, node.partition_interval):
             raise semantic_error(f"TIME_PARTITION_INTERVAL is {node.partition_interval} in this cluster: omit it")
-        warning = ""
+        warnings: list[WarningText | None] = []
         if isinstance(change, changes.CreateTable | changes.AddColumns):
             columns, warning = await self._columns(call, change, statement)
+            warnings.append(warning)
             change = structs.replace(change, columns=columns)
         before = node.meta.state.tables.get(change.database, getattr(change, "table", ""))
         if before is None and statement.kind is st.RelationKind.ALERT and not getattr(change, "if_exists", False):
@@ -116,11 +117,11 @@ class DefinitionStatements:
                 raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
             if not statement.is_forced:
                 check_names(node.meta.state, before, change)
-            warning = await self._before_change(call, before, change) or warning
+            warnings.append(await self._before_change(call, before, change))
         if isinstance(change, changes.SetColumnType) and before is not None:
             widened = with_column_type(before, change.column, change.new_type)
             change = structs.replace(change, view_fields=await self._view_field_types(access, widened))
-            warning = f"{warning} {await self._rounding_warning(call, before, change)}".strip()
+            warnings.append(await self._rounding_warning(call, before, change))
         deadline = node.write_deadline()
         starts = []
         if isinstance(change, changes.SetColumnType) and before is not None:
@@ -131,30 +132,29 @@ class DefinitionStatements:
         if isinstance(change, changes.DropColumn) and before and not before.view and not (undo and undo.is_recorded):
             await self._dropped_columns.purge(before, deadline)
         if before is not None and isinstance(change, _AFFECTS_READERS):
-            warning = f"{warning} {await self._review_readers(before) or ''}".strip()
-        return notice.completion(warning)
+            warnings.append(await self._review_readers(before))
+        return notice.completion(*warnings)
 
     async def _columns(
         self, call: StatementCall, change: changes.CreateTable | changes.AddColumns, statement: st.Define
-    ) -> tuple[tuple[TableColumn, ...], str]:
-        """Return the columns to create, and a warning for the user, which is usually empty."""
+    ) -> tuple[tuple[TableColumn, ...], WarningText | None]:
+        """Return the columns to create, and any warning."""
         specs = statement.columns
         tags = sum(spec.category is Category.TAG for spec in specs)
         if isinstance(change, changes.CreateTable):
             source, all_fields = change.view, all(spec.category is not Category.FIELD for spec in specs)
         elif (table := self._node.meta.state.tables.get(change.database, change.table)) is None:
             if change.if_exists:
-                return (), ""
+                return (), None
             if self._node.meta.state.tables.database(change.database) is None:
                 raise unknown_database(change.database)
             raise unknown_table(change.database, change.table)
         else:
             source, all_fields, tags = table.view, False, tags + len(table.tags)
         if source is None:
-            return tuple(spec.column() for spec in specs), ""
+            return tuple(spec.column() for spec in specs), None
         steps = view_columns(source, tags, specs, all_fields=all_fields)
-        columns, warning = await read_schema(self._services, call.session, call.timeout_ms, steps)
-        return columns, warning or ""
+        return await read_schema(self._services, call.session, call.timeout_ms, steps)
 
     async def _grant(self, call: StatementCall, grant: st.Grant) -> Completion | None:
         """Grant or revoke privileges. Global privileges are those of the tree model."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -23,7 +22,7 @@ class UndoPurger:
     _node: NodeContext
     _dropped_columns: DroppedColumnPurger
 
-    async def purge_all(self, deadline: Deadline) -> list[Any]:
+    async def purge_all(self, deadline: Deadline) -> list[WarningText]:
         """End all records but those whose undo must be completed. Return warnings about what stays."""
         meta = self._node.meta
         await meta.barrier(deadline)

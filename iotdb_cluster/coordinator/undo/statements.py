@@ -13,7 +13,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_units import DAY_MS
-from iotdb_cluster.common.warning_text import WarningText, present, unconverted
+from iotdb_cluster.common.warning_text import WarningText, present
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.undoable import WAIVER_MINUTES
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
@@ -68,7 +68,7 @@ class UndoStatements:
             text = f"statement {record.number} is not completely undone. {record.detail} UNDO can be repeated."
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, text)
         sentences = f"Statement {record.number} is undone.", record.detail, *self._advice_on_others(record)
-        return Completion(" ".join(filter(None, sentences)), warnings=present(*unconverted(warnings), *silenced))
+        return Completion(" ".join(filter(None, sentences)), warnings=present(*warnings, *silenced))
 
     def _advice_on_others(self, record: UndoRecord) -> Iterator[str]:
         """Yield what to do about the statements that may have changed the same rows."""
@@ -99,10 +99,10 @@ class UndoStatements:
         tables = subject.tables if isinstance(subject, DroppedTables) else ()
         return list(filter(None, (catalog.by_id(table.database, table.id) for table in tables)))
 
-    async def _resume_readers(self, table: Table) -> str:
+    async def _resume_readers(self, table: Table) -> WarningText | None:
         if table.rollup is not None:  # rows of its source may have expired meanwhile
             await freeze_erased_windows(self._node, table, self._node.write_deadline())
-        return await self._review_readers(table) or ""
+        return await self._review_readers(table)
 
     async def _show(self, _: StatementCall, __: st.ShowUndo) -> ResultSet:
         node, precision = self._node, self._node.settings.timestamp_precision

@@ -267,7 +267,7 @@ def test_a_new_leader_completes_a_message(step: str) -> None:
 
 def test_an_alert_that_cannot_run_says_so(trial: AlertTrial) -> None:
     trial.sql(WARM)
-    assert "Alerts depended on this" in trial.sql.message("ALTER TABLE rooms DROP COLUMN temp")
+    assert "Alerts depended on this" in trial.sql.warnings("ALTER TABLE rooms DROP COLUMN temp")[0]
     trial.poll(lambda: bool(trial.messenger.bodies(HOOK)))
     assert "alerts cannot run (plant.warm)" in problems(trial)
     trial.restart_all()
