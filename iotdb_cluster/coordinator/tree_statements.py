@@ -68,7 +68,9 @@ class TreeStatements:
         accounts: AccountStatements,
         administration: Administration,
         continuous: ContinuousQueryRunner,
-        before_ttl_change: Callable[[Session, st.SetTtl | st.UnsetTtl | st.SetStorageGroup], Awaitable[str | None]],
+        before_ttl_change: Callable[
+            [Session, st.SetTtl | st.UnsetTtl | st.SetStorageGroup], Awaitable[WarningText | None]
+        ],
         delete_warning: Callable[[Session, st.Statement], Completion | None],
         end_undo: Callable[[Deadline], Awaitable[list[WarningText]]],
         audit: AuditLog,

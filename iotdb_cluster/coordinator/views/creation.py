@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec import UNSET, structs
@@ -98,7 +99,8 @@ class RollupStatements:
         query_call = replace(call, text=statement.query, zone=zone_info(zone))
         warnings = plan.warnings + await impossible_reading_warnings(self._services, query_call, plan)
         windows = await node.world.workers.run(plan.windows.signature, pool=Pool.SHORT)
-        if statement.zone and await node.world.workers.run(plan.windows.ignores_zone, zone_info(zone), pool=Pool.SHORT):
+        ignores_zone = partial(plan.windows.ignores_zone, zone_info(zone))
+        if statement.zone is not None and await node.world.workers.run(ignores_zone, pool=Pool.SHORT):
             warnings += (_ALIGNED_TO_UTC,)
         session.require_open()
         owner = None if session.user == node.meta.state.auth.administrator else session.user

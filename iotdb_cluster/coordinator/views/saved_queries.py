@@ -104,7 +104,7 @@ class SavedQueryStatements:
         deadline = node.write_deadline()
         await change_catalog(node, changes.DefineView(database, name, columns, query, *options), deadline)
         await node.meta.settle(deadline)
-        warnings = plan.warnings + present(old and await self.review_readers(old))
+        warnings = plan.warnings + present(None if old is None else await self.review_readers(old))
         return Completion(EXECUTED, warnings=warnings) if warnings else None
 
     async def review_readers(self, changed: Table) -> WarningText | None:

@@ -103,7 +103,7 @@ def _windows_below(
         try:
             groupings = list(_Groupings(definition_of(view)).all())
         except CallerError:  # the view's status has the reason
-            yield view.rollup and _stored_windows(view.rollup, outer)
+            yield None if view.rollup is None else _stored_windows(view.rollup, outer)
             continue
         for grouping in groupings:
             if grouping.is_label:
