@@ -134,6 +134,51 @@ def test_one_device_is_filled_along_a_series_of_times(right):
     assert by_device(db, f"{GRID} {right} FILL METHOD PREVIOUS") == flat({("south", "p1"): expected})
 
 
+def side_by_side(signals, method):
+    """Return the rows of several signals at all their hours, each filled on its own."""
+    hours = sorted({hour for own in signals for hour in own})
+    columns = [filled(dict.fromkeys(hours) | own, method) for own in signals]
+    return [pytest.approx((hour * HOUR, *(column[hour] for column in columns))) for hour in hours]
+
+
+@METHODS
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SELECT time, a.v, b.v, c.v FROM a FULL JOIN b USING (time) FULL JOIN c USING (time)",
+        "SELECT coalesce(a.time, b.time, c.time), a.v, b.v, c.v FROM a FULL JOIN b ON a.time = b.time "
+        "FULL JOIN c ON c.time IN (a.time, b.time)",
+        "SELECT time, a.v, b.v, c.v FROM (SELECT DISTINCT time FROM m WHERE site IS NOT NULL) g "
+        "LEFT JOIN a USING (time) LEFT JOIN b USING (time) LEFT JOIN c USING (time)",
+        "SELECT time, a.v, b.v, c.v FROM (SELECT time FROM a UNION SELECT time FROM b UNION SELECT time FROM c) g "
+        "LEFT JOIN a USING (time) LEFT JOIN b USING (time) LEFT JOIN c USING (time)",
+    ],
+)
+def test_devices_that_are_joined_side_by_side_are_filled_at_all_times(text, method):
+    db, series = plant(text + method)
+    sides = ", ".join(
+        f"{name} AS (SELECT time, v FROM m WHERE site = '{site}' AND unit = '{unit}')"
+        for name, (site, unit) in zip("abc", DEVICES, strict=False)
+    )
+    expected = side_by_side([series[device] for device in DEVICES[:3]], method)
+    for pushdown in True, False:
+        assert db.query(f"WITH {sides} {text} FILL METHOD {method} ORDER BY 1", pushdown=pushdown)[1] == expected
+
+
+@METHODS
+def test_a_chain_of_full_joins_is_filled_for_each_device(method):
+    db, tables = MemoryTables(), []
+    for name in "abcd":
+        source, series = plant(name + method)
+        rows = [(row["time"], row["site"], row["unit"], row["v"], "on") for row in source.rows["m"] if row["site"]]
+        db.create(name, COLUMNS, rows)
+        tables.append(series)
+    joins = " ".join(f"FULL JOIN {name} USING (time, site, unit)" for name in "bcd")
+    text = f"SELECT time, a.v, b.v, c.v, d.v FROM a {joins} FILL METHOD {method} ORDER BY site, unit, time"
+    expected = [row for device in DEVICES[:3] for row in side_by_side([each[device] for each in tables], method)]
+    assert db.query(text)[1] == expected
+
+
 def test_groups_of_one_series_are_ordered_by_numbers_and_by_derived_times():
     db = MemoryTables().create("m", COLUMNS, [(hour * HOUR, "s", u, hour**2, "on") for hour in range(4) for u in "ab"])
     hours = "(SELECT unit, extract(hour FROM time) AS h, v FROM m)"
@@ -148,6 +193,7 @@ def test_groups_of_one_series_are_ordered_by_numbers_and_by_derived_times():
 def test_devices_can_be_crossed_on_request():
     db = MemoryTables().create("m", COLUMNS, [(1, "s", "a", 5, "on"), (2, "s", "b", None, "on")])
     assert db.query("SELECT time, site, v FROM m FILL METHOD PREVIOUS FILL_GROUP 2")[1] == [(1, "s", 5), (2, "s", 5)]
+    assert db.query("SELECT time, 0, v FROM m FILL METHOD PREVIOUS FILL_GROUP 2")[1] == [(1, 0, 5), (2, 0, 5)]
     sessions = "SELECT count(DISTINCT window_start) FROM SESSION(DATA => m {}, GAP => 5ms)"
     assert [db.query(sessions.format(keys))[1] for keys in ("", "PARTITION BY true")] == [[(2,)], [(1,)]]
 

@@ -284,6 +284,7 @@ class Workspace:
     time_keys: TimeKeys = field(default_factory=TimeKeys)
     device_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)  # the columns that identify a column's device
     lost_keys: dict[PlanNode, list[LostKeys]] = field(default_factory=dict)
+    merged_keys: dict[frozenset[str], str] = field(default_factory=dict)  # by the two columns that a FULL JOIN equates
     shared_rows: dict[str, PlanNode] = field(default_factory=dict)  # by the name under which a CTE is read
     # The columns of the aggregates that are refused if their groups divide a device's readings, and the message.
     whole_series_calls: dict[str, str] = field(default_factory=dict)

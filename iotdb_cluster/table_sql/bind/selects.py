@@ -638,7 +638,8 @@ class SelectBinder:
         if follows_devices and mixes_devices(self._workspace, rows, joined(values), fills_nulls=True):
             raise semantic_error(
                 "FILL cannot tell the device of each row, because an outer join, DISTINCT or a set operation leaves "
-                "out some tags: list the columns that identify a series in FILL_GROUP"
+                "out some tags: select or join all tags, compare each with one value, or list the columns that "
+                "identify a series in FILL_GROUP (a constant column for a single series)"
             )
         results = [new_column(value.type) for value in values]
         filled = {column.name: window for column, window in zip(results, windows, strict=True)}

@@ -63,17 +63,22 @@ def with_unmatched_rows(
     workspace: Workspace, result: Relation, node: Join | AsofJoin, left: Relation, right: Relation
 ) -> Relation:
     """Assign the unmatched rows of an outer join to the devices and times that its equalities give them."""
-    partners = dict(_equalities(node))
+    partners = dict(_equalities(workspace, node))
     if node.kind is JoinKind.FULL:  # either side can be null, and a constant says nothing about unmatched rows
         pairs = {name: other.name for name, other in partners.items() if other.name and name < other.name}
         merged = {workspace.names.new(): pair for pair in pairs.items()}
+        workspace.merged_keys |= {frozenset(pair): column for column, pair in merged.items()}
         partners = {name: ColumnRef(column) for column, pair in merged.items() for name in pair}
         columns = {column: Sql("coalesce({}, {})", *map(ColumnRef, pair)) for column, pair in merged.items()}
         result = replace(result, node=Compute(result.node, columns) if columns else result.node)
 
     lost = workspace.lost_keys[node] = []
+    orders = []
     for side, is_padded in (left, node.kind.keeps_right), (right, node.kind.keeps_left):
         is_fixed = _fixed_test(lineage_of(workspace, side.node), subtree(side.node))
+        # A key with one value orders nothing, but its nulls would set the unmatched rows apart from the others.
+        fixed = {key.name for key in side.order if is_padded and key.name not in partners and is_fixed(key.name)}
+        orders.append([key for key in side.order if key.name not in fixed])
         for name in {name for field in side.fields if is_padded for name in field.value.sql.columns}:
             keys = [key for key in workspace.device_keys.get(name, ()) if key in partners or not is_fixed(key)]
             known = (partners.get(key, ColumnRef(key)).name for key in keys)
@@ -81,14 +86,35 @@ def with_unmatched_rows(
             if unknown := [key for key in keys if key not in partners]:
                 lost.append(LostKeys(name, unknown, only_if_null=True))
 
-    if node.kind is JoinKind.RIGHT:
-        return replace(result, order=[*right.order, *left.order])
+    first, second = orders[::-1] if node.kind is JoinKind.RIGHT else orders
     if node.kind is JoinKind.FULL:
-        return replace(result, order=[key._replace(sql=partners.get(key.sql.name, key.sql)) for key in result.order])
-    return result
+        first, second = ([key._replace(sql=partners.get(key.name, key.sql)) for key in order] for order in orders)
+        return _ordered_by_either_time(workspace, result, first, second)
+    return replace(result, order=[*first, *second])
 
 
-def _equalities(node: Join | AsofJoin) -> Iterator[tuple[str, Sql]]:
+def _ordered_by_either_time(
+    workspace: Workspace, result: Relation, left: list[OrderTerm], right: list[OrderTerm]
+) -> Relation:
+    """Return a FULL JOIN in the orders of its sides. A row that only the right side has is placed by its own time."""
+    first, second = (next((key for key in order if key.type is TIMESTAMP), None) for order in (left, right))
+    if first is None or second is None or first.sql == second.sql:
+        return replace(result, order=[*left, *right])
+    name = workspace.names.new()
+    rows = Compute(result.node, {name: Sql("coalesce({}, {})", first.sql, second.sql)})
+    order = [key._replace(sql=ColumnRef(name)) if key is first else key for key in left]
+    return replace(result, node=rows, order=[*order, *right])
+
+
+def _merged_column(workspace: Workspace, sql: Sql) -> Sql:
+    """Return the column for a key that an earlier FULL JOIN has merged with coalesce, or else the expression."""
+    if len(sql.operands) != 2 or sql != Sql("(coalesce({}, {}))", *sql.operands):
+        return sql
+    name = workspace.merged_keys.get(frozenset(_merged_column(workspace, each).name for each in sql.operands))
+    return ColumnRef(name) if name else sql
+
+
+def _equalities(workspace: Workspace, node: Join | AsofJoin) -> Iterator[tuple[str, Sql]]:
     """Yield each column that a join's condition equates with another column or a constant, and that other side."""
     if isinstance(node, Join):
         tests = (condition.sql.unwrapped() for condition in node.conditions)
@@ -96,7 +122,8 @@ def _equalities(node: Join | AsofJoin) -> Iterator[tuple[str, Sql]]:
     else:
         pairs = [(each.left.sql, each.right.sql) for each in node.comparisons if each.symbol == "="]
     for pair in pairs:
-        for column, other in pair, pair[::-1]:
+        sides = [_merged_column(workspace, side) for side in pair]
+        for column, other in sides, sides[::-1]:
             if column.name and (other.name or other.is_fixed):
                 yield column.name, other
 
@@ -113,8 +140,11 @@ def mixes_devices(workspace: Workspace, rows: PlanNode, value: Sql, *, fills_nul
     below = (each for node in nodes for each in (subtree(node) if isinstance(node, Aggregate) else (node,)))
     is_fixed = _fixed_test(lineage, below)
     read = lineage.origins(value)
+    # The distinct times of several devices have nothing to fill, and can be the rows to which each device is joined.
+    fields = read - {scan.time for scan in workspace.scans if scan.is_stored} if fills_nulls else read
     return any(
-        not (read.isdisjoint(lineage.origins(ColumnRef(lost.column))) or all(map(is_fixed, lost.keys)))
+        not (read if lost.only_if_null else fields).isdisjoint(lineage.origins(ColumnRef(lost.column)))
+        and not all(map(is_fixed, lost.keys))
         for node in nodes
         for lost in workspace.lost_keys.get(node, ())
         if fills_nulls or not lost.only_if_null
