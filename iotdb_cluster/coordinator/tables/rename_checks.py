@@ -36,7 +36,7 @@ def check_names(state: MetaState, table: Table, change: changes.AnyChange) -> No
         case changes.AddColumns(columns=columns):
             harms += [harm for column in columns for harm in _displaced_label(table, column.name, None)]
     if harms:
-        advice = "Choose another name or update them, or end the statement with FORCE"
+        advice = "To go ahead, update what uses the name, and end the statement with FORCE"
         raise semantic_error(f"'{table.full_name}' is unchanged, because {'; and '.join(harms)}. {advice}")
 
 
