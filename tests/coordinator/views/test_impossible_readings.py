@@ -6,6 +6,8 @@ import pytest
 
 from iotdb_cluster.common.cache import clear_caches
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.coordinator.tables import view_binding
+from iotdb_cluster.table_sql.functions.aggregates import readings
 from tests.coordinator.views.support import HOUR, insert, refreshed, status
 from tests.support.simulated_sessions import SqlSession
 
@@ -62,3 +64,19 @@ def test_a_stored_view_of_increase_stops_until_it_is_replaced(sql: SqlSession, m
     assert status(sql)["state"] == "FAILING"
     sql(create.format("sum(counter_diff(kw))"))
     assert [kwh for _, kwh in refreshed(sql)] == [None, 7, 7, 7]
+
+
+def test_the_upgrade_corrects_windows_that_took_a_dip_for_a_reset(
+    sql: SqlSession, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    insert(sql, [(1, "a", 8000), (2, "a", 7999), (3, "a", 8003)])
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(view_binding, "COUNTER_DIPS", "the fingerprint of 0.9.0")
+        earlier_release.setattr(readings, "DIP_DIVISOR", 10**9)
+        sql(
+            "CREATE MATERIALIZED VIEW hourly AS "
+            "SELECT date_bin(1h, time), sum(counter_diff(kw)) AS kwh FROM meters GROUP BY 1"
+        )
+        assert refreshed(sql) == [(0, 8003)]
+    clear_caches()  # the plans of the earlier release
+    assert refreshed(sql) == [(0, 3)]
