@@ -20,9 +20,10 @@ _PLAIN_IN_TREE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _RESERVED_WORDS = """
 all and any array as asc attribute between case cast comment concurrently cross cube current_catalog current_database
 current_date current_role current_schema current_time current_timestamp current_user database default desc distinct else
-end except false fetch field for from full grant group having if ilike immediate in inner intersect into is join lateral
-left like limit localtime localtimestamp natural not notify null offset on only or order outer prepare qualify right
-rollup select session_user since table tablesample tag then true union until user using values when where window with
+end except false fetch field for force from full grant group having if ilike immediate in inner intersect into is join
+lateral left like limit localtime localtimestamp natural not notify null offset on only or order outer prepare qualify
+right rollup select session_user since table tablesample tag then true union until user using values when where window
+with
 """
 RESERVED_WORDS: Final = frozenset(_RESERVED_WORDS.split())
 """The words that are keywords in some place where table SQL also accepts a name. TIME is one only after a type."""

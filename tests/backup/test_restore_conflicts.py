@@ -6,15 +6,16 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.meta import commands
-from iotdb_cluster.meta.mqtt_records import KEY_BYTES, VALUE_BYTES, RecordChange, RecordKind, account_of
+from iotdb_cluster.meta.mqtt_records import KEY_BYTES, VALUE_BYTES, MqttRecords, RecordChange, RecordKind, account_of
 from tests.backup.scenario import REPOSITORY, WEEK_MS, Plant
 from tests.support.simulated_backups import Files, run_job
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
-RECORDS = [
-    (kind, user, bytes([kind]) * KEY_BYTES, user.encode().ljust(VALUE_BYTES))
-    for kind, user in product(RecordKind, ("root", "anna"))
+KEY_SIZES = {kind: MqttRecords()[kind].key_bytes for kind in RecordKind}
+RECORDS = [  # the key of an unreleased message begins with that of its session
+    (kind, user, bytes([kind is RecordKind.RETAINED]) * size, user.encode().ljust(KEY_BYTES + VALUE_BYTES - size))
+    for (kind, size), user in product(KEY_SIZES.items(), ("root", "anna"))
 ]
 
 

@@ -165,9 +165,13 @@ def test_mqtt_records_outlast_a_restore_only_if_their_account_does(account: str)
     apply(backup, commands.CreateUser("anna", f"scrypt$1$1${account}$old"))
     for user in USERS:
         apply(state, commands.CreateUser(user, "scrypt$1$1$aa$new"))
-        records = (RecordChange(kind, user, bytes(KEY_BYTES), bytes(VALUE_BYTES), "aa") for kind in RecordKind)
+        sizes = {kind: state.mqtt_records[kind].key_bytes for kind in RecordKind}
+        records = (
+            RecordChange(kind, user, bytes(size), bytes(KEY_BYTES + VALUE_BYTES - size), "aa")
+            for kind, size in sizes.items()
+        )
         apply(state, commands.ChangeMqttRecords(tuple(records)))
     attempt = apply(state, commands.BeginRestore("backup"))["attempt"]
     apply(state, commands.RestoreItems(attempt, {"user": backup.export()["user"]}))
     kept = list(USERS) if account == "aa" else ["bert"]
-    assert [state.mqtt_records[kind].users() for kind in RecordKind] == [kept, kept]
+    assert [state.mqtt_records[kind].users() for kind in RecordKind] == [kept] * len(RecordKind)

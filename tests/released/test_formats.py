@@ -13,6 +13,7 @@ import zstandard
 from iotdb_cluster.backup.repository.layout import SNAPSHOTS, SPARES, Repository
 from iotdb_cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.query import codec
 from iotdb_cluster.tables.scans.fragments import Fragment, FragmentResponse, deserialize_table
@@ -28,8 +29,11 @@ PINNED = {
     for name, value in (line.split("\t") for line in (RELEASE / "formats.txt").read_text().splitlines())
 }
 
+# Their SQL has changed, and they now fail for the pinned rows. Each release still runs the fragments of the other.
+CHANGED = {"counter": "a counter has a reading below 0"}
 
-@pytest.mark.parametrize("name", TABLE_QUERIES | POSTGRES_QUERIES)
+
+@pytest.mark.parametrize("name", [name for name in TABLE_QUERIES | POSTGRES_QUERIES if name not in CHANGED])
 def test_fragments_have_the_released_sql_and_the_released_sql_gives_the_same_rows(name: str) -> None:
     released = PINNED[f"fragment/{name}"]
     with pinned_formats.intercept_fragments(msgspec.msgpack.decode(released, type=Fragment)) as sent:
@@ -64,7 +68,24 @@ def response_fields(request: Any, data: bytes) -> dict[str, Any]:
     return msgspec.msgpack.decode(encoded) | {"rows": (rows.schema, sorted(map(repr, rows.to_pylist())))}
 
 
-@pytest.mark.parametrize("name", CLUSTER_QUERIES)
+@pytest.mark.parametrize("name", CHANGED)
+def test_a_changed_fragment_has_the_released_fields_and_the_released_one_still_runs(sql: SqlSession, name: str) -> None:
+    released_request, released_response = PINNED[f"exchange/{name}"]
+    request = codec.decode_request(released_request)
+    execute, exchanges = FragmentServing.execute, []
+
+    async def intercept(serving: FragmentServing, shards: Any, sent: Any, account: Any) -> bytes:
+        exchanges.append((codec.encode_request(sent), await execute(serving, shards, request, account)))
+        return await execute(serving, shards, sent, account)
+
+    with patch.object(FragmentServing, "execute", intercept), pytest.raises(CallerError, match=CHANGED[name]):
+        sql(CLUSTER_QUERIES[name])
+    ((sent, response),) = exchanges
+    assert request_fields(sent)[1].keys() == request_fields(released_request)[1].keys()
+    assert response_fields(request, response) == response_fields(request, released_response)
+
+
+@pytest.mark.parametrize("name", [name for name in CLUSTER_QUERIES if name not in CHANGED])
 def test_fragment_requests_and_responses_are_interchangeable_with_the_released_ones(sql: SqlSession, name: str) -> None:
     released_request, released_response = PINNED[f"exchange/{name}"]
     request = codec.decode_request(released_request)
