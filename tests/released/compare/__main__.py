@@ -65,6 +65,7 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument("--only-files", type=int, nargs="+", metavar="NUMBER", help="import only these files")
     parser.add_argument("--print-file", type=int, metavar="NUMBER", help="print a generated file and exit")
     parser.add_argument("--candidate", choices=RELEASES, help="compare this release with the earlier ones")
+    parser.add_argument("--against", nargs="+", choices=RELEASES, default=RELEASES, help="only these earlier releases")
     parser.add_argument("--cache", type=Path, default=ROOT / "build" / "compare-releases")
     return parser.parse_args()
 
@@ -85,6 +86,7 @@ def main() -> int:
     names = [*RELEASES, WORKING_TREE]
     names = names[: names.index(options.candidate or WORKING_TREE) + 1]
     *releases, candidate = (Version(name, options.cache.resolve()) for name in names)
+    releases = [release for release in releases if release.name in options.against]
 
     changes = [change for change in intended_changes() if change.part in options.parts]
     counts = Counter()
