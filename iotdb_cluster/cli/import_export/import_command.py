@@ -97,6 +97,11 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
     "--midnight", type=click.Choice(["start", "end"]), help="Whether 00:00 starts or ends the day of its date."
 )
 @click.option(
+    "--repeated-hour",
+    type=click.Choice(["first", "second"]),
+    help="Which 02:30 is meant when the clocks go back, if the order of the rows does not show it.",
+)
+@click.option(
     "--suffix", "suffixes", multiple=True, metavar="COLUMN=unit|hemisphere", help="What the W of 70.5W means."
 )
 @click.option("--separator", help="Field separator: one character, tab or space.")
@@ -111,6 +116,7 @@ def progress_bar(title: str, size: int) -> Iterator[Callable[[int], None]]:
 @click.option("--sheet", help="Sheet of a workbook (default: all), or table of a PostgreSQL dump.")
 @click.option("--skip-rows", type=click.IntRange(0), help="Number of lines above the header.")
 @click.option("--names", help="Column names, separated by commas, for a file without a header.")
+@click.option("--pad-short-rows", is_flag=True, help="Rows with too few fields lack their last cells.")
 @click.option("--null", "nulls", multiple=True, help="Additional text to treat as an empty value.")
 @click.option("--type", "types", multiple=True, metavar="COLUMN=TYPE", help="`*=DOUBLE` applies to all other columns.")
 @click.option("--rename", multiple=True, metavar="COLUMN=NAME", help="Measurement or path; `COLUMN=` excludes it.")

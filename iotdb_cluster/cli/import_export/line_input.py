@@ -47,8 +47,10 @@ def line_inputs(
     """Survey all line protocol files of an import together, and return an input for each."""
     if options.database is None and options.device is None:
         raise DataFileError("line protocol needs --database for tables, or --device for the tree")
-    if options.block_tag or options.group_column:
-        raise DataFileError("--block-tag and --group-column do not apply to line protocol")
+    # --zone is for times without an offset, so it rightly has no effect.
+    options.refuse_others({"encoding", "rename", "types", "file_tags", "default_policy", "zone_given"}, "line protocol")
+    if set(options.types.values()) - {ClientType.DOUBLE}:
+        raise DataFileError("line protocol states its types: --type can only store its integers as DOUBLE")
     if options.time_format not in (None, *UNITS_NS):
         raise DataFileError("--time-format must be s, ms, us or ns for line protocol")
     files = []

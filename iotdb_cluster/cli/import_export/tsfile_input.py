@@ -55,21 +55,6 @@ BATCH_CELLS_MAX, BATCH_TABLETS_MAX = 100_000, 2_000
 _RECENT_MS = range(10**12, 4 * 10**12)  # 2001 to 2096
 _TREE = ""  # instead of a table name: the devices of the tree, which `--table` stores with their path as a tag
 _DEVICE_TAG = TsFileColumn("device", ClientType.STRING, TAG)
-# The options that do not apply, by field of `Options`.
-_TEXT_OPTIONS = {
-    "device_columns": "--device-column",
-    "zone_given": "--zone",
-    "nulls": "--null",
-    "types": "--type",
-    "file_tags": "--file-tag",
-    "sheet_tags": "--sheet-tag",
-} | {
-    name: "--" + name.replace("_", "-")
-    for name in (
-        *("measurement_column", "wide", "time", "separator", "decimal", "encoding", "quoting"),
-        *("formula_escape", "sheet", "skip_rows", "names", "rename", "block_tag", "group_column", "default_policy"),
-    )
-}
 
 
 class _DeviceKey(NamedTuple):
@@ -125,11 +110,7 @@ class TsFileInput(PlannedInput):
     has_generations = True
 
     def __init__(self, files: list[DataFile], first_name: Path, options: Options, catalog: ImportCatalog) -> None:
-        for name, option in _TEXT_OPTIONS.items():
-            if getattr(options, name) != getattr(Options(), name):
-                raise DataFileError(
-                    f"{option} does not apply to TsFiles, which define their own names, types and times"
-                )
+        options.refuse_others({"source_version"}, "TsFiles, which define their own names, types and times")
         if options.time_format not in (None, options.precision):
             raise DataFileError(
                 f"--time-format does not convert the times of TsFiles: the server's precision is {options.precision}"

@@ -252,4 +252,4 @@ def test_both_autumn_hours_are_kept_wherever_a_part_ends(load, monkeypatch, is_s
 )
 def test_equal_rows_are_two_readings_only_if_the_repeated_hour_alone_has_pairs(load, clocks, stored):
     content = "time,v\n" + "".join(f"2024-10-27 {clock},0.5\n" for clock in clocks.split())
-    assert load(content, zone=BERLIN).values == {"root.f.v": [0.5] * stored}
+    assert load(content, zone=BERLIN, repeated_hour="first").values == {"root.f.v": [0.5] * stored}

@@ -463,6 +463,18 @@ def test_files_with_different_units_are_not_mixed(db: ImportDatabase, is_tree: b
 # --- line protocol ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize(
+    "option",
+    ["--midnight end", "--shift-skipped-times", "--force-zone", "--suffix v=unit", "--null -999", "--type v=TEXT"],
+)
+@pytest.mark.parametrize("is_tsfile", [False, True])
+def test_an_option_that_a_format_cannot_follow_is_refused(db: ImportDatabase, option: str, is_tsfile: bool) -> None:
+    write_tsfile(Path("f.tsfile"), [("root.e.d", "v", {T0: -999.0})])
+    file = "f.tsfile" if is_tsfile else write_lines("f.lp", f"m v=-999 {T0}")
+    assert option.split()[0] in db.load(file, *option.split(), code=1)
+    assert not db.exists()
+
+
 def test_influx_export_import_separates_retention_policies_and_databases(db: ImportDatabase) -> None:
     lines = ["# DDL", "CREATE DATABASE plant WITH NAME raw", 'CREATE DATABASE "a b" WITH NAME raw', "# DML"]
     for database, policy, value in [("plant", "raw", 70), ("plant", "hourly", 75), ("a b", "raw", 5)]:

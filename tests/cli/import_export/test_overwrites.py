@@ -143,6 +143,6 @@ def test_import_counts_each_value_as_stored_empty_rejected_or_excluded(load: Loa
         f"{10**13 + 1},6,,,\n"  # 1 rejected, 3 empty
         ",,,,\n"
     )
-    loaded = load(content, rename={"skip": ""}, time_format="ms")
+    loaded = load(content, rename={"skip": ""}, time_format="ms", pad_short_rows=True)
     assert loaded.counts == ValueCounts(read=24, stored=4, empty=13, rejected=5, excluded=2)
     assert [reason.split("'")[1] for reason in loaded.reasons] == ["4", "5", "7"]

@@ -191,16 +191,36 @@ def test_omitted_last_cells_are_empty(load, monkeypatch, seed):
             expected.setdefault(f"root.f.{name}", {})[time_s * 1000] = value
             cells.append(str(value).replace(".", decimal))
         writer.writerow(cells)
-    loaded = load(text.getvalue())
+    loaded = load(text.getvalue(), pad_short_rows=True)
     assert (loaded.points, loaded.reasons) == (expected, [])
-    assert "fewer fields" in loaded.warnings[0]
+
+
+@pytest.mark.parametrize(
+    ("header", "rows"),
+    [
+        ("time,temp,rh,volts", ["20.5,41,3.6", "42,3.5"]),
+        ("time,temp,rh,volts", ["20.5,41,3.6", "42,"]),
+        ("time,temp,state,note", ["20.5,on,new filter", "20.6,cleaned"]),
+        ("time,temp,state", ["20.5,7", "8", "20.7,off", "20.8,off"]),
+    ],
+)
+def test_a_row_that_may_lack_a_cell_in_the_middle_needs_an_option(load, header, rows):
+    lines = [f"{stamp(START_S + 60 * number)},{row}" for number, row in enumerate(rows)]
+    width = header.count(",") + 1
+    with pytest.raises(DataFileError, match=f"line 3 has {width - 1} of {width} fields.*--pad-short-rows"):
+        load("\n".join([header, *lines, ""]))
+
+
+def test_rows_that_can_lack_only_their_last_cell_need_no_option(load):
+    loaded = load(two_rows("time,temp,rh,note", "{t},{v}") + "2026-03-16 00:00,,,new filter\n2026-03-17 00:00\n")
+    assert (readings(loaded), loaded.values["root.f.note"], loaded.reasons) == (READINGS, ["new filter"], [])
 
 
 @pytest.mark.parametrize("header", ["time,temp,rh,volts", "#time,temp,rh,volts", "time,temp,rh,volts,"])
 def test_short_records_need_no_final_line_break(load, header):
-    loaded = load(two_rows(header, "{t},{v}").replace("\n", "\n2026-03-14 00:00,,,3.6\n", 1).rstrip())
+    content = two_rows(header, "{t},{v}").replace("\n", "\n2026-03-14 00:00,,,3.6\n", 1).rstrip()
+    loaded = load(content, pad_short_rows=True)
     assert (readings(loaded), loaded.values["root.f.volts"], loaded.reasons) == (READINGS, [3.6], [])
-    assert "line 3 is the first" in loaded.warnings[0]
 
 
 @pytest.mark.parametrize(
@@ -224,7 +244,9 @@ def test_a_rare_short_record_is_taken_for_a_damaged_one(load):
     loaded = load("\n".join(["time,temp,rh", *rows, ""]))
     assert loaded.values["root.f.temp"] == [20.5] * 199
     assert loaded.reasons == ["Line '52': 2 fields where the header has 3"]
-    assert load(f"time,temp,rh\n{rows[50]}\n").values == {"root.f.temp": [2]}  # as in FILE.failed
+    assert load(f"time,temp,rh\n{rows[50]}\n", pad_short_rows=True).values == {"root.f.temp": [2]}
+    with pytest.raises(DataFileError, match="line 2 has 2 of 3 fields"):
+        load(f"time,temp,rh\n{rows[50]}\n")  # as in FILE.failed
 
 
 @pytest.mark.parametrize("header", ["time\ttemp\tnote", "time\ttemp\tnote, if any"])

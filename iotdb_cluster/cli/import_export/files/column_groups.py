@@ -48,7 +48,7 @@ class _GroupedPart:
             for indexes in zip(*self.sources, strict=True)
         ]
         records = [cells.record_of(row) for row in rows.tolist()]
-        return PartCells(columns, cells.malformed, records, first_filled_line=cells.first_filled_line)
+        return PartCells(columns, cells.malformed, records)
 
     def record(self, row: int) -> tuple[int, str]:
         return self.part.record(row)

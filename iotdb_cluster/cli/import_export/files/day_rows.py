@@ -203,7 +203,7 @@ class _DayPart:
     def cells(self, _width: int, /) -> PartCells:
         cells = self.part.cells(self.layout.width)
         columns, records = self.layout.unpivot(cells)
-        return PartCells(columns, cells.malformed, records, first_filled_line=cells.first_filled_line)
+        return PartCells(columns, cells.malformed, records)
 
     def record(self, row: int) -> tuple[int, str]:
         return self.part.record(row)

@@ -12,7 +12,6 @@ from iotdb_cluster.cli.import_export.files.plan import ImportPlan, SeriesLookup
 from iotdb_cluster.cli.import_export.files.tags import TagKey
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.common.warning_text import labeled
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.sql.names import display_path
 
@@ -42,7 +41,7 @@ def describe_plan(plan: ImportPlan, series_lookup: SeriesLookup) -> list[str]:
     lines += _describe_times(plan)
     if (tally := plan.table.lines()) is not None:
         lines += tally.describe()
-    lines += [f"  {labeled(warning, lower=True)}" for warning in plan.warnings] + _describe_tags(plan)
+    lines += _describe_tags(plan)
     values = {
         (tablet.device, name): column[:_SHOWN_VALUES].tolist()
         for tablet in tablets

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, fields
 from datetime import UTC, tzinfo
 from enum import StrEnum
 
@@ -54,6 +54,7 @@ class Options:
     force_zone: bool = False  # the given zone applies even if the file states another
     shift_skipped_times: bool = False  # accept local times that the clocks skip
     midnight: str | None = None  # whether 00:00 is the "start" or the "end" of its date
+    repeated_hour: str | None = None  # "first" or "second", where the order of the rows does not show it
     suffixes: Mapping[str, Suffix] = field(default_factory=dict)  # by column
     separator: str | None = None
     decimal: str | None = None
@@ -63,6 +64,7 @@ class Options:
     sheet: str | None = None
     skip_rows: int | None = None  # lines above the header
     names: tuple[str, ...] = ()  # column names for a file without a header
+    pad_short_rows: bool = False  # rows with too few fields lack their last cells
     nulls: tuple[str, ...] = ()  # additional words for an empty value
     types: Mapping[str, ClientType] = field(default_factory=dict)  # by column, `*` for all others
     rename: Mapping[str, str] = field(default_factory=dict)  # column -> measurement or path; "" excludes it
@@ -92,6 +94,14 @@ class Options:
     @property
     def date_order(self) -> DateOrder | None:
         return next((order for order in DateOrder if order == self.time_format), None)
+
+    def refuse_others(self, applicable: Collection[str], files: str) -> None:
+        """Raise `DataFileError` for a given option that is neither general nor among the `applicable` fields."""
+        defaults = Options()
+        for name in (each.name for each in fields(self) if each.name not in {*_GENERAL_FIELDS, *applicable}):
+            if getattr(self, name) != getattr(defaults, name):
+                option = self.tag_option if name == "device_columns" else _SPELLINGS.get(name)
+                raise DataFileError(f"{option or '--' + name.replace('_', '-')} does not apply to {files}")
 
     def resume_key(self, titles: list[str]) -> str:
         """Return the text that identifies an import of these inputs with these options.
@@ -126,12 +136,28 @@ class Options:
         values |= {label: value for label, value in (("midnight", self.midnight), ("suffixes", self.suffixes)) if value}
         layouts = ("block_tag", self.block_tag), ("group_column", self.group_column), ("policy", self.default_policy)
         values |= {label: value for label, value in layouts if value}
+        values |= {"repeated_hour": self.repeated_hour} if self.repeated_hour else {}
         listed = ", ".join(f"{label}={value!r}" for label, value in values.items())
         destination = self.database, self.table, self.file_tags, self.sheet_tags
         suffix = repr((self.server, *destination)) if any(destination) else ""
         return f"(Options({listed}), {titles!r}){suffix}"
 
 
+# The fields of `Options` that every format uses, or that are set without an option.
+_GENERAL_FIELDS = (
+    *("device", "database", "table", "time_format", "last_wins", "replace"),
+    *("zone", "zone_name", "zone_doubt", "precision", "server"),
+)
+# The options that are not named like their fields.
+_SPELLINGS = {
+    "zone_given": "--zone",
+    "suffixes": "--suffix",
+    "formula_escape": "--no-formula-escape",
+    "nulls": "--null",
+    "types": "--type",
+    "file_tags": "--file-tag",
+    "sheet_tags": "--sheet-tag",
+}
 TIME_FORMATS = ("s", "ms", "us", "ns", "min", "h", "d", "excel", *DateOrder)
 
 

@@ -18,7 +18,6 @@ from iotdb_cluster.cli.import_export.files.time_fields import TimeField, field_r
 from iotdb_cluster.cli.import_export.files.time_reader import TimeReader
 from iotdb_cluster.cli.import_export.files.values import CellFormat
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.schema import join_path, split_device
 from iotdb_cluster.schema.inference import common_type
 from iotdb_cluster.sql.names import display_path
@@ -116,7 +115,6 @@ class ImportPlan:
     common_types: Mapping[tuple[str, str], ClientType] = field(default_factory=dict)  # by device and measurement
     schema_types: tuple[ClientType, ...] = ()  # by column, if the format has a schema
     tag_question: str = ""  # the error to report unless a search finds the missing tag of the new table
-    warnings: tuple[WarningText, ...] = ()
     parsed: ParsedParts | None = None
     time_fields: Mapping[int, TimeField] = field(default_factory=dict)  # by column; see `time_field_survey`
 

@@ -93,7 +93,6 @@ from iotdb_cluster.cli.import_export.files.time_tags import (
 from iotdb_cluster.cli.import_export.files.values import NO_VALUE, NULL_MARKS, CellFormat
 from iotdb_cluster.cli.import_export.files.zones import ZoneChoice, default_zone, find_zone_column
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.schema import ROOT, join_path, split_device
 from iotdb_cluster.schema.inference import WHOLE_COLUMN_RULES, ValueClass, series_type
 
@@ -313,7 +312,6 @@ class _Planner:
         prefix = device_prefix(source, self.options)
         targets = self._targets(survey, time_reader, "" if self.tags.indexes else prefix)
         self._check_readings(survey, targets)
-        warnings = self._layout_warnings(survey)
         keys = self._summarize_keys(survey, targets)
         is_exported_table = self.columns is not None and bool(declared_categories(self.layout.names))
         if not (is_exported_table and self.tags.devices) and not any(
@@ -342,10 +340,9 @@ class _Planner:
             {column_index: repeat.reason for column_index, repeat in survey.redundant.items()},
             survey.rows,
             survey.spans.are_unique,
-            self.is_export and self.table.is_standard and not warnings,
+            self.is_export and self.table.is_standard,
             self.formulas,
             schema_types=tuple(series_type([data_type], WHOLE_COLUMN_RULES) for data_type in self.table.schema_classes),
-            warnings=warnings,
             parsed=survey.parsed,
         )
         if self.columns is None:
@@ -402,16 +399,8 @@ class _Planner:
                 f"{midnight} is the start of its day, but the order of the rows puts it at the end: use --midnight end "
                 "to store each 00:00 at the next midnight, or --midnight start"
             )
-
-    def _layout_warnings(self, survey: FileSurvey) -> tuple[WarningText, ...]:
-        if survey.first_filled_line is None:
-            return ()
-        return (
-            WarningText(
-                f"line {survey.first_filled_line} is the first with fewer fields than the table has columns; "
-                "the last cells of such rows are taken to be empty"
-            ),
-        )
+        if self.options.repeated_hour is None and (lone := survey.repeated_hours.lone_hours()):
+            raise DataFileError(next(iter(lone.values())))
 
     def _new_survey(self, cell_formats: dict[int, CellFormat], time_reader: TimeReader | None) -> FileSurvey:
         names, tags = self.layout.names, self.tags
@@ -466,7 +455,10 @@ class _Planner:
             is_local = "%s" not in rule.pattern
         is_same_rule = survey.time_reader is not None and survey.time_reader.rule == rule
         counted_days = survey.hour_evidence.counted_days(self._zone.description) if is_same_rule else {}
-        return TimeReader(self.time, rule, is_local, self.options, counted_days, choice)
+        lone_hours = frozenset(
+            survey.repeated_hours.lone_hours() if is_same_rule and self.options.repeated_hour else ()
+        )
+        return TimeReader(self.time, rule, is_local, self.options, counted_days, choice, lone_hours)
 
     def _tag_question(self, survey: FileSurvey) -> str:
         """Return the error message for the first column that may be a tag and varies within a device, or ""."""

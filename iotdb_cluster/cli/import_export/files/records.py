@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from itertools import islice
 from typing import Any, NamedTuple
@@ -65,7 +65,6 @@ class RecordBlock:
     data: bytes
     line: int
     dialect: CsvDialect
-    first_filled_line: int | None = None  # see `short_records`
 
     @cached_property
     def line_end(self) -> bytes:
@@ -73,7 +72,7 @@ class RecordBlock:
 
     def cells(self, width: int) -> PartCells:
         """Split the records into `width` columns of strings. An empty unquoted field is null."""
-        return replace(_split_cells(self, width), first_filled_line=self.first_filled_line)
+        return _split_cells(self, width)
 
     def head(self, size: int = 1 << 16) -> RecordBlock:
         """Return a block of the records within the first `size` bytes, or the whole block if none is that short."""
@@ -196,7 +195,6 @@ class PartCells:
     rows: list[int] | None
     encoded: Mapping[int, Any] = field(default_factory=dict)  # some columns again, as dictionary arrays
     times: Int64Array | None = None  # if they are already parsed; see `parsed_parts`
-    first_filled_line: int | None = None  # the first record that omits its last cells
 
     def record_of(self, row: int) -> int:
         return row if self.rows is None else self.rows[row]

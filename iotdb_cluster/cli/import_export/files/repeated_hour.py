@@ -1,11 +1,13 @@
 """Resolves local times in the hour that occurs twice when daylight saving time ends, by the order of the rows.
 
 Rows in the order of their recording jump back once. Rows that are sorted by local time have each time twice in a row.
+If a device's rows do neither, they pass through a lone hour, which the user has to place.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from datetime import tzinfo
 from itertools import pairwise
 from typing import NamedTuple, TypeAlias
@@ -31,6 +33,33 @@ class RepeatedHourPosition(NamedTuple):
 
 
 RepeatedHourPositions: TypeAlias = Mapping[TagKey, RepeatedHourPosition]
+DeviceHour: TypeAlias = tuple[TagKey, int]  # the tags, and the Unix day of a repeated hour
+
+
+class RepeatedHourRun(NamedTuple):
+    """Consecutive rows of one device in a repeated hour. `shift` is the distance between the two occurrences."""
+
+    hour: DeviceHour
+    rows: Int64Array
+    first_times: Int64Array
+    shift: int
+    is_second: BoolArray
+
+
+@dataclass(slots=True)
+class RepeatedHourEvidence:
+    """The occurrences of each repeated hour that the order of the rows shows, with a message for the user."""
+
+    _occurrences: dict[DeviceHour, set[bool]] = field(default_factory=dict)
+    _messages: dict[DeviceHour, str] = field(default_factory=dict)
+
+    def add(self, run: RepeatedHourRun, message: str) -> None:
+        self._occurrences.setdefault(run.hour, set()).update(run.is_second.tolist())
+        self._messages.setdefault(run.hour, message)
+
+    def lone_hours(self) -> dict[DeviceHour, str]:
+        """Return the hours that a device's rows pass only once, each with its message."""
+        return {hour: self._messages[hour] for hour, seen in self._occurrences.items() if len(seen) == 1}
 
 
 def repeat_shifts(seconds: Int64Array, zone: tzinfo) -> Int64Array:
@@ -46,8 +75,8 @@ def repeat_shifts(seconds: Int64Array, zone: tzinfo) -> Int64Array:
 
 def resolve_repeated_hour(
     times: Int64Array, rows: BoolArray, groups: RowsByTags, zone: tzinfo, per_second: int, before: RepeatedHourPositions
-) -> dict[TagKey, RepeatedHourPosition]:
-    """Shift, in place, the times in the second occurrence of a repeated hour. Return the state for the next part.
+) -> tuple[list[RepeatedHourRun], dict[TagKey, RepeatedHourPosition]]:
+    """Return the rows in repeated hours with the occurrence that their order shows, and the state for the next part.
 
     `times` were read as the first occurrence. Only `rows` are examined, separately for each combination of tags.
     """
@@ -55,8 +84,9 @@ def resolve_repeated_hour(
     shifts = repeat_shifts(times[indexes] // per_second, zone) * per_second
     present = {groups.keys[code] for code in np.unique(groups.codes[indexes]).tolist()} if before else set()
     after = {key: position for key, position in before.items() if key not in present}
+    runs: list[RepeatedHourRun] = []
     if not shifts.any():
-        return after
+        return runs, after
     order = np.argsort(groups.codes[indexes], kind="stable")
     indexes, shifts = indexes[order], shifts[order]
     codes, parsed_times = groups.codes[indexes], times[indexes]
@@ -83,10 +113,11 @@ def resolve_repeated_hour(
             )
             position = _first_position(run, earlier, later)
         is_second, position = _advance(position, run, is_complete=not is_last)
-        times[indexes[start:stop]] += shifts[start] * is_second
+        hour = key, int(run[0]) // (DAY_S * per_second)
+        runs.append(RepeatedHourRun(hour, indexes[start:stop], run, int(shifts[start]), is_second))
         if is_last:
             after[key] = position
-    return after
+    return runs, after
 
 
 def _first_position(run: Int64Array, earlier: Int64Array, later: Int64Array) -> RepeatedHourPosition:

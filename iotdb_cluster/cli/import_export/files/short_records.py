@@ -1,7 +1,8 @@
 """Completes the records of delimited text whose writer has omitted their last cells.
 
 A short record can also be a note, a line that was cut off, or part of another table. Those are left as they are, so
-they are rejected.
+they are rejected. A record that lacks a cell in the middle looks like one that omits its last, so the file is refused
+unless the cells rule that out, or the user does.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.cli.import_export.files.layout import FileLayout, looks_like_date, looks_like_value
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.import_export.files.records import RecordBlock, outside_quotes
 from iotdb_cluster.cli.import_export.files.sources import count_byte
 from iotdb_cluster.cli.import_export.files.values import NO_NUMBER, NO_VALUE
@@ -43,15 +45,16 @@ def _kind_of(form: bytes) -> _CellKind:
 class ShortRecordFiller:
     """Appends the missing separators to the short records of one pass over a file."""
 
-    def __init__(self, layout: FileLayout) -> None:
+    def __init__(self, layout: FileLayout, *, is_requested: bool) -> None:
         self._layout = layout
+        self._is_requested = is_requested
         self._separator = layout.dialect.separator.encode()
         # Between blanks, an empty cell anywhere makes a record short.
         self._may_fill = len(self._separator) == 1 and self._separator != b" "
 
     @cached_property
-    def _column_kinds(self) -> Int64Array:
-        """The usual kind of each column's cells in the first records."""
+    def _kind_counts(self) -> list[Counter[_CellKind]]:
+        """The kinds of each column's cells in the first records, without the empty ones."""
         counts = [Counter[_CellKind]() for _ in range(self._layout.width)]
         forms = Counter(
             (index, cell.encode().translate(_SAME_DIGITS))
@@ -61,7 +64,22 @@ class ShortRecordFiller:
         for (index, form), count in forms.items():
             if kind := _kind_of(form):
                 counts[index][kind] += count
-        return np.array([max(kinds, key=kinds.__getitem__, default=_CellKind.EMPTY) for kinds in counts], np.int64)
+        return counts
+
+    @cached_property
+    def _column_kinds(self) -> Int64Array:
+        """The usual kind of each column's cells."""
+        usual = [max(kinds, key=kinds.__getitem__, default=_CellKind.EMPTY) for kinds in self._kind_counts]
+        return np.array(usual, np.int64)
+
+    @cached_property
+    def _last_fitting_columns(self) -> Int64Array:
+        """For each kind of cell, the last column to which it may belong. Any cell fits a named column without cells."""
+        last = np.zeros(len(_CellKind), np.int64)
+        for index, (name, kinds) in enumerate(zip(self._layout.names, self._kind_counts, strict=True)):
+            if name or kinds:
+                last[[_CellKind.EMPTY, *(kinds or _CellKind)]] = index
+        return last
 
     def fill(self, block: RecordBlock) -> RecordBlock:
         """Return the next block of the file, with the separators that its records omit."""
@@ -78,17 +96,25 @@ class ShortRecordFiller:
         widths = np.diff(last_cells, prepend=-1)
         if not (widths < width).any():
             return block
-        is_filled = self._omitting_records(data, cell_ends[: last_cells[-1] + 1], widths)
+        is_filled, last_kinds = self._omitting_records(data, cell_ends[: last_cells[-1] + 1], widths)
         if not is_terminated and widths[-1] not in widths[:-1][is_filled[:-1]]:
             is_filled[-1] = False  # the file may have been cut off
         if is_filled.sum() < OMITTING_SHARE_MIN * len(widths):
             return block
 
+        is_doubtful = is_filled & (self._last_fitting_columns[last_kinds] >= widths)
+        if is_doubtful.any() and not self._is_requested:
+            record = is_doubtful.argmax()
+            raise DataFileError(
+                f"line {block.line + data.count(line_end, 0, cell_ends[last_cells[record]])} has {widths[record]} of "
+                f"{width} fields, and does not show which are missing: if short rows lack only their last cells, use "
+                "--pad-short-rows; otherwise add the missing separators"
+            )
+
         ends = cell_ends[last_cells[is_filled]]
         ends -= text[ends - 1] == ord("\r")
         filled = np.insert(text, np.repeat(ends, width - widths[is_filled]), self._separator[0])
-        first_line = block.line + data.count(line_end, 0, ends[0])
-        return replace(block, data=filled.tobytes(), first_filled_line=first_line)
+        return replace(block, data=filled.tobytes())
 
     def _seems_complete(self, data: bytes, line_end: bytes) -> bool:
         """Return whether the lines have as many separators as complete records, which is much faster to find out."""
@@ -99,8 +125,11 @@ class ShortRecordFiller:
         text = np.frombuffer(data, np.uint8)
         return not np.logical_or.reduceat(text == self._separator[0], np.flatnonzero(text == ord('"')))[::2].any()
 
-    def _omitting_records(self, data: bytes, cell_ends: Int64Array, widths: Int64Array) -> BoolArray:
-        """Return a mask of the short records that have a time, and no word in a column of numbers or times."""
+    def _omitting_records(self, data: bytes, cell_ends: Int64Array, widths: Int64Array) -> tuple[BoolArray, Int64Array]:
+        """Return a mask of the short records that may omit their last cells, and the kind of each record's last cell.
+
+        Such a record has a time, and no word in a column of numbers or times.
+        """
         starts = np.cumsum(widths) - widths
         offsets = np.append(0, cell_ends + 1)
         forms = data.translate(_SAME_DIGITS)
@@ -125,4 +154,4 @@ class ShortRecordFiller:
         if is_header.any():  # another table starts here
             is_omitting[is_header.argmax() :] = False
             self._may_fill = False
-        return is_omitting
+        return is_omitting, kinds[starts + widths - 1].astype(np.int64)

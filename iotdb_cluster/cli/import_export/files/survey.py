@@ -21,7 +21,7 @@ from iotdb_cluster.cli.import_export.files.parsed_parts import ParsedParts
 from iotdb_cluster.cli.import_export.files.prefetch import prefetch_map
 from iotdb_cluster.cli.import_export.files.records import PartCells, quoted_mask
 from iotdb_cluster.cli.import_export.files.redundant_columns import RedundantColumn
-from iotdb_cluster.cli.import_export.files.repeated_hour import RepeatedHourPositions
+from iotdb_cluster.cli.import_export.files.repeated_hour import RepeatedHourEvidence, RepeatedHourPositions
 from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name, rounded_cells
 from iotdb_cluster.cli.import_export.files.stated_orders import DateComparison
 from iotdb_cluster.cli.import_export.files.tag_types import TagTypes
@@ -89,7 +89,7 @@ class FileSurvey:
     hour_evidence: DayHourEvidence = field(default_factory=DayHourEvidence)
     skipped_time: str = ""  # see `TimeReader.skipped_time`
     late_midnights: LateMidnights = field(default_factory=LateMidnights)
-    first_filled_line: int | None = None  # see `short_records`
+    repeated_hours: RepeatedHourEvidence = field(default_factory=RepeatedHourEvidence)
     keys: dict[TagKey, int] = field(default_factory=dict)  # numbered in order of appearance
     spans: TimeSpans = field(default_factory=TimeSpans)
     # by the first line of a part, if there are any
@@ -140,7 +140,6 @@ class FileSurvey:
             self.parsed.keep(part.line, cells, times, self.time.indexes, numbers)
         for index in self.suspects.keys() - self.varying.keys():
             self._check_suspect(index, cells)
-        self.first_filled_line = self.first_filled_line or cells.first_filled_line
         self.rows += len(key_numbers) + len(cells.malformed)
 
     def _add_times(
@@ -172,7 +171,7 @@ class FileSurvey:
         parsed = reader.parse(cells)
         if self.time_evidence.without_zone or reader.is_local:
             self.skipped_time = self.skipped_time or reader.skipped_time(parsed)
-        times, valid, self._positions = reader.resolve(parsed, groups, self._positions)
+        times, valid, self._positions = reader.resolve(parsed, groups, self._positions, self.repeated_hours)
         if reader.options.midnight is None and (reader.is_local or not self.time_evidence.numbers):
             self.late_midnights.add(strings, times, valid, key_numbers, reader.rule)
         if self.time.has_hours and self.time.zone is None:

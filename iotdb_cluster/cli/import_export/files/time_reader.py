@@ -18,8 +18,11 @@ from iotdb_cluster.cli.import_export.files.options import Options
 from iotdb_cluster.cli.import_export.files.packed_dates import PackedDate
 from iotdb_cluster.cli.import_export.files.records import PartCells, plain_strings
 from iotdb_cluster.cli.import_export.files.repeated_hour import (
+    DeviceHour,
+    RepeatedHourEvidence,
     RepeatedHourPosition,
     RepeatedHourPositions,
+    RepeatedHourRun,
     resolve_repeated_hour,
 )
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagKey
@@ -116,6 +119,11 @@ def _end_last_interval(seconds: Int64Array, is_skipped: BoolArray, zone: tzinfo)
     return np.isin(seconds, ends)
 
 
+def _is_date(text: str, seconds: Int64Array, zone: tzinfo) -> bool:
+    """Return whether a time is a date alone, which means the start of its day even where midnight occurs twice."""
+    return ":" not in text and not ((seconds + offsets_at(seconds, zone)) % DAY_S).any()
+
+
 class ParsedTimes(NamedTuple):
     """Times in which a repeated hour is still its first occurrence. `zones` has the rows that are read in each zone."""
 
@@ -143,6 +151,7 @@ class TimeReader:
     options: Options = field(compare=False)
     counted_days: Mapping[str, int] = field(default_factory=dict)  # see `DayHourEvidence.counted_days`
     order_choice: OrderChoice | None = field(default=None, compare=False)  # if the order was inferred
+    lone_hours: frozenset[DeviceHour] = frozenset()  # the hours to which --repeated-hour applies
 
     @property
     def latest_time(self) -> int:
@@ -180,13 +189,28 @@ class TimeReader:
                 zones.append((zone, rows))
         return ParsedTimes(strings, times, valid, zones)
 
-    def resolve(self, parsed: ParsedTimes, groups: RowsByTags, previous_positions: RepeatedHourPositions) -> RowTimes:
-        """Move, in place, the times that the order of the rows puts in the second occurrence of a repeated hour."""
-        _, times, valid, zones = parsed
-        positions = dict(previous_positions)
+    def resolve(
+        self,
+        parsed: ParsedTimes,
+        groups: RowsByTags,
+        previous_positions: RepeatedHourPositions,
+        evidence: RepeatedHourEvidence | None = None,
+    ) -> RowTimes:
+        """Move, in place, the times that belong in the second occurrence of a repeated hour."""
+        strings, times, valid, zones = parsed
+        positions, per_second = dict(previous_positions), PER_SECOND[self.rule.precision]
         for zone, rows in zones:
-            if self.is_local and zone.utcoffset(None) is None:
-                positions = resolve_repeated_hour(times, rows, groups, zone, PER_SECOND[self.rule.precision], positions)
+            if not self.is_local or zone.utcoffset(None) is not None:
+                continue
+            runs, positions = resolve_repeated_hour(times, rows, groups, zone, per_second, positions)
+            for run in runs:
+                text = plain_strings(strings.take(run.rows[:1]))[0].as_py()
+                if len(run.rows) == 1 and _is_date(text, run.first_times // per_second, zone):
+                    continue
+                if evidence is not None:
+                    evidence.add(run, self._explain_repeated(text, zone, run))
+                is_second = self.options.repeated_hour == "second" if run.hour in self.lone_hours else run.is_second
+                times[run.rows] += run.shift * is_second
         return RowTimes(times, valid, positions)
 
     def _count_hours(self, cells: PartCells, times: Int64Array) -> BoolArray:
@@ -226,12 +250,26 @@ class TimeReader:
         return ""
 
     def _explain_skipped(self, time: str, zone: tzinfo, offset_s: int) -> str:
+        return (
+            f"{time} does not exist in {zone}, where the clocks go forward at that time: "
+            f"use {self._fixed_zone_advice(zone, offset_s)}"
+            "--shift-skipped-times to read such times with the offset from before the change"
+        )
+
+    def _explain_repeated(self, time: str, zone: tzinfo, run: RepeatedHourRun) -> str:
+        offset_s = int(offsets_at((run.first_times[:1] + run.shift) // PER_SECOND[self.rule.precision], zone)[0])
+        return (
+            f"{time} occurs twice in {zone}, where the clocks go back, and the order of the rows does not show which "
+            f"is meant: use {self._fixed_zone_advice(zone, offset_s)}"
+            "--repeated-hour first or second for the time before or after the change"
+        )
+
+    def _fixed_zone_advice(self, zone: tzinfo, offset_s: int) -> str:
+        """Return the start of a list of remedies, which suggests a fixed offset; "" if a column gives the zone."""
+        if self.columns.zone is not None:
+            return ""
         hours, minutes = divmod(abs(offset_s) // 60, 60)
-        remedy = "--shift-skipped-times to read such times with the offset from before the change"
-        if self.columns.zone is None:
-            fixed_zone = f"--zone {'-' if offset_s < 0 else '+'}{hours:02}:{minutes:02}"
-            is_stated = zone != self.options.zone
-            remedy = (
-                f"{fixed_zone}{' --force-zone' * is_stated} if the source keeps standard time all year, or {remedy}"
-            )
-        return f"{time} does not exist in {zone}, where the clocks go forward at that time: use {remedy}"
+        option = f"--zone {'-' if offset_s < 0 else '+'}{hours:02}:{minutes:02}"
+        if zone != self.options.zone:
+            option += " --force-zone"
+        return f"{option} if the source keeps standard time all year, or "
