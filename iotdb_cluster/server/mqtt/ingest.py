@@ -124,6 +124,11 @@ async def _write_by_rules(clients: ClientService, session: Session, messages: Se
     return list(failure.parts) if failure is not None and failure.parts else [failure] * len(messages)
 
 
+def _is_ignored(message: RuleMessage | None) -> bool:
+    """Return whether a message is unwanted. An empty topic may stand for an alias of any topic."""
+    return message is not None and message.topic != "" and message.rule.ignores(message.topic)
+
+
 def _joined(errors: Errors) -> CallerError | None:
     """Return one error for the rows of a message, with all their repairable values."""
     if len(errors) == 1:
@@ -252,7 +257,7 @@ class Ingest:
             message = delivery.message
             if clients is not None and (rule := clients.handler.mqtt_rule(message.topic)) is not None:
                 delivery.ruled = RuleMessage(rule, message.topic, message.payload)
-            if message.defect:
+            if message.defect and not _is_ignored(delivery.ruled):
                 delivery.error = CallerError(Status.ILLEGAL_PARAMETER, message.defect)
             elif delivery.ruled is not None:
                 by_rule.append((delivery, delivery.ruled))

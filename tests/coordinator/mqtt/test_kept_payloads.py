@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import json
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -12,8 +14,11 @@ from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
+from iotdb_cluster.server.mqtt.ingest import Ingest
+from iotdb_cluster.server.mqtt.packets import Publish
 from tests.coordinator.mqtt.fleet import T0, Fleet
 from tests.support.simulated_cluster import Trial
+from tests.support.simulated_sessions import SqlSession
 
 QUOTA = 200_000
 
@@ -48,6 +53,21 @@ def test_the_payload_of_bad_lines_outlasts_the_replay_of_the_others(trial: Trial
     assert fleet.replay() == (1, 2, 0)
     assert fleet.rows() == [(1.5, 2.5), (7, None)]
     assert kept_payloads(fleet) == [payload.encode() for payload in payloads]
+
+
+def test_an_oversized_message_is_kept_unless_its_topic_is_ignored(trial: Trial) -> None:
+    fleet = Fleet(trial, "lines")
+    name = fleet.name
+    fleet.sql(
+        f"CREATE MQTT RULE {name} TOPIC '{name}/{{unit}}' INTO {fleet.table} WITH (ignore='{name}/list, {name}/#')"
+    )
+    sql = SqlSession(trial, 1, name, tables=False)
+    ingest = Ingest(SimpleNamespace(clients=sql.service), asyncio.ensure_future)
+    levels = "list", "camera/picture", "oven"
+    messages = [Publish(1, 1, f"{name}/{level}", level.encode(), defect="it is too large") for level in levels]
+    errors = trial.run(ingest.store(sql.session, "client", messages))
+    assert [error is None for error in errors] == [True, True, False]
+    assert kept_payloads(fleet) == [b"oven"]
 
 
 def test_a_payload_is_not_acknowledged_until_it_is_kept(trial: Trial) -> None:
