@@ -16,6 +16,7 @@ class PendingTtlNotice:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
+        self._applied = node.meta.state.applied  # a later database has a higher id
         self._before = {database.id: policy for database, policy in _policies_with_holds(node.meta.state)}
 
     def completion(self, *warnings: WarningText | None) -> Completion | None:
@@ -31,7 +32,9 @@ class PendingTtlNotice:
             before = self._before.get(database.id, holds[0].policy)
             if current == before:
                 continue
-            if (ttl_ms := current.shortest_pending(before, state.grace.held_policy(database.id, current))) is not None:
+            ttl_ms = current.shortest_pending(before, state.grace.held_policy(database.id, current))
+            # A new table has no rows to hide. Only a TTL that will hide some within the grace period is worth a notice.
+            if ttl_ms is not None and (database.id <= self._applied or ttl_ms < grace_ms):
                 ttls_ms.append(ttl_ms)
                 waited_ms += [hold.waited_ms for hold in holds]
         if not grace_ms or not ttls_ms:

@@ -137,6 +137,11 @@ def test_a_new_table_whose_ttl_hides_nothing_is_no_problem(plant: Plant) -> None
     assert plant.problems() == []
 
 
+def test_creation_mentions_only_a_ttl_that_is_shorter_than_the_grace_period(plant: Plant) -> None:
+    assert "hidden" not in plant.response(plant.sql, "CREATE TABLE lasting (x DOUBLE) WITH (TTL=90d)")
+    assert "(90 ms) are hidden" in plant.response(plant.sql, "CREATE TABLE brief (x DOUBLE) WITH (TTL=90)")
+
+
 def test_correction_that_is_still_too_short_is_reported_with_the_remaining_time() -> None:
     with Plant(ttl_grace_ms=100_000) as plant:
         plant.sql("ALTER TABLE m SET PROPERTIES TTL=30")
