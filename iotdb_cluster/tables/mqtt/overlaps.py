@@ -24,11 +24,14 @@ _DEVICE_KEY = re.compile(
     r"|mac|imei|addr|address|device|node|sensor|meter|machine|station|asset|host|hostname|signal|metric|tag|key)$"
 )
 _MESSAGE_KEY = re.compile(r"(?:^|_)(?:msg|message|event|packet|request|trace|correlation|deduplication)_id$")
+_TAG_GROUP = re.compile(r"(?:^|\.)(?:tags|labels)\.(?!\d+$)[^.]+$", re.IGNORECASE)  # an object, not a list
 _WORD_BORDER = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|[-. ]")
 
 
 def names_a_device(key: str) -> bool:
-    """Return whether a key such as `deviceId` or `info.serial` is usual for the name of a device or signal."""
+    """Return whether a key such as `deviceId` or Telegraf's `tags.cpu` is usual for the name of a device or signal."""
+    if _TAG_GROUP.search(key):
+        return True
     words = _WORD_BORDER.sub("_", key).lower()
     return _DEVICE_KEY.search(words) is not None and _MESSAGE_KEY.search(words) is None
 

@@ -72,6 +72,16 @@ def test_the_rows_of_a_replay_that_meet_each_other_wait(trial: Trial, key: str, 
     mill.check_repair()
 
 
+def test_series_that_differ_in_the_tags_of_their_payload_wait(trial: Trial) -> None:
+    mill = Mill(trial, "tags.path", ())
+    mill.set_rule(has_tag=False)
+    payloads = [{"fields": {"a": a}, "tags": {"path": path}, "ts": T0} for a, path in enumerate(("/", "/home"))]
+    assert [mill.fleet.send((mill.topic, json.dumps(payload))) for payload in payloads] == [["stored"], ["kept"]]
+    mill.set_rule(has_tag=True)
+    assert mill.fleet.replay() == (1, 0, 0)
+    assert sorted(mill.fleet.rows('"fields.a", unit')) == [(0, None), (1, "/home")]
+
+
 def test_a_later_correction_replaces_its_value(trial: Trial) -> None:
     fleet = Fleet(trial, "rule")
     fleet.grant_all()

@@ -457,6 +457,22 @@ def test_suggested_rule_finds_the_name_of_the_device_in_the_payload(page: Any, p
         ("hall/line1", {"device": "pump-a", "bar": 1}, "device AS device_name"),
         ("hall/pump-a", {"device": "pump-a", "bar": 1}, ""),
         ("hall/pump-a", {"id": 1843, "bar": 1}, ""),
+        ("hall/pump-a", {"wifi": {"signal": -61}, "signal": 27, "bar": 1}, ""),
+        (
+            "telegraf/h1/disk",
+            {"fields": {"free": 1}, "name": "disk", "tags": {"host": "h1", "path": "/"}},
+            "tags.path AS path",
+        ),
+        (
+            "telegraf",
+            {
+                "metrics": [
+                    {"name": "cpu", "tags": {"cpu": "0"}, "v": 1},
+                    {"name": "net", "tags": {"nic": "lo"}, "v": 2},
+                ]
+            },
+            "metrics.name AS name, metrics.tags.cpu AS cpu, metrics.tags.nic AS nic",
+        ),
         ("gateway", {"mac": "0a:1b", "items": [{"id": "x", "v": 1}]}, "mac, items.id AS id"),
     ],
 )

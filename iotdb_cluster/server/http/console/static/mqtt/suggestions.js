@@ -42,6 +42,8 @@ const DEVICE_KEYS = [
   /(?:^|_)(?:(?:tag)?(?:id|eui|name)|uid|addr|address|signal|metric|tag|key)$/,
 ];
 const MESSAGE_KEY = /(?:^|_)(?:msg|message|event|packet|request|trace|correlation|deduplication)_id$/;
+const TAG_GROUP = /(?:^|\.)(?:tags|labels)\.[^.]+$/i; // as in the JSON of Telegraf and OpenTSDB
+const STRENGTH_KEY = /(?:^|_)signal$/; // with a number, it is the strength of a radio signal
 const UUID = /^[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}$/i;
 const NESTING_MAX = 8;
 
@@ -87,10 +89,19 @@ function deviceOf(entries, hasTopicTags) {
   // A bare `id` often names or counts the messages, and would then make a device of each.
   const isSequence = (value) => UUID.test(value) || (hasTopicTags && Number.isInteger(value));
   const isMessageId = ([path, value]) => MESSAGE_KEY.test(wordsOf(path)) || (path === "id" && isSequence(value));
-  const isName = ([, value]) => (typeof value === "string" && value !== "") || Number.isInteger(value);
+  const isNumber = ([path, value]) => Number.isInteger(value) && value >= 0 && !STRENGTH_KEY.test(wordsOf(path));
+  const isName = (entry) => (typeof entry[1] === "string" && entry[1] !== "") || isNumber(entry);
   const names = entries.filter((entry) => isName(entry) && !isMessageId(entry) && !isTime(entry));
   const paths = names.map(([path]) => path);
   return DEVICE_KEYS.map((expression) => paths.find((path) => expression.test(wordsOf(path)))).find(Boolean);
+}
+
+/** Returns the paths that the sender calls tags, and that of their measurement, unless the topic has them. */
+function declaredTags(entries, levels) {
+  const groups = entries.filter(([path]) => TAG_GROUP.test(path)).map(([path]) => path.replace(/\w+\.[^.]+$/, ""));
+  const names = new Set(groups.flatMap((group) => [`${group}name`, `${group}metric`]));
+  const declared = entries.filter(([path, value]) => (TAG_GROUP.test(path) || names.has(path)) && isScalar(value));
+  return declared.filter(([, value]) => !levels.includes(`${value}`)).map(([path]) => path);
 }
 
 /** Returns the path that tells the items of a list apart, by its name or else by its distinct texts. */
@@ -122,7 +133,9 @@ function optionsOf(payload, levels, names) {
       const isOnlyValue = !list && entries.filter((entry) => !isTime(entry)).length < 2;
       const device = isOnlyValue ? undefined : deviceOf(candidates, levels.length > 0);
       const isInTopic = levels.includes(`${new Map(candidates).get(device)}`);
-      tags = [...new Set([!isInTopic && device, ...tags].filter(Boolean))];
+      const itemEntries = items.flatMap((item) => entriesOf(item, list && `${list}.`));
+      const declared = declaredTags([...outside, ...itemEntries], levels);
+      tags = [...new Set([!isInTopic && device, ...tags, ...declared].filter(Boolean))];
       const hasOtherValues = outside.some((entry) => !isTime(entry) && !tags.includes(entry[0]));
       const isUnique = (path) => tags.filter((other) => lastKey(other) === lastKey(path)).length === 1;
       const withAlias = (path) => {
