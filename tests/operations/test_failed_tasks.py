@@ -39,7 +39,7 @@ NOT_SIMULATED = {
     "upgrade watch",
 }  # fmt: skip
 # These serve one client's request, whose failure that client gets.
-OF_REQUESTS = {"writes", "read indexes", "receipts", "release of memory", "disk test", "start checks"}
+OF_REQUESTS = {"writes", "read indexes", "receipts", "release of memory", "disk test", "start checks", "spools"}
 
 
 class Poison:
