@@ -69,7 +69,7 @@ class Plant(Trial):
     def response(self, session: SqlSession, text: str) -> str:
         options = {"fetch_rows": 1, "timeout_ms": 0, "query_id": session.service.next_query_id()}
         completion = self.run(session.service.handler.execute(session.session, text, "any", **options))
-        return "" if completion is None else completion.message
+        return "" if completion is None else " ".join((completion.message, *completion.warnings))
 
     def write_line(self, time: int, node: int = 1) -> None:
         session = SqlSession(self, node)

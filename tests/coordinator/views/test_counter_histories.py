@@ -114,6 +114,7 @@ class History:
         self.ttl: int | None = None
         self.frozen_by_statement = INT64_MIN
         self.frozen_at_most = INT64_MIN  # by any statement or TTL so far
+        self.written: list[int] = []  # the times of the rows that were written since the last check
         self.log: list[str] = []
 
     def execute(self, statement: str) -> None:
@@ -135,6 +136,7 @@ class History:
             starts, kwh = rng.randrange(50), float(rng.choice((rng.randrange(1, 999), 500, 499, 990)))
             row = starts, rng.choice((kwh, kwh, 0.0, math.nan)) if time >= self.unfrozen_from else kwh
             self.rows[meter, time] = row
+            self.written.append(time)
             values.append(repr((time, meter.site, meter.name, meter.model, *row)))
         if values:
             text = ", ".join(values).replace("None", "NULL").replace("nan", "'NaN'")
@@ -160,6 +162,7 @@ class History:
         may_remove = is_whole or time >= self.unfrozen_from
         row = self.rng.choice([(7, 77.0), *([(None, 0.0), (3, None)] if may_remove else [])])
         self.rows[meter, time] = row
+        self.written.append(time)
         assignments = "starts = {}, kwh = {}".format(*row).replace("None", "NULL")
         self.execute(f"UPDATE t SET {assignments} WHERE {meter.condition} AND time = {time}")
 
@@ -214,7 +217,11 @@ class History:
             assert max(self.frozen_by_statement, self.visible_from) <= cutoff < self.frozen_at_most + 20 * MINUTE
             self.views[name].refresh(self.rows, cutoff)
             assert {row[:2]: row[2:] for row in stored[name]} == self.views[name].rows, (name, self.log)
-            assert state == "CURRENT", (name, self.log)
+            if state == "INCOMPLETE" and any(time < cutoff for time in self.written):  # a frozen window lacks a row
+                self.execute(f"ALTER MATERIALIZED VIEW {name} ACCEPT GAPS")
+            else:
+                assert state == "CURRENT", (name, self.log)
+        self.written.clear()
 
 
 @pytest.mark.slow
