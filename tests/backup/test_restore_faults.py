@@ -57,7 +57,7 @@ def test_old_files_do_not_leave_a_dropped_shard_corrupt() -> None:
         fleet.sql("DROP TABLE m")
         fleet.crash(2)
         fleet.job("restore", database="plant", table="m")
-        fleet.start_stopped()
+        fleet.restart(2)  # its repair may end before it serves
         disk = fleet.disk(2)
 
         def marked_stores() -> set[str]:
@@ -69,6 +69,7 @@ def test_old_files_do_not_leave_a_dropped_shard_corrupt() -> None:
             assert fleet.simulation.now_ms < 60_000
             fleet.simulation.run_until(5)
         image = take_image(disk)
+        fleet.until_serving()
         fleet.check()
         fleet.sql("DROP TABLE m")
         fleet.sql("PURGE UNDO")  # or the shards would stay, and could be repaired

@@ -73,6 +73,7 @@ def test_the_upgrade_corrects_windows_that_took_a_dip_for_a_reset(
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(view_binding, "COUNTER_DIPS", "the fingerprint of 0.9.0")
         earlier_release.setattr(readings, "DIP_DIVISOR", 10**9)
+        clear_caches()
         sql(
             "CREATE MATERIALIZED VIEW hourly AS "
             "SELECT date_bin(1h, time), sum(counter_diff(kw)) AS kwh FROM meters GROUP BY 1"

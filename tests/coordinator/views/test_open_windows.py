@@ -107,7 +107,7 @@ def test_write_that_arrives_after_its_timeout_is_corrected(
     delayed = []
 
     async def time_out(*arguments: Any, **options: Any) -> Any:
-        if delayed or "ignores_ttl" not in options:  # only a refresh passes it
+        if delayed or "sender" in options:  # a refresh has none
             return await write(*arguments, **options)
         delayed.append(partial(write, *arguments, **options))
         await asyncio.sleep(2)

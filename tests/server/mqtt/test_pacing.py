@@ -136,7 +136,7 @@ def test_the_messages_of_a_tick_share_one_log_entry(trial: Trial, form: str) -> 
 @pytest.mark.parametrize(("field", "units"), [("a", "xxx"), ("a", "xyz"), ("kept", "xxx")])
 def test_held_messages_keep_their_times_of_arrival(trial: Trial, form: str, field: str, units: str) -> None:
     fleet = Fleet(trial, form, is_timed=False)
-    fleet.sql(f"GRANT INSERT ON {fleet.table} TO USER {fleet.name}")
+    fleet.sql(f"GRANT INSERT ON {fleet.table} TO USER {fleet.name} FORCE")
 
     async def scenario() -> int:
         port = Port(fleet)

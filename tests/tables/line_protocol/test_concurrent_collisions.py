@@ -8,8 +8,6 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.cluster.serving.compared_inserts import NAMES_PER_TURN
-from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.coordinator.write.parts import WriteFailure
@@ -170,11 +168,9 @@ def test_concurrent_writes_to_many_devices_have_one_winner() -> None:
 def test_in_flight_line_gets_collision_error_when_table_is_marked_truncated() -> None:
     write = WriteService.write_table_rows
 
-    async def delayed(
-        service: WriteService, blocks: list[Block], deadline: Deadline, *, compared: bool, sender: str | None
-    ) -> list[WriteFailure]:
+    async def delayed(*arguments: object, compared: bool, **options: object) -> list[WriteFailure]:
         await asyncio.sleep(0 if compared else 1)
-        return await write(service, blocks, deadline, compared=compared, sender=sender)
+        return await write(*arguments, compared=compared, **options)
 
     async def both() -> list[list[int]]:
         exact = rejected_lines(SqlSession(trial, 1), "m a=1 1000000")

@@ -191,7 +191,17 @@ def test_the_limits_hold_on_every_port(tmp_path: Path) -> None:
         lines = [f"m,site={site},unit={unit} d={value} {moment}000000" for moment, site, unit, value in rows]
         (file := tmp_path / "rows.lp").write_text("\n".join([*lines, f"m,site=south,junk=1 more=1 {now}000000"]))
         run = run_iotdb(
-            "import", "-p", node.cluster.ports[0], "-u", "acme", "-pw", PASSWORD, "--database", "plant", file
+            "import",
+            "-p",
+            node.cluster.ports[0],
+            "-u",
+            "acme",
+            "-pw",
+            PASSWORD,
+            "--database",
+            "plant",
+            "--replace",
+            file,
         )
         assert "1 stored + 0 empty + 4 rejected" in run.stdout, run.stdout + run.stderr
         with node.connect() as connection:

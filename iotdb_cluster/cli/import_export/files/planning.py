@@ -555,7 +555,7 @@ class _Planner:
             if data_type is None:
                 data_type = self._infer_type(survey, column_index, quotes_mark_strings)
                 is_time = data_type is ClientType.TEXT and self._has_times(survey, time_reader, column_index)
-                data_type = ClientType.TIMESTAMP if is_time else data_type
+                data_type = _type_of({ValueClass.TIMESTAMP}) if is_time else data_type
             if data_type is None and not header:  # after a trailing separator
                 continue
             text = self.renamed.get(column_index) or parse_header(header).text or f"column_{column_index + 1}"
