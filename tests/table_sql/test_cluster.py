@@ -79,7 +79,7 @@ def test_a_result_is_streamed_and_a_limit_ends_the_scan(session: agree.TableClie
 def test_insert_select_does_not_read_its_own_rows(session: agree.TableClient):
     session.start("CREATE TABLE own (device TAG, v DOUBLE)")
     session.start("INSERT INTO own SELECT time, device, v FROM big WHERE device < 'd17' OR device = 'd9'")
-    session.start(f"INSERT INTO own SELECT time + {POINTS}, 'd9', v FROM own WHERE v % 2 = 0")
+    session.start(f"INSERT INTO own SELECT time + {POINTS}, 'd9', v % {POINTS} FROM own WHERE v % 2 = 0")
     assert session.query("SELECT count(*) FROM own WHERE device = 'd9'")[1] == [(POINTS + POINTS // 2,)]
     session.start("INSERT INTO own SELECT 0, 'last', min(v) FROM own WHERE time % 1000 = 0 OR v < 0")
     assert session.query("SELECT v FROM own WHERE device = 'last'")[1] == [(0,)]
