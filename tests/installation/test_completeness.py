@@ -50,7 +50,7 @@ def test_each_kind_is_sent_or_excluded_with_a_reason(group: str) -> None:
 def test_the_steps_send_exactly_the_listed_kinds() -> None:
     # These seeds choose the side table in the tree, delete series, and drop a role. A second resize removes a node.
     first = parse_rounds(
-        "mistype_side_ttl:13+resize,undo_in_tree:2,undo_in_tree:2,change_side_table:1+delete_device,"
+        "mistype_side_ttl:13+resize,undo_in_tree:6,change_side_table:1+delete_device,"
         "recreate_side_table:0+grant_visitor:5"
     )
     steps = [PlannedStep(name, 1) for name, step in STEPS.items() if step.nodes_min == 1]
