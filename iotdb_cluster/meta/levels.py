@@ -61,6 +61,7 @@ class Features(NamedTuple):
     collision_checks: bool  # a leader reports colliding rows without storing the others
     confirmed_edges: bool  # a site accepts another edge only after a statement at the center
     first_fills: bool  # a materialized view records that its first fill is running, so that queries wait for it
+    exact_undo: bool  # an undo knows the later statements and writes that concern its rows, and loads have records
 
 
 FEATURE_LEVELS: Final = {
@@ -90,6 +91,7 @@ FEATURE_LEVELS: Final = {
     "collision_checks": 12,
     "confirmed_edges": 12,
     "first_fills": 12,
+    "exact_undo": 12,
 }
 
 
