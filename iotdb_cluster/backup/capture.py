@@ -46,6 +46,7 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import MIB, SNAPSHOT_PIECE_BYTES
 from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.coordinator.corrections.findings import corrections_of
+from iotdb_cluster.coordinator.mqtt.backup_notices import replay_notice
 from iotdb_cluster.data.copies import GroupCopy
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.group import DataGroup
@@ -178,6 +179,7 @@ class Capturer:
             try:
                 state = await self._state_at_rest()
                 dump, slots, groups = state.dump(), state.table.dump(), state.groups
+                notice = replay_notice(state, node.id)
                 job.begin_phase("flushing", len(groups), "groups")
                 copies = await gather_all(
                     self._pin(
@@ -195,6 +197,9 @@ class Capturer:
             state = await self._state_at_rest()
             if state.table.dump() != slots:
                 raise CallerError(Status.QUERY_PROCESS_ERROR, "slots were moved during the backup: start it again")
+            if replay_notice(state, node.id) not in (notice, b""):
+                text = "MQTT messages were replayed during the backup, while its node did not respond: start it again"
+                raise CallerError(Status.QUERY_PROCESS_ERROR, text)
             meta.reconcile_backup(state)
             try:
                 yield Capture(taken_ms, node.world.clock.wall_ms(), meta, copies)

@@ -19,6 +19,7 @@ from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.common.wording import count_of
+from iotdb_cluster.coordinator.mqtt.backup_notices import post_replay_notices
 from iotdb_cluster.coordinator.mqtt.kept_table import AFTER_DROP, KeptMessage, KeptTable, MessageKey, encode_content
 from iotdb_cluster.coordinator.mqtt.line_writer import LineMessageWriter
 from iotdb_cluster.coordinator.mqtt.quotas import KeptQuotas
@@ -198,9 +199,11 @@ class KeptStatements:
         """Wait until no backup is pinning files. One that lacks the replayed values must still find their messages."""
         node = self._node
         deadline = node.deadline(BACKUP_WAIT_MS_MAX)
-        while any((await node.poll(node.registered, BACKUP_IS_PINNING, BACKUP_RESPONSE_MS_MAX)).values()):
+        while any((responses := await node.poll(node.registered, BACKUP_IS_PINNING, BACKUP_RESPONSE_MS_MAX)).values()):
             deadline.check("a running backup pinned its files")
             await asyncio.sleep(BACKUP_POLL_S)
+        if unresponsive := set(node.registered).difference(responses):
+            await post_replay_notices(node, unresponsive)
 
     def _items(self, page: list[KeptMessage]) -> Iterator[tuple[_Item, list[Hashable]]]:
         """Yield the items of a page, newest first, each with keys that are equal for rows that may be the same."""

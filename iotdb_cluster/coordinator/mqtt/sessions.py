@@ -33,6 +33,11 @@ class _Record(NamedTuple):
         return now_ms > self.used_ms + 1000 * self.expiry_s + 2 * RENEWAL_MS
 
 
+def unowned_record(now_ms: int) -> bytes:
+    """Return a record that belongs to no node, so that the meta leader removes it after a day."""
+    return _LAYOUT.pack(0, 0, now_ms)
+
+
 @dataclass(slots=True)
 class _Use:
     """A session's connections to this node. `opened_ms` is a wall time, and `closed_ms` a monotonic one."""

@@ -10,7 +10,8 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
-from iotdb_cluster.cluster.replicas import ReplicaComparison
+from iotdb_cluster.cluster.replicas import NodeContext, ReplicaComparison
+from iotdb_cluster.cluster.transport.messages import BACKUP_IS_PINNING
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.kept_messages import KeptContent, KeptRow, PayloadFormat
 from iotdb_cluster.coordinator.mqtt.kept_table import KeptTable, decode_content, encode_content
@@ -155,3 +156,30 @@ def test_a_backup_during_a_replay_on_another_node_has_the_value() -> None:
         fleet.create_table()
         fleet.replay()
         assert fleet.rows("a") == [(1.5,)]
+
+
+def test_a_backup_fails_if_its_node_misses_a_replay_and_only_then() -> None:
+    confirm = ReplicaComparison.confirm_group
+    poll = NodeContext.poll
+
+    async def confirm_late(*arguments: Any, **options: Any) -> Any:
+        await asyncio.sleep(15)
+        return await confirm(*arguments, **options)
+
+    async def poll_without_node_2(node: NodeContext, nodes: list[int], method: Any, ms: float) -> Any:
+        return await poll(node, [1] if method is BACKUP_IS_PINNING else nodes, method, ms)
+
+    with (
+        patch.object(NodeContext, "poll", poll_without_node_2),
+        patch.object(ReplicaComparison, "confirm_group", confirm_late),
+        Trial(1, nodes=2, **SETTINGS) as trial,
+    ):
+        fleet = Fleet(trial, "rule")
+        assert fleet.publish({"b": 1.5}) == ["kept"]
+        fleet.add_field("b")
+        trial.send_command(2, "backup", directory="/backup")
+        trial.simulation.run_until(1_000)
+        assert fleet.replay() == (1, 0, 0)
+        assert "replayed during the backup" in str(wait_for_job(trial, 2)["failure"])
+        trial.send_command(2, "backup", directory="/again")
+        assert not wait_for_job(trial, 2)["failure"]
