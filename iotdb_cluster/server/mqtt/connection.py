@@ -271,7 +271,10 @@ class MqttConnection(asyncio.Protocol):
         if not connect.resumes or resumption is not Resumption.HERE:  # another node may have received PUBREL
             state.unreleased.clear()
         period = ReplayPeriod() if connect.is_bridge else None
-        receipts = SavedReceipts(server.records, session, client_id, is_resumed=is_resumed) if expiry_s else None
+        receipts = None
+        if expiry_s:
+            is_v5 = self._version is Version.V5
+            receipts = SavedReceipts(server.records, session, client_id, is_resumed=is_resumed, has_refusals=is_v5)
         return _Client(client_id, session, state, connect.keep_alive_s, expiry_s, connect.is_bridge, period, receipts)
 
     def _admit(self, session: Session, client_id: str) -> None:
@@ -595,7 +598,7 @@ class MqttConnection(asyncio.Protocol):
             return packets.acknowledge(self._version, PacketType.PUBACK, message.packet_id, reason)
         expects_release = reason is Reason.SUCCESS or self._version is not Version.V5
         client.state.unreleased.add(message, reason, expects_release=expects_release)
-        if client.receipts is not None and expects_release:
+        if client.receipts is not None:
             client.receipts.add(message, reason)
         return packets.acknowledge(self._version, PacketType.PUBREC, message.packet_id, reason)
 
