@@ -22,7 +22,7 @@ from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leade
 from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline, PeerMethod
-from iotdb_cluster.cluster.transport.messages import FILL_CELLS, FIND_COLLISIONS, INSERT_COMPARED
+from iotdb_cluster.cluster.transport.messages import FILL_CELLS, FIND_COLLISIONS, INSERT_COMPARED, INSERT_GUARDED
 from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS, REVERT_CELLS
 from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status, SystemFault
@@ -43,10 +43,11 @@ from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, fits_inline,
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import REMAINDER
-from iotdb_cluster.tables.line_protocol.stored_rows import compare, is_new, only_empty_cells
+from iotdb_cluster.tables.line_protocol.stored_rows import compare, compare_values, is_new, only_empty_cells
 from iotdb_cluster.tables.writes.reversions import reverted_cells, without_occupied_cells
 
 _Method: TypeAlias = PeerMethod[memoryview, list[int]]
+_INSERTS = INSERT_COMPARED, INSERT_GUARDED
 
 GAP_MS = 600_000  # a longer period without rows is worth a separate read
 INLINE_ROWS_MAX = 5_000  # more are checked on a worker thread even if all of them are new
@@ -87,7 +88,7 @@ class ComparedInserts:
         self._node = node
         self._writes = writes
         self._locks = _DeviceLocks()
-        for method in (INSERT_COMPARED, FILL_CELLS, RESTORE_CELLS, REVERT_CELLS, FIND_COLLISIONS):
+        for method in (*_INSERTS, FILL_CELLS, RESTORE_CELLS, REVERT_CELLS, FIND_COLLISIONS):
             node.calls.serve(method, partial(self._insert, method))
 
     async def _insert(self, method: _Method, body: memoryview, deadline: Deadline) -> list[int]:
@@ -98,7 +99,7 @@ class ComparedInserts:
         header, blocks, devices = await run_by_cost(self._node.world.workers, cost, _decode, payload, method)
         group = leader_replica(driver, GROUP_PREFIX.unpack_from(body)[0])
         await self._writes.slow_down(group, [payload], deadline)
-        others = nullcontext() if method is INSERT_COMPARED else self._writes.hold_proposals(group)
+        others = nullcontext() if method in _INSERTS else self._writes.hold_proposals(group)
         async with self._locks.hold((header.database_id, header.shard_key), devices), others:
             term = group.raw.term
             await self._writes.catch_up(group, deadline)
@@ -123,7 +124,8 @@ class ComparedInserts:
         block = blocks[0]
 
         def run() -> tuple[list[int], bytes]:
-            collisions, marked = compare(reader, tablet := as_tablet(block), gap)
+            check = compare_values if method is INSERT_GUARDED else compare
+            collisions, marked = check(reader, tablet := as_tablet(block), gap)
             if marked is tablet and not len(collisions):
                 return [], payload
             kept = take_rows(marked, np.delete(np.arange(len(block)), collisions))
@@ -143,10 +145,10 @@ class ComparedInserts:
             changes = reverted_cells(reader, as_tablet(block), as_tablet(blocks[1]))
             return [], encode_row_change(header, REVERSION, changes) if changes else b""
 
-        comparisons = {INSERT_COMPARED: run, FILL_CELLS: fill, RESTORE_CELLS: restore, REVERT_CELLS: revert}
+        comparisons = {**dict.fromkeys(_INSERTS, run), FILL_CELLS: fill, RESTORE_CELLS: restore, REVERT_CELLS: revert}
         low, high = span_of(block)
         # Writers must not wait behind long queries.
-        pool = Pool.LONG if method is INSERT_COMPARED and high - low > gap else Pool.SHORT
+        pool = Pool.LONG if method in _INSERTS and high - low > gap else Pool.SHORT
         shard = header.database_id, header.shard_key, header.slot, header.slot_epoch, header.schema_epoch
         try:
             with node.machines[group.id].data.reader(*shard) as reader:

@@ -907,6 +907,8 @@ DIGEST_PAGE = PeerMethod("digest page", ReadDigestPage, DigestPage, read=True)
 INSERT_COMPARED = PeerMethod("insert compared", memoryview, list[int])
 # The same request and response, but no row is stored.
 FIND_COLLISIONS = PeerMethod("find collisions", memoryview, list[int], needs=lambda flags: flags.collision_checks)
+# The same request, in which remainders are optional. A row also collides if one of its cells has another value.
+INSERT_GUARDED = PeerMethod("insert guarded", memoryview, list[int], needs=lambda flags: flags.guarded_inserts)
 # The same request, which is stored only in empty cells. Response: the rows in which a cell has another value. Level 10.
 FILL_CELLS = PeerMethod("fill cells", memoryview, list[int])
 # Like `PROPOSE` and `PROPOSE_TOGETHER`, for CHANGE_ROWS entries with pairs of blocks: rows of a correction's step,

@@ -18,6 +18,7 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.lines.catalog import creation_error
 from iotdb_cluster.coordinator.lines.widening import FieldWidener
+from iotdb_cluster.coordinator.mqtt.shared_tags import GuardedWrite
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.fine_times import mark_truncated
@@ -40,6 +41,7 @@ from iotdb_cluster.tables.mqtt.rows import (
     MessageRow,
     MessageRows,
     ReadContext,
+    TimedRows,
     assign_times,
     attribute_values,
     pack_rows,
@@ -247,19 +249,10 @@ class RuleWriter:
         timed = await run_by_cost(world.workers, cost, assign_times, converted, unit_ns, self._arrivals)
         if timed.is_truncated and not table.has_truncated_times:
             await self._mark_truncated(table, deadline)
-        for is_compared in (timed.is_truncated or table.has_truncated_times), True:
-            packed = await run_by_cost(world.workers, cost, pack_rows, timed, is_compared)
-            failures = await self._writes.write_table_rows(packed.blocks, deadline, compared=is_compared, sender=user)
-            if is_compared or not self._is_marked(table):
-                break
-            # The table's first truncated timestamp arrived meanwhile. Writing again reports collisions with it.
         converted.timed = timed.rows
-        for failure in failures:
-            rows = packed.rows[failure.origin]
-            failed = rows if failure.rows is None else [rows[index] for index in failure.rows.tolist()]
-            await run_by_cost(world.workers, cost, _record_failure, converted, failed, failure.error)
+        await self._write_timed(table, converted, timed, user, deadline)
         if table.attributes:
-            labeled = (row for rows in packed.rows if rows[0].layout.attributes for row in rows)
+            labeled = (row for row, _, _ in timed.rows if row.layout.attributes)
             stored = [row for row in labeled if (row.message, row.record) not in converted.failed]
             values = await run_by_cost(world.workers, cost, attribute_values, stored)
             if (error := await self._tables.write_attributes(table, values, deadline)) is not None:
@@ -267,10 +260,39 @@ class RuleWriter:
         if timed.last_arrival:
             await self._wait_for_clock(timed.last_arrival)
 
+    async def _write_timed(
+        self, table: Table, converted: MessageRows, timed: TimedRows, user: str, deadline: Deadline
+    ) -> None:
+        node = self._node
+        workers = node.world.workers
+        cost = len(timed.rows) / INLINE_ITEMS_MAX
+        is_compared = timed.is_truncated or table.has_truncated_times
+        if node.meta.state.features.guarded_inserts and await run_by_cost(workers, cost, _needs_guard, timed):
+            guarded = GuardedWrite(node, self._writes, user, deadline)
+            timed, has_corrections = await guarded.run(converted, timed, is_compared=is_compared)
+            if not (has_corrections or (timed.rows and not is_compared and self._is_marked(table))):
+                return
+            is_compared = is_compared or self._is_marked(table)
+        while True:
+            packed = await run_by_cost(workers, cost, pack_rows, timed, is_compared)
+            failures = await self._writes.write_table_rows(packed.blocks, deadline, compared=is_compared, sender=user)
+            if is_compared or not self._is_marked(table):
+                break
+            is_compared = True  # the table's first truncated timestamp arrived meanwhile: report collisions with it
+        for failure in failures:
+            await run_by_cost(
+                workers, cost, _record_failure, converted, packed.selected(failure.origin, failure.rows), failure.error
+            )
+
     async def _wait_for_clock(self, last_arrival: int) -> None:
         """Slow down the sender of a burst, whose times of arrival run ahead of the clock."""
         if (lead_ns := last_arrival * self._unit_ns - self._node.world.clock.wall_ns()) > 0:
             await asyncio.sleep(min(lead_ns / 1e9, CLOCK_WAIT_S_MAX))
+
+
+def _needs_guard(timed: TimedRows) -> bool:
+    """Return whether a live row may overwrite another device's. A replay fills only empty cells anyway."""
+    return any(row.source.kept is None and row.may_share_tags() for row, _, _ in timed.rows if row.layout.likely_names)
 
 
 def _record_failure(converted: MessageRows, rows: Sequence[MessageRow], error: CallerError) -> None:

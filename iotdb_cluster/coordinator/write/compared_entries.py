@@ -9,7 +9,7 @@ import numpy as np
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
-from iotdb_cluster.cluster.transport.messages import FILL_CELLS, FIND_COLLISIONS, INSERT_COMPARED
+from iotdb_cluster.cluster.transport.messages import FILL_CELLS, FIND_COLLISIONS, INSERT_COMPARED, INSERT_GUARDED
 from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS
 from iotdb_cluster.common.blocks import Block, device_numbers
 from iotdb_cluster.common.columns import pick
@@ -75,7 +75,8 @@ class ComparedEntries:
             return encode_insert(header, [block])
 
         open_shard = partial(self._open_shard, part, deadline)
-        method = RESTORE_CELLS if options.is_undo else FILL_CELLS if fills else INSERT_COMPARED
+        insert = INSERT_GUARDED if options.keeps_values else INSERT_COMPARED
+        method = RESTORE_CELLS if options.is_undo else FILL_CELLS if fills else insert
         entry = ProposedEntry(payload, open_shard, method=FIND_COLLISIONS if options.only_compares else method)
         try:
             collisions = await self._node.proposals.propose_once(lambda: location.group, entry, deadline)

@@ -49,6 +49,7 @@ ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 NAMES_CACHED_BYTES_MAX = 8 * MIB
 INSERTS_TOGETHER_MAX = 1_000  # untyped inserts per step; other tasks run between the steps
 _TABLE_ROWS, _COMPARED_ROWS = WriteOptions(CURRENT_DIALECT), WriteOptions(CURRENT_DIALECT, compared=True)
+_GUARDED_ROWS = _COMPARED_ROWS._replace(keeps_values=True)
 _row_fields = attrgetter("device", "measurements", "time", "values")
 
 Errors = list[CallerError | None]
@@ -112,15 +113,17 @@ class WriteService:
         deadline: Deadline,
         *,
         compared: bool,
+        keeps_values: bool = False,
         ignores_ttl: bool = False,
         sender: str | None = None,
     ) -> list[WriteFailure]:
         """Write rows into the hidden databases of tables. The caller has checked privileges and timestamps.
 
-        The limits of the account `sender` apply, on future times and new devices.
+        The limits of the account `sender` apply, on future times and new devices. If the write `keeps_values`, a row
+        that would change a stored value fails with `TimeCollision`.
         """
         self._privileges.require_writable()
-        options = _COMPARED_ROWS if compared else _TABLE_ROWS
+        options = _GUARDED_ROWS if keeps_values else _COMPARED_ROWS if compared else _TABLE_ROWS
         if ignores_ttl or self._fills or self._only_compares:
             options = options._replace(ignores_ttl=ignores_ttl, fills=self._fills, only_compares=self._only_compares)
         return await self._writer.insert(batch_of(blocks), self._node.world.clock.wall_ms(), deadline, options, sender)

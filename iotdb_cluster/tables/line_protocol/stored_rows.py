@@ -94,6 +94,15 @@ def compare(reader: SnapshotReader, tablet: Tablet, gap: int) -> CollisionCheck:
     return CollisionCheck(np.flatnonzero(collides), tablet)
 
 
+def compare_values(reader: SnapshotReader, tablet: Tablet, gap: int) -> CollisionCheck:
+    """Find the rows that would change a stored value and, if the tablet has remainders, those that `compare` finds."""
+    changing = np.flatnonzero(_StoredRows(reader, tablet, gap).taken_cells()[1])
+    if REMAINDER not in tablet.shape.measurements:
+        return CollisionCheck(changing, tablet)
+    collisions, marked = compare(reader, tablet, gap)
+    return CollisionCheck(np.union1d(changing, collisions), marked)
+
+
 def only_empty_cells(reader: SnapshotReader, tablet: Tablet, gap: int) -> tuple[Int64Array, BoolArray, Tablet]:
     """Remove the values whose cells already have one from a tablet of a table or of the tree.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from functools import cached_property
 from math import hypot
 from operator import call, itemgetter
 from typing import Any, TypeAlias
@@ -30,6 +31,7 @@ from iotdb_cluster.tables.column_origins import (
 from iotdb_cluster.tables.layout import device_of_plain_tags, device_of_tags
 from iotdb_cluster.tables.line_protocol.field_types import is_inferred
 from iotdb_cluster.tables.line_protocol.targets import NEW_TABLE, add_suffix, first_name, numbered_names
+from iotdb_cluster.tables.mqtt.device_names import names_a_device
 from iotdb_cluster.tables.mqtt.values import (
     NEW_TYPES,
     TEXT_TYPES,
@@ -131,6 +133,21 @@ class RowLayout:
         self._has_only_doubles = all(convert is float for convert in self.converters)
         self.is_storable = self.has_tags and bool(self.positions) and bool(fields or self.attributes)
         self.placed_count = len(self.positions - self.unplaced)
+
+    @cached_property
+    def value_positions(self) -> list[int]:
+        """The positions of the record's values that are neither null, nor its time, nor a tag."""
+        reserved = {self.rule.time or None, *(path for path, _ in self.rule.tags)}
+        return [position for position, key in enumerate(self.keys) if self.kinds[position] and key not in reserved]
+
+    @cached_property
+    def likely_names(self) -> list[int]:
+        """The positions of the values whose keys are usual for a device, and of all texts if the row has no tag."""
+        return [
+            position
+            for position in self.value_positions
+            if names_a_device(self.keys[position]) or (not self.identity and self.kinds[position] is ValueKind.TEXT)
+        ]
 
     def suits(self, values: list[Any]) -> bool:
         """Return whether the values certainly need no other columns than the kinds of their classes do."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import threading
 from typing import TypeAlias
 
@@ -11,6 +10,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.mqtt_payloads import rule_mismatch
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.mqtt.device_names import may_be_name, names_a_device
 from iotdb_cluster.tables.mqtt.rows import MessageRow, MessageRows, shown
 from iotdb_cluster.tables.mqtt.values import ValueKind, exact_kind
 
@@ -18,22 +18,6 @@ GENERATION_BYTES_MAX = 4 * MIB  # two generations of rows are kept
 _RowKey: TypeAlias = tuple[str, int]  # the device and the time in ns
 _Cells: TypeAlias = dict[str, tuple[object, MessageRow]]  # each field's value, with the row that gave it
 _Generation: TypeAlias = dict[_RowKey, MessageRow | _Cells]  # cells, if several rows have had the key
-# The last word or words of a key that names a device or a signal. The console's suggestions use the same ones.
-_DEVICE_KEY = re.compile(
-    r"(?:^|_)(?:(?:dev|device|node|sensor|tag|client|meter|machine)?(?:id|eui|name)|uid|sn|serial(?:_?(?:no|number))?"
-    r"|mac|imei|addr|address|device|node|sensor|meter|machine|station|asset|host|hostname|signal|metric|tag|key)$"
-)
-_MESSAGE_KEY = re.compile(r"(?:^|_)(?:msg|message|event|packet|request|trace|correlation|deduplication)_id$")
-_TAG_GROUP = re.compile(r"(?:^|\.)(?:tags|labels)\.(?!\d+$)[^.]+$", re.IGNORECASE)  # an object, not a list
-_WORD_BORDER = re.compile(r"(?<=[a-z0-9])(?=[A-Z])|[-. ]")
-
-
-def names_a_device(key: str) -> bool:
-    """Return whether a key such as `deviceId` or Telegraf's `tags.cpu` is usual for the name of a device or signal."""
-    if _TAG_GROUP.search(key):
-        return True
-    words = _WORD_BORDER.sub("_", key).lower()
-    return _DEVICE_KEY.search(words) is not None and _MESSAGE_KEY.search(words) is None
 
 
 class RecentRows:
@@ -143,6 +127,15 @@ def _conflict(column: str, earlier: MessageRow, row: MessageRow, known: CallerEr
     return known or rule_mismatch(f"{text}: {_add_tag(key, earlier, row)}")
 
 
+def stored_device_error(row: MessageRow) -> CallerError:
+    """Return the error for a row that would change a stored one, which may have come from another device."""
+    key = max((row.layout.keys[position] for position in row.names()), key=names_a_device)
+    text = "the row would overwrite a stored one with the same time and tags, which may be another device's"
+    return rule_mismatch(
+        f"{text}: add the key that tells them apart, such as '{abbreviate(key)}', to the option 'tags'"
+    )
+
+
 def _item_conflict(column: str, earlier: MessageRow, row: MessageRow) -> str:
     advice = _tag_advice(earlier, row) or "give each item its own time or tag"
     return f"items of the message have the same time and tags, but different values for '{column}': {advice}"
@@ -181,12 +174,12 @@ def _differing(earlier: MessageRow, row: MessageRow) -> dict[str, object]:
 
 
 def _device_key(earlier: MessageRow, row: MessageRow) -> str | None:
-    """Return a key that shows by its name and its values that two rows come from different devices or signals."""
+    """Return a key whose values may show that two rows come from different devices or signals."""
     earlier_values = _values_of(earlier)
-    for key, value in _differing(earlier, row).items():
-        if {type(value), type(earlier_values[key])} <= {str, int} and names_a_device(key):
-            return key
-    return None
+    differing = _differing(earlier, row)
+    names = (row.layout.keys[position] for position in row.names())
+    keys = (key for key in names if key in differing and may_be_name(key, earlier_values[key]))
+    return max(keys, key=names_a_device, default=None)
 
 
 def _tag_advice(earlier: MessageRow, row: MessageRow) -> str:

@@ -15,11 +15,13 @@ from msgspec import structs
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import RowBlock
 from iotdb_cluster.common.cache import Cache
+from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import MIB, TABLE_TAGS_MAX
 from iotdb_cluster.common.mqtt_counts import ValueCounts
 from iotdb_cluster.common.mqtt_payloads import Record, invalid_payload, read_records, rule_mismatch, storable_records
 from iotdb_cluster.common.mqtt_rules import FIELD_LEVEL, TABLE_COLUMNS_BY_RULES_MAX, MqttRule, RuleMessage
+from iotdb_cluster.common.packed_cells import RowPacker
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects.write_outcomes import future_time_error, limit_exceeded, most_severe
 from iotdb_cluster.sql.source import abbreviate
@@ -30,10 +32,12 @@ from iotdb_cluster.tables.errors import OtherDevice, TimeCollision, semantic_err
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
 from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.line_protocol.field_types import is_inferred
+from iotdb_cluster.tables.mqtt.device_names import may_be_name
 from iotdb_cluster.tables.mqtt.layouts import NoValues, RowLayout, ValueKinds, count_values
 from iotdb_cluster.tables.mqtt.repairs import is_repairable, is_settled
 from iotdb_cluster.tables.mqtt.times import ArrivalTimes, fits_some_unit, read_time_ns
 from iotdb_cluster.tables.mqtt.values import KINDS, exact_kind, to_text
+from iotdb_cluster.tables.rows import stored_shape
 from iotdb_cluster.tables.senders import ANY_SENDER, Sender
 
 LAYOUTS_BYTES_MAX = 16 * MIB
@@ -70,6 +74,21 @@ class MessageRow(msgspec.Struct, gc=False):
     time_ns: int | None  # None for the time of arrival
     values: list[Any]
     cells: list[Any]
+
+    def names(self) -> list[int]:
+        """Return the positions of the values that could become tags. A row's only value is its reading."""
+        layout = self.layout
+        positions = layout.value_positions if len(layout.value_positions) > 1 else []
+        return [position for position in positions if may_be_name(layout.keys[position], self.values[position])]
+
+    def may_share_tags(self) -> bool:
+        """Return whether the row has its own time, and a likely name of its device that is not among its tags."""
+        layout = self.layout
+        if self.time_ns is None or not layout.likely_names:
+            return False
+        tags = [str(self.values[position]) for _, position in layout.identity]
+        values = [self.values[position] for position in layout.likely_names]
+        return any(type(value) in (str, int) and str(value) not in tags for value in values)
 
 
 class UnstoredPart(NamedTuple):
@@ -395,6 +414,11 @@ class PackedRows(NamedTuple):
     blocks: list[RowBlock]
     rows: list[tuple[MessageRow, ...]]
 
+    def selected(self, block: int, indexes: Int64Array | None) -> Sequence[MessageRow]:
+        """Return some rows of a block, or all of them for None."""
+        rows = self.rows[block]
+        return rows if indexes is None else [rows[index] for index in indexes.tolist()]
+
 
 def assign_times(converted: MessageRows, unit_ns: int, arrivals: ArrivalTimes) -> TimedRows:
     """Give the rows times in units of `unit_ns`. A row that collides with an earlier one is rejected."""
@@ -431,6 +455,24 @@ def pack_rows(timed: TimedRows, is_compared: bool) -> PackedRows:
         if is_compared:
             columns.append(run_remainders)
         packed.blocks.append(layout.packer(is_compared).rows([row.device for row in rows], times, columns))
+        packed.rows.append(rows)
+    return packed
+
+
+def pack_names(timed: Sequence[tuple[MessageRow, int, int]]) -> PackedRows:
+    """Pack only those fields of the rows that could become tags. Rows without any are left out."""
+    groups: dict[tuple[RowLayout, tuple[int, ...]], list[tuple[MessageRow, int]]] = {}
+    for row, time, _ in timed:
+        names = row.names()
+        fields = tuple(index for index, position in enumerate(row.layout.field_positions) if position in names)
+        if fields:
+            groups.setdefault((row.layout, fields), []).append((row, time))
+    packed = PackedRows([], [])
+    for (layout, fields), group in groups.items():
+        rows, times = zip(*group, strict=True)
+        packer = RowPacker(stored_shape([layout.fields[index] for index in fields]))
+        columns = [*([row.cells[index] for row in rows] for index in fields), [True] * len(rows)]
+        packed.blocks.append(packer.rows([row.device for row in rows], times, columns))
         packed.rows.append(rows)
     return packed
 

@@ -91,6 +91,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("trace batches", '{"key":"ab","age_ms":1.5}', receipts.TraceBatches("ab", 1.5)),
     ("insert compared", b"entry", b"entry"),
     ("find collisions", b"entry", b"entry"),
+    ("insert guarded", b"entry", b"entry"),
     ("fill cells", b"entry", b"entry"),
     ("change unchanged", b"entry", b"entry"),
     ("change unchanged together", b"entries", b"entries"),
@@ -336,6 +337,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         [receipts.TracedBatch(BatchProgress("ab", 5, 9, 1, 2, ((0, 400, 7, "no"),)), receipts.ResultFate.LOST, False)],
     ),
     ("find collisions", "[4,9]", [4, 9]),
+    ("insert guarded", "[4,9]", [4, 9]),
     *((name, "[4,9]", [4, 9]) for name in ("insert compared", "fill cells", "shard devices", "empty shards")),
     (
         "shard survey",

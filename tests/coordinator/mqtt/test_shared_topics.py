@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.coordinator.mqtt.shared_tags import GuardedWrite
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from iotdb_cluster.tables.mqtt import overlaps
 from tests.coordinator.mqtt.fleet import T0, Fleet, Message
 from tests.support.simulated_cluster import Trial
@@ -42,7 +47,9 @@ class Mill:
         assert sorted((time, names.get(tag, field), a) for time, tag, field, a in rows) == self.readings
 
 
-@pytest.mark.parametrize(("key", "names"), [("deviceId", ("m1", "m2", "m3")), ("sn", (7, 8, 9))])
+@pytest.mark.parametrize(
+    ("key", "names"), [("deviceId", ("m1", "m2", "m3")), ("sn", (7, 8, 9)), ("who", ("a", "b", "c"))]
+)
 @pytest.mark.parametrize("batch", [1, 2, 9])
 def test_live_messages_of_other_devices_wait(trial: Trial, key: str, names: tuple[Any, ...], batch: int) -> None:
     mill = Mill(trial, key, names)
@@ -54,7 +61,7 @@ def test_live_messages_of_other_devices_wait(trial: Trial, key: str, names: tupl
 
 
 def test_the_overwritten_rows_of_a_batch_wait_whatever_their_keys_are_called(trial: Trial) -> None:
-    mill = Mill(trial, "who", ("m1", "m2", "m3"))
+    mill = Mill(trial, "who", (1, 2, 3))
     mill.set_rule(has_tag=False)
     assert mill.fleet.send(*mill.messages) == ["kept", "kept", "stored"] * 3
     assert "add 'who'" in mill.fleet.waiting()[0][1]
@@ -82,12 +89,72 @@ def test_series_that_differ_in_the_tags_of_their_payload_wait(trial: Trial) -> N
     assert sorted(mill.fleet.rows('"fields.a", unit')) == [(0, None), (1, "/home")]
 
 
-def test_a_later_correction_replaces_its_value(trial: Trial) -> None:
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Trial]:
+    with Trial(1, nodes=3, replication=3) as trial:
+        yield trial
+
+
+@pytest.mark.parametrize(("key", "names"), [("sn", (7, 8, 9)), ("who", ("a", "b", "c"))])
+def test_devices_that_publish_to_different_nodes_at_once_wait(cluster: Trial, key: str, names: tuple[Any, ...]) -> None:
+    mill = Mill(cluster, key, names)
+    mill.set_rule(has_tag=False)
+
+    async def publish(start: int) -> list[list[str]]:
+        messages = enumerate(mill.messages[start : start + 3], 1)
+        return await asyncio.gather(*(mill.fleet.deliver(message, node=node) for node, message in messages))
+
+    for start in 0, 3, 6:
+        assert sorted(cluster.run(publish(start))) == [["kept"], ["kept"], ["stored"]]
+    assert f"'{key}'" in mill.fleet.waiting()[0][1]
+    mill.check_repair()
+
+
+@pytest.mark.parametrize("time", [0, 0.5])
+def test_another_node_takes_copies_additions_and_corrections_of_the_same_device(cluster: Trial, time: float) -> None:
+    fleet = Fleet(cluster, "rule")
+    fleet.grant_all()
+    first = {"t": time, "device": "m1", "a": 1.5}
+    assert fleet.publish(first) + fleet.publish(first, node=2) == ["stored"] * 2
+    assert fleet.publish({"t": time, "device": "m1", "mode": "eco"}, node=2) == ["stored"]
+    stamps = [{"message_id": f"x{number}", "sent": f"2026-03-01T05:00:0{number}Z"} for number in range(2)]
+    for node, stamp in enumerate(stamps, 2):
+        assert fleet.publish(first | stamp | {"a": node + 0.5}, first | {"t": node}, node=node) == ["stored"] * 2
+    assert fleet.publish(first | {"device": "m2", "b": 9}, node=1) == ["kept"]
+    assert fleet.publish(first | {"t": 3, "device": "m2"}, first | {"t": 2, "a": 7}, node=1) == ["kept", "stored"]
+    assert fleet.rows("device, a, b, mode") == [
+        ("m1", 3.5, None, "eco"),
+        ("m1", 7, None, None),
+        ("m1", 1.5, None, None),
+    ]
+
+
+def test_a_name_that_the_rule_leaves_out_tells_devices_apart_on_any_node(cluster: Trial) -> None:
+    fleet = Fleet(cluster, "rule")
+    pattern = f"{fleet.name}/{{site}}/{{unit}}"
+    fleet.sql(
+        f"CREATE OR REPLACE MQTT RULE {fleet.name} TOPIC '{pattern}' INTO {fleet.table} WITH (time='ts', fields='a')"
+    )
+    assert fleet.publish({"sn": "p1", "a": 1}) + fleet.publish({"sn": "p1", "a": 1}, node=3) == ["stored"] * 2
+    assert fleet.publish({"sn": "p2", "a": 3}, node=2) == ["kept"]
+    assert fleet.rows("a") == [(1,)]
+
+
+def test_rows_that_their_tags_identify_are_not_compared_at_the_leader(trial: Trial) -> None:
     fleet = Fleet(trial, "rule")
     fleet.grant_all()
-    for number, state in enumerate(("estimated", "measured")):
-        assert fleet.publish({"device": "m1", "message_id": number, "state": state, "a": number}) == ["stored"]
-    assert fleet.rows("state, a") == [("measured", 1)]
+    with patch.object(GuardedWrite, "run", side_effect=AssertionError):
+        assert fleet.publish({"deviceId": fleet.name, "state": "on", "a": 1}) == ["stored"]
+        with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):  # its leaders lack the method
+            assert fleet.publish({"t": 1, "deviceId": "m1", "a": 1}) == ["stored"]
+
+
+def test_a_later_correction_replaces_its_value_unless_it_changes_a_text(trial: Trial) -> None:
+    fleet = Fleet(trial, "rule")
+    fleet.grant_all()
+    for number, (state, fate) in enumerate((("estimated", "stored"), ("estimated", "stored"), ("measured", "kept"))):
+        assert fleet.publish({"device": "m1", "message_id": number, "state": state, "a": number}) == [fate]
+    assert fleet.rows("state, a") == [("estimated", 1)]
 
 
 @pytest.mark.parametrize("levels", ["+", "#", "{site}/+", "{site}/#", "+/{field}"])
