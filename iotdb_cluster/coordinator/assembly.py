@@ -209,7 +209,7 @@ class Coordinator:
         node = self._node
         attributes = AttributeWriter(services.catalog, self.changes)
         self._table_writer = writer = TableWriter(services, self.privileges, writes, attributes)
-        self.bulk_writer = BulkWriter(node, writer, writes)
+        self.bulk_writer = BulkWriter(node, writer, writes, services.catalog, attributes)
         self._postgres_writer: PostgresWriter | None = None
         self.table_queries = queries = TableQueries(services, self.queries)
         dropped_columns = DroppedColumnPurger(node, services.catalog, self.changes, attributes)

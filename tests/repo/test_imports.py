@@ -266,7 +266,7 @@ def test_cluster_packages_use_only_the_interfaces_of_lower_ones() -> None:
     violations = []
     packages = {f"cluster.{name}": below for name, below in CLUSTER_LAYERS.items()} | CLUSTER_USERS
     for package, below in packages.items():
-        interfaces = "", ".messages", ".link_messages", ".undo_messages"
+        interfaces = "", ".messages", ".link_messages", ".load_messages", ".undo_messages"
         allowed = {f"cluster.{lower}{part}" for lower in below for part in interfaces}
         violations += [
             f"{path.relative_to(ROOT)}:{line} imports {name}"

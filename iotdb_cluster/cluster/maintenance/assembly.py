@@ -41,6 +41,7 @@ from iotdb_cluster.cluster.serving import (
     ComparedInserts,
     ConditionalChanges,
     LinkChangeServing,
+    LoadComparisons,
     PointServing,
     SchemaServing,
     UndoSources,
@@ -95,6 +96,7 @@ class Maintenance:
         self.compaction = Compaction(node, checkpointer, lambda: disk.free_bytes)
         writes = WriteServing(node, admission)
         ComparedInserts(node, writes)
+        LoadComparisons(node)
         ConditionalChanges(node, writes)
         replicas.connect(self.sender, receiver, admission, ForcedRecovery(node, checkpointer.checkpoint))
         replicas.on_close(

@@ -6,6 +6,7 @@ from iotdb_cluster.cluster.serving.census import CensusServing
 from iotdb_cluster.cluster.serving.compared_inserts import ComparedInserts
 from iotdb_cluster.cluster.serving.conditional_changes import ConditionalChanges
 from iotdb_cluster.cluster.serving.link_changes import LinkChangeServing
+from iotdb_cluster.cluster.serving.load_comparisons import LoadComparisons
 from iotdb_cluster.cluster.serving.points import PointServing
 from iotdb_cluster.cluster.serving.schema import SchemaServing
 from iotdb_cluster.cluster.serving.undo_sources import UndoSources
@@ -16,6 +17,7 @@ __all__ = [
     "ComparedInserts",
     "ConditionalChanges",
     "LinkChangeServing",
+    "LoadComparisons",
     "PointServing",
     "SchemaServing",
     "UndoSources",

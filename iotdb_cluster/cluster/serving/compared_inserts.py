@@ -22,7 +22,7 @@ from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leade
 from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline, PeerMethod
-from iotdb_cluster.cluster.transport.messages import FILL_CELLS, FIND_COLLISIONS, INSERT_COMPARED, INSERT_GUARDED
+from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED, INSERT_GUARDED
 from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS, REVERT_CELLS
 from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status, SystemFault
@@ -88,12 +88,10 @@ class ComparedInserts:
         self._node = node
         self._writes = writes
         self._locks = _DeviceLocks()
-        for method in (*_INSERTS, FILL_CELLS, RESTORE_CELLS, REVERT_CELLS, FIND_COLLISIONS):
+        for method in (*_INSERTS, FILL_CELLS, RESTORE_CELLS, REVERT_CELLS):
             node.calls.serve(method, partial(self._insert, method))
 
     async def _insert(self, method: _Method, body: memoryview, deadline: Deadline) -> list[int]:
-        stores = method is not FIND_COLLISIONS
-        method = method if stores else INSERT_COMPARED
         driver, payload = self._node.driver, bytes(body[GROUP_PREFIX.size :])
         cost = len(payload) / INLINE_MESSAGE_BYTES_MAX
         header, blocks, devices = await run_by_cost(self._node.world.workers, cost, _decode, payload, method)
@@ -108,7 +106,7 @@ class ComparedInserts:
             collisions, accepted = await self._compare(group, header, blocks, payload, method)
             if not group.leads or group.raw.term != term:
                 raise group.not_leader()
-            futures = driver.propose(group, [accepted]) if accepted and stores else []
+            futures = driver.propose(group, [accepted]) if accepted else []
         if not futures:  # without a commit, only a barrier proves that the compared rows were current
             await barrier_at_leader(driver, group.id, "strong", deadline)
         for _, error in await self._writes.wait_applied(group, futures, deadline):

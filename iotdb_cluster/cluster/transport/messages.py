@@ -905,8 +905,6 @@ SHARD_DEVICES = PeerMethod("shard devices", ShardRequest, list[int], read=True)
 DIGEST_PAGE = PeerMethod("digest page", ReadDigestPage, DigestPage, read=True)
 # Request: as for `PROPOSE`, with an INSERT of one tablet. Response: the rows that collide; all others are stored.
 INSERT_COMPARED = PeerMethod("insert compared", memoryview, list[int])
-# The same request and response, but no row is stored.
-FIND_COLLISIONS = PeerMethod("find collisions", memoryview, list[int], needs=lambda flags: flags.collision_checks)
 # The same request, in which remainders are optional. A row also collides if one of its cells has another value.
 INSERT_GUARDED = PeerMethod("insert guarded", memoryview, list[int], needs=lambda flags: flags.guarded_inserts)
 # The same request, which is stored only in empty cells. Response: the rows in which a cell has another value. Level 10.

@@ -59,7 +59,6 @@ class WriteOptions(NamedTuple):
     ignores_ttl: bool = False  # rows that a TTL hides are stored too
     formats_text: bool = False  # the client chose the types, so TEXT and STRING series take the text of any value
     fills: bool = False  # values are stored only in cells that have none
-    only_compares: bool = False  # the `compared` rows are not stored, even if they do not fail
     keeps_values: bool = False  # the `compared` rows also fail if they would change any stored value
     is_undo: bool = False  # the rows pass the hold of an undo, and if it `fills`, each series counts by itself
     sender_of: Callable[[str], str | None] | None = None  # returns the account that writes a device of a table

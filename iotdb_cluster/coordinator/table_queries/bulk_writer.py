@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import closing, nullcontext
-from dataclasses import replace
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, closing, nullcontext
 from functools import partial
 
 import numpy as np
@@ -18,10 +17,12 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB, TABLE_ATTRIBUTE_BYTES_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
+from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.coordinator.table_queries.overwrites import OverwriteSearch
 from iotdb_cluster.coordinator.table_queries.spool import INLINE_BYTES, RowSpool, SpilledBatch, SpooledBatch, time_span
 from iotdb_cluster.coordinator.table_queries.spool_files import SpoolDirectory, SpoolFile
 from iotdb_cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.coordinator.tables.attributes import attributes_too_large
+from iotdb_cluster.coordinator.tables.attributes import AttributeWriter, attributes_too_large
 from iotdb_cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.coordinator.tables.fine_times import with_exact_times, write_truncated
 from iotdb_cluster.coordinator.tables.writer import TableWriter
@@ -34,12 +35,12 @@ from iotdb_cluster.rpc.session_memory import SessionMemory
 from iotdb_cluster.runtime.offload import UNBOUNDED_COST, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Category, Table
-from iotdb_cluster.tables.errors import TimeCollision, colliding_rows, semantic_error
+from iotdb_cluster.tables.errors import colliding_rows
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, GrantedDevices
-from iotdb_cluster.tables.layout import BY_STATEMENT, attribute_key
+from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.rows import with_remainders, write_plan
 from iotdb_cluster.tables.writes.batches import TableBatch, current_columns
-from iotdb_cluster.tables.writes.repeated_rows import RowComparison, key_text
+from iotdb_cluster.tables.writes.repeated_rows import RowComparison
 
 # These limit the memory of rows that are read back from disk: about 64 MiB for a check, and 24 MiB for a write.
 CHECKS_MAX = 2
@@ -60,7 +61,16 @@ class IncompleteWrite(CallerError):
 class BulkWriter:
     """Creates spools, and passes their rows to `TableWriter`. It never creates tables or columns."""
 
-    def __init__(self, node: NodeContext, writer: TableWriter, writes: WriteService) -> None:
+    def __init__(
+        self,
+        node: NodeContext,
+        writer: TableWriter,
+        writes: WriteService,
+        catalog: SchemaCatalog,
+        attributes: AttributeWriter,
+    ) -> None:
+        self._catalog = catalog
+        self._attributes = attributes
         self._node = node
         self._writer = writer
         self._writes = writes
@@ -72,17 +82,22 @@ class BulkWriter:
         """Return an empty spool, which the caller must clear."""
         return RowSpool(self._node, self._directory, memory)
 
-    async def check_statement(self, session: Session, spool: RowSpool, table: Table, skipped: int = 0) -> int:
+    async def check_statement(
+        self, session: Session, spool: RowSpool, table: Table, load_text: str | None, skipped: int = 0
+    ) -> int:
         """Check the rows of a COPY or INSERT ... SELECT, which are those of a table after the `skipped` first ones.
 
         Returns the number of rows that are merged into another without a loss. Raises CallerError if two rows would
-        overwrite each other, or if a row cannot be stored.
+        overwrite each other, or if a row cannot be stored. With the statement's `load_text`, the spool can be undone
+        if it changes a stored value.
         """
         if spool.counts[table.id] == skipped:
             return 0
         merged = await self._compare(session, spool, table, skipped, compares_values=True)
         if not skipped:
             spool.compared.add(table.id)
+        if load_text is not None:
+            spool.loads.setdefault(table.id, (skipped, load_text))
         return merged
 
     async def check(self, session: Session, spool: RowSpool) -> int:
@@ -120,31 +135,29 @@ class BulkWriter:
                 overwriting += await self._compare(session, spool, table, 0, compares_values=False)
             elif granted[table.id] is not ALL_DEVICES:  # the grants may have changed since the statement
                 await self._compare(session, spool, table, 0, compares_values=False)
-        if spool.counts.total() > 1 and node.meta.state.features.collision_checks:
-            # Only a marked table knows the original times of its rows.
-            marked = {table_id for table_id in _truncated_tables(spool) if tables[table_id].has_truncated_times}
-            for batch in (batch for batch in spool.batches if batch.table.id in marked):
-                async with self._writing if spool.is_spilled else nullcontext():
-                    await self._refuse_collisions(session, await self._load(spool, batch))
+        await self._search_overwrites(spool, tables.values())
         return overwriting
 
-    async def _refuse_collisions(self, session: Session, batch: TableBatch) -> None:
+    async def _search_overwrites(self, spool: RowSpool, tables: Iterable[Table]) -> None:
         """Raise CallerError if a row would overwrite a stored value with another original time."""
-        values = {column: cells for column, cells in batch.values.items() if column.category is not Category.ATTRIBUTE}
-        rows = replace(replace(batch, values=values).rows(), remainders=batch.all_remainders() | BY_STATEMENT)
-        writer = self._writer.only_comparing().ignoring_ttl()
-        failures = await writer.write_to(session, batch.table, rows, self._node.write_deadline())
-        for failure in failures:
-            if isinstance(failure.error, TimeCollision):
-                row = batch.take(np.zeros(1, np.int64) if failure.rows is None else failure.rows[:1])
-                raise semantic_error(
-                    f"the row for {batch.table.name} with {key_text(row, self._node.settings.timestamp_precision)} "
-                    "would overwrite a stored value whose time differs only below the cluster's timestamp_precision. "
-                    "No row was stored. Add a tag that tells them apart, or round the times to overwrite",
-                    "22008",
-                )
-        if (error := most_severe(failure.error for failure in failures)) is not None:
-            raise error
+        node = self._node
+        if not node.meta.state.features.collision_checks:
+            return
+        truncated = _truncated_tables(spool) if spool.counts.total() > 1 else set()
+        for table in tables:
+            # Only a marked table knows the original times of its rows.
+            finds_collisions = table.id in truncated and table.has_truncated_times
+            if not finds_collisions:
+                continue
+            search = OverwriteSearch(
+                node,
+                self._catalog,
+                self._attributes,
+                partial(self._loaded, spool),
+                finds_collisions=finds_collisions,
+                finds_changes=False,
+            )
+            await search.run(spool, table)
 
     async def _compare(
         self, session: Session, spool: RowSpool, table: Table, skipped: int, *, compares_values: bool
@@ -191,8 +204,7 @@ class BulkWriter:
         for batch in batches:
             doubtful = 0
             try:
-                async with self._writing if spool.is_spilled else nullcontext():
-                    rows = await self._load(spool, batch)
+                async with self._loaded(spool, batch) as rows:
                     doubtful = len(rows)
                     collided = await self._write(session, rows, batch.table.id in truncated, has_original_times)
                 collisions += collided
@@ -204,6 +216,12 @@ class BulkWriter:
                 raise IncompleteWrite(error, stored, doubtful, total) from None
         if collisions:
             raise IncompleteWrite(colliding_rows(collisions), stored, 0, total)
+
+    @asynccontextmanager
+    async def _loaded(self, spool: RowSpool, batch: SpooledBatch) -> AsyncIterator[TableBatch]:
+        """Yield the rows of a batch for the current version of their table, within the limit on such batches."""
+        async with self._writing if spool.is_spilled else nullcontext():
+            yield await self._load(spool, batch)
 
     async def _load(self, spool: RowSpool, batch: SpooledBatch) -> TableBatch:
         await self._writer.widenings.catch_up()

@@ -137,7 +137,7 @@ class TableInserts:
             with self._protect(call) as around_write:
                 header = await self._spool_result(query, table, columns, spool)
                 total = spool.counts.total()
-                merged = await self._bulk.check_statement(session, spool, table)
+                merged = await self._bulk.check_statement(session, spool, table, call.text)
                 if total:
                     await self._bulk.check(session, spool)
                     await around_write(table.storage_path)

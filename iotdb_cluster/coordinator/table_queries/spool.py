@@ -58,7 +58,8 @@ class RowSpool:
     """Rows that wait to be stored. Each table's rows stay in order, so a number of rows identifies a position.
 
     `began_ms` is when the first of them arrived. `compared` has the tables whose rows are exactly those of one
-    statement that has passed `BulkWriter.check_statement`.
+    statement that has passed `BulkWriter.check_statement`. `loads` has the position and the text of each table's first
+    COPY or INSERT ... SELECT.
     """
 
     def __init__(self, node: NodeContext, directory: SpoolDirectory, memory: SessionMemory) -> None:
@@ -74,6 +75,7 @@ class RowSpool:
         self._extent_bytes = 0
         self.counts = Counter[int]()  # by table id
         self.compared: set[int] = set()
+        self.loads: dict[int, tuple[int, str]] = {}
         self.began_ms = 0
 
     @property
@@ -190,6 +192,7 @@ class RowSpool:
         excess = self.counts - Counter(counts)
         self.counts -= excess
         self.compared -= excess.keys()
+        self.loads = {table_id: load for table_id, load in self.loads.items() if load[0] < self.counts[table_id]}
         if excess:
             held = [
                 batch if kept == len(batch) else batch.take(np.arange(kept))

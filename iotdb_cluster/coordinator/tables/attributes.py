@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
@@ -13,14 +13,16 @@ from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.data.entries import SetAttributes
+from iotdb_cluster.query.metadata.table_listing import split_lines
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import ROW_MARKER
-from iotdb_cluster.tables.scans.schema_reads import ChangedAttributes
+from iotdb_cluster.tables.scans.schema_reads import ChangedAttributes, NamedTableDevices
 
 CACHE_BYTES_MAX = 64 * MIB
 VALUE_BYTES = 100  # estimated overhead of a cached or sent value, besides its text and its device's name
 ENTRY_BYTES = 64 * KIB  # about 500 values, which are applied in a few milliseconds
 COMPARED_BYTES = 512 * KIB
+DEVICES_PER_READ = 2_000
 
 AttributeValues: TypeAlias = dict[str, dict[str, str | None]]  # by attribute key and device
 
@@ -111,6 +113,30 @@ class AttributeWriter:
             versions.add(version)
             changed += devices
         return versions.pop() if len(versions) == 1 else "", changed
+
+    async def would_replace(
+        self, storage: DatabaseRef, values: dict[str, dict[str, bytes]], deadline: Deadline
+    ) -> bool:
+        """Return whether `write` would give another value to an attribute that has one."""
+        texts = _decode(values)
+        _, changed = await self._compare(storage, texts, deadline)
+        async for stored in self._stored_values(storage, changed, deadline):
+            for device, attributes in stored.items():
+                if any(texts.get(key, {}).get(device, value) != value for key, value in attributes.items()):
+                    return True
+        return False
+
+    async def _stored_values(
+        self, storage: DatabaseRef, devices: Sequence[str], deadline: Deadline
+    ) -> AsyncIterator[dict[str, dict[str, str]]]:
+        """Yield the attributes of some devices in pages, by device and key."""
+        start = 0
+        while start < len(devices):
+            read = NamedTableDevices(tuple(devices[start : start + DEVICES_PER_READ]), COMPARED_BYTES)
+            _, lines, numbers, distinct = await self._changes.read_schema(storage, read, deadline)
+            names, attributes = split_lines(lines), list(map(dict, distinct))
+            yield {name: attributes[numbers[index] if numbers else 0] for index, name in enumerate(names)}
+            start += len(names)
 
     async def store(self, storage: DatabaseRef, values: AttributeValues, deadline: Deadline) -> None:
         """Set attributes of existing devices; None removes one. Devices whose values fit are set even on an error."""

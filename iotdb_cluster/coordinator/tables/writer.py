@@ -95,10 +95,6 @@ class TableWriter:
         writer._ignores_ttl = True
         return writer
 
-    def only_comparing(self) -> TableWriter:
-        """Return a writer that only reports how rows with remainders and without attributes would fail."""
-        return self.writing_through(self._writes.only_comparing(), self._attributes)
-
     async def write(
         self, session: Session, rows: TableRows, creates: AutoCreate, deadline: Deadline
     ) -> list[WriteFailure]:

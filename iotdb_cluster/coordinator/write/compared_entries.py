@@ -9,7 +9,7 @@ import numpy as np
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
-from iotdb_cluster.cluster.transport.messages import FILL_CELLS, FIND_COLLISIONS, INSERT_COMPARED, INSERT_GUARDED
+from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED, INSERT_GUARDED
 from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS
 from iotdb_cluster.common.blocks import Block, device_numbers
 from iotdb_cluster.common.columns import pick
@@ -77,7 +77,7 @@ class ComparedEntries:
         open_shard = partial(self._open_shard, part, deadline)
         insert = INSERT_GUARDED if options.keeps_values else INSERT_COMPARED
         method = RESTORE_CELLS if options.is_undo else FILL_CELLS if fills else insert
-        entry = ProposedEntry(payload, open_shard, method=FIND_COLLISIONS if options.only_compares else method)
+        entry = ProposedEntry(payload, open_shard, method=method)
         try:
             collisions = await self._node.proposals.propose_once(lambda: location.group, entry, deadline)
         except CallerError as error:
@@ -85,11 +85,9 @@ class ComparedEntries:
         if fills and collisions:
             rows = await self._node.world.workers.run(_devices_and_times, block, collisions, pool=Pool.SHORT)
             self.superseded_rows += rows
-        outcomes: PartOutcomes = [(part, None)]
         if collisions and not fills:
-            outcomes = await self._node.world.workers.run(_split, part, collisions, pool=Pool.SHORT)
-        # A part without an error would be counted as written.
-        return [(rows, error) for rows, error in outcomes if error is not None or not options.only_compares]
+            return await self._node.world.workers.run(_split, part, collisions, pool=Pool.SHORT)
+        return [(part, None)]
 
 
 def _devices_and_times(block: Block, rows: list[int]) -> list[tuple[str, int]]:

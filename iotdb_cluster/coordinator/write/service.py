@@ -72,18 +72,11 @@ class WriteService:
         self._latest_plausible = INSERTED_TIME_MS_MAX * PER_MS[node.settings.timestamp_precision]
         self._rows = UntypedRowsWriter(node, creation, writer)
         self._fills = False
-        self._only_compares = False
 
     def filling(self) -> WriteService:
         """Return a service whose `write_table_rows` and `write_published` store values only in empty cells."""
         service = copy(self)
         service._fills = True
-        return service
-
-    def only_comparing(self) -> WriteService:
-        """Return a service whose `write_table_rows` reports the failures of `compared` rows, and stores none."""
-        service = copy(self)
-        service._only_compares = True
         return service
 
     def take_superseded_rows(self) -> list[tuple[str, int]]:
@@ -124,8 +117,8 @@ class WriteService:
         """
         self._privileges.require_writable()
         options = _GUARDED_ROWS if keeps_values else _COMPARED_ROWS if compared else _TABLE_ROWS
-        if ignores_ttl or self._fills or self._only_compares:
-            options = options._replace(ignores_ttl=ignores_ttl, fills=self._fills, only_compares=self._only_compares)
+        if ignores_ttl or self._fills:
+            options = options._replace(ignores_ttl=ignores_ttl, fills=self._fills)
         return await self._writer.insert(batch_of(blocks), self._node.world.clock.wall_ms(), deadline, options, sender)
 
     async def write_query_result(self, request: Write, deadline: Deadline) -> None:

@@ -154,8 +154,9 @@ class InsertStatements:
         arrays = _unnested_arrays(command, portal.parameters)
         if arrays and (values := target.unnested_rows(arrays)) is not None:  # a query would translate each element
             count = await self._add_values(command, target, values, UNBOUNDED_COST)
-        else:
-            count = await self._add_results(command, query, _writing_to(portal, target.table.id), target, columns)
+            await self._writes.check_statement(target, count, is_load=False)  # this is how drivers send VALUES in bulk
+            return count
+        count = await self._add_results(command, query, _writing_to(portal, target.table.id), target, columns)
         await self._writes.check_statement(target, count)
         return count
 

@@ -83,11 +83,17 @@ class SessionWrites:
         await self._spool.add(batch, self._transaction.start_ms())
         self._transaction.has_upsert |= is_upsert
 
-    async def check_statement(self, target: WriteTarget, count: int) -> None:
-        """Raise an error if the last `count` rows, those of a COPY or INSERT ... SELECT, overwrite each other."""
+    async def check_statement(self, target: WriteTarget, count: int, *, is_load: bool = True) -> None:
+        """Raise an error if the last `count` rows, those of a COPY or INSERT ... SELECT, overwrite each other.
+
+        If the statement `is_load`, the transaction can be undone if it changes a stored value.
+        """
+        load_text = self._queries.activity.query if is_load else None
         skipped = self._spool.counts[target.table.id] - count
         with _write_errors():
-            merged = await self._writer.check_statement(self._queries.session, self._spool, target.table, skipped)
+            merged = await self._writer.check_statement(
+                self._queries.session, self._spool, target.table, load_text, skipped
+            )
         if merged:
             text = (
                 f"{merged} of the rows have the time and tags of an earlier one, and are merged with it without a loss"

@@ -16,7 +16,7 @@ from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, pick
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.common.widened_series import earlier_series
+from iotdb_cluster.common.widened_series import earlier_series, newest_values
 from iotdb_cluster.query.devices.pages import device_of_rows
 from iotdb_cluster.storage import ShardRead
 from iotdb_cluster.storage.read.device_scan import scan_devices
@@ -39,7 +39,7 @@ class CollisionCheck(NamedTuple):
 
 def is_new(reader: SnapshotReader, devices: Devices, times: Int64Array) -> bool:
     """Return whether it is certain, without a read, that these rows collide with no stored row or each other."""
-    if np.count_nonzero(_may_be_stored(reader, devices, times)):
+    if np.count_nonzero(may_be_stored(reader, devices, times)):
         return False
     return not has_repeated_rows(devices.of_rows(len(times)), times.tolist())
 
@@ -49,7 +49,7 @@ def has_repeated_rows(devices: Sequence[str], times: Iterable[int]) -> bool:
     return len(set(devices)) < len(devices) and len(set(zip(devices, times, strict=True))) < len(devices)
 
 
-def _may_be_stored(reader: SnapshotReader, devices: Devices, times: Int64Array) -> BoolArray:
+def may_be_stored(reader: SnapshotReader, devices: Devices, times: Int64Array) -> BoolArray:
     """Return a mask of the rows whose device may already have a stored row at the same or a later time."""
     snapshot = reader.snapshot
     newest = np.full(len(devices.names), max([file.info.last_time for file in snapshot.files], default=INT64_MIN))
@@ -114,6 +114,11 @@ def only_empty_cells(reader: SnapshotReader, tablet: Tablet, gap: int) -> tuple[
     return np.flatnonzero(differs), is_needed, Tablet(tablet.devices, tablet.shape, tablet.times, columns)
 
 
+def changes_values(reader: SnapshotReader, tablet: Tablet, gap: int) -> bool:
+    """Return whether a tablet of a table or of the tree has another value for a cell that has one."""
+    return _StoredRows(reader, tablet, gap).has_other_value()
+
+
 class _StoredRows:
     """Reads the stored rows at the devices and times of a tablet. Each result has an element for each of its rows."""
 
@@ -148,7 +153,7 @@ class _StoredRows:
         tablet = self._tablet
         is_taken = np.zeros((len(tablet.columns), len(tablet)), np.bool_)
         differs = np.zeros(len(tablet), np.bool_)
-        is_old = _may_be_stored(self._reader, tablet.devices, tablet.times)
+        is_old = may_be_stored(self._reader, tablet.devices, tablet.times)
         for rows, columns, stored_rows in self._scan(is_old, decoded=self._fields):
             is_taken[:, rows] = True  # a stored row keeps its marker and its remainder
             is_taken[np.ix_(np.array(self._fields, np.int64), rows)] = False
@@ -160,12 +165,27 @@ class _StoredRows:
                 differs[rows] |= new.mask() & is_taken[number, rows] & ~(old.mask() & _are_identical(new, old))
         return is_taken, differs
 
+    def has_other_value(self) -> bool:
+        """Return whether a query would find another value than the tablet's in some cell. Stop at the first."""
+        tablet = self._tablet
+        layers: dict[int, list[int]] = {}
+        for number, scanned in self._replaced:
+            layers.setdefault(number, []).append(scanned)
+        is_old = may_be_stored(self._reader, tablet.devices, tablet.times)
+        for rows, columns, stored_rows in self._scan(is_old, decoded=[scanned for _, scanned in self._replaced]):
+            for number, series in layers.items():
+                new = tablet.columns[number][rows].dense()
+                old = newest_values([columns[scanned][stored_rows].dense() for scanned in series], new.type)
+                if (new.mask() & old.mask() & ~_are_identical(new, old)).any():
+                    return True
+        return False
+
     def look_up(self) -> tuple[BoolArray, BoolArray, Column]:
         """Return which rows exist, which would lose a value, and their remainders, which are 0 where they are null."""
         tablet = self._tablet
         exists, overlaps, has_remainder = np.zeros((3, len(tablet)), np.bool_)
         remainders = np.zeros(len(tablet), np.int32)
-        is_old = _may_be_stored(self._reader, tablet.devices, tablet.times)
+        is_old = may_be_stored(self._reader, tablet.devices, tablet.times)
         for rows, columns, stored_rows in self._scan(is_old, decoded=[self.remainder_column]):
             stored = columns[self.remainder_column][stored_rows]
             exists[rows] = True
@@ -211,6 +231,8 @@ def _are_identical(new: Column, old: Column) -> BoolArray:
 
 
 def _have_several_remainders(row_ids: Int64Array, remainders: Int64Array) -> BoolArray:
+    if np.diff(np.sort(row_ids)).all():  # much cheaper than the stable sort
+        return np.zeros(len(row_ids), np.bool_)
     order = np.argsort(row_ids, kind="stable")
     changes = (np.diff(row_ids[order]) == 0) & (np.diff(remainders[order]) != 0)
     return np.isin(row_ids, row_ids[order[1:][changes]])

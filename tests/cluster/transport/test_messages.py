@@ -21,6 +21,7 @@ from iotdb_cluster.cluster.transport import (
     failure_of,
     schema_messages,
 )
+from iotdb_cluster.cluster.transport import load_messages as loads
 from iotdb_cluster.cluster.transport import messages as m
 from iotdb_cluster.cluster.transport import receipt_messages as receipts
 from iotdb_cluster.cluster.transport import rollup_messages as rollups
@@ -44,7 +45,8 @@ from iotdb_cluster.storage import ShardId
 
 METHODS = {
     method.name: method
-    for method in (vars(m) | vars(schema_messages) | vars(rollups) | vars(receipts) | vars(trackers)).values()
+    for module in (m, schema_messages, rollups, receipts, trackers, loads)
+    for method in vars(module).values()
     if isinstance(method, PeerMethod)
 }
 DIGEST = "2de65720d4aa706aa38daa2f1d060b156f3c6854e88cf2266b72743b897a35ba"
@@ -90,7 +92,11 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("trace results", '{"tokens":[5,6],"age_ms":1.5}', receipts.TraceResults([5, 6], 1.5)),
     ("trace batches", '{"key":"ab","age_ms":1.5}', receipts.TraceBatches("ab", 1.5)),
     ("insert compared", b"entry", b"entry"),
-    ("find collisions", b"entry", b"entry"),
+    (
+        "compare load",
+        '{"group":3,"database_id":7,"shards":[[9,4,1]],"finds_changes":true}',
+        loads.CompareLoad(3, 7, [(9, 4, 1)], True, buffers=[b"blocks"]),
+    ),
     ("insert guarded", b"entry", b"entry"),
     ("fill cells", b"entry", b"entry"),
     ("change unchanged", b"entry", b"entry"),
@@ -336,7 +342,8 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '"fate":"lost","is_running":false}]',
         [receipts.TracedBatch(BatchProgress("ab", 5, 9, 1, 2, ((0, 400, 7, "no"),)), receipts.ResultFate.LOST, False)],
     ),
-    ("find collisions", "[4,9]", [4, 9]),
+    ("compare load", "{}", loads.LoadConflicts()),
+    ("compare load", '{"changes_values":true,"collision":[4,9]}', loads.LoadConflicts(True, (4, 9))),
     ("insert guarded", "[4,9]", [4, 9]),
     *((name, "[4,9]", [4, 9]) for name in ("insert compared", "fill cells", "shard devices", "empty shards")),
     (
