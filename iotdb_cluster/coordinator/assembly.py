@@ -76,6 +76,7 @@ from iotdb_cluster.coordinator.views.source_changes import SourceChangeGuard, vi
 from iotdb_cluster.coordinator.views.source_deletes import tree_delete_warning
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.coordinator.write.writer import BlockWriter
+from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.world import Pool
 
 if TYPE_CHECKING:
@@ -219,6 +220,7 @@ class Coordinator:
         self.rollup_jobs = RollupJobs(refreshing)
         self.alerts = AlertComponents(refreshing, self.rollup_jobs, self._free_bytes)
         saved_queries = SavedQueryStatements(node, queries)
+        devices = DeviceStatements(services, self.changes, queries, self.privileges, self._resends)
         definitions = DefinitionStatements(
             services,
             writer.widenings,
@@ -228,11 +230,11 @@ class Coordinator:
             RoundingCheck(node, queries).warning,
             saved_queries.review_readers,
             statements.update,
+            devices.count_rows,
         )
         self.link_services = linking = LinkServices(refreshing, writer, attributes, definitions)
         self.link_jobs = LinkJobs(linking)
         self.sites = SiteReceiver(linking)
-        devices = DeviceStatements(services, self.changes, queries, self.privileges, self._resends)
         self.undo_services = UndoServices(node, services.catalog, self.changes, self.writer, attributes, devices.queue)
         UndoRunner(self.undo_services, scheduler)
         self._undo_purger = UndoPurger(node, dropped_columns)
@@ -255,7 +257,7 @@ class Coordinator:
                 LinkStatements(node, self.queries),
                 self._secrets,
                 ScreenStatements(node),
-                UndoStatements(node, self.queries, self._undo_purger, saved_queries.review_readers),
+                UndoStatements(self.undo_services, self.queries, self._undo_purger, saved_queries.review_readers),
             ]
         )
         return TableExecutors(
@@ -280,7 +282,7 @@ class Coordinator:
     async def _kept_warning(self, user: str, account: str) -> WarningText:
         return await self.mqtt.keeper.dropped_account_warning(user, account)
 
-    async def _end_undo(self, deadline: Deadline) -> list[WarningText]:
+    async def _end_undo(self, deadline: Deadline) -> Completion:
         return await self._undo_purger.purge_all(deadline)
 
     def _next_query_id(self) -> int:

@@ -36,7 +36,6 @@ from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.query import is_planned
-from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
@@ -72,7 +71,7 @@ class TreeStatements:
             [Session, st.SetTtl | st.UnsetTtl | st.SetStorageGroup], Awaitable[WarningText | None]
         ],
         delete_warning: Callable[[Session, st.Statement], Completion | None],
-        end_undo: Callable[[Deadline], Awaitable[list[WarningText]]],
+        end_undo: Callable[[Deadline], Awaitable[Completion]],
         audit: AuditLog,
     ) -> None:
         self._node = node
@@ -86,7 +85,7 @@ class TreeStatements:
         self._continuous = continuous
         self._before_ttl_change = before_ttl_change  # returns any warning
         self._delete_warning = delete_warning
-        self._end_undo = end_undo  # returns warnings
+        self._end_undo = end_undo
         self._audit = audit
         self._handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             st.SetStorageGroup: self._create_database,
@@ -94,7 +93,6 @@ class TreeStatements:
             st.AlterDatabase: self._alter_database,
             st.AlterTimeseries: self._alter_timeseries,
             st.Flush: self._flush_statement,
-            st.Merge: self._merge,
             st.ClearCache: self._clear_cache,
             **self._templates.handlers,
             **accounts.handlers,
@@ -248,6 +246,8 @@ class TreeStatements:
         if isinstance(statement, st.CreateSeries):
             creation = self._create_together(statement, session.dialect, deadline)
             return await self._audit.run_statement(session, statement, creation)
+        if isinstance(statement, st.Merge):
+            return await self._audit.run_statement(session, statement, self._merge(session, statement, deadline))
         if type(statement) in self._undoable_handlers:
             undo = UndoableStatement(self._node, session, text or _describe_call(statement))
             return await undo.complete(self._destroy(session, statement, undo, deadline))
@@ -364,11 +364,13 @@ class TreeStatements:
     async def _flush_statement(self, statement: st.Flush, deadline: Deadline) -> None:
         await self._maintenance.flush(statement.paths, deadline)
 
-    async def _merge(self, statement: st.Merge, deadline: Deadline) -> Completion | None:
-        # FULL MERGE is how deleted values are erased, so it must not leave them in copies.
-        warnings = await self._end_undo(deadline) if statement.full else []
+    async def _merge(self, session: Session, statement: st.Merge, deadline: Deadline) -> Completion | None:
+        # FULL MERGE is how the administrator erases deleted values, so it must not leave them in copies.
+        state = self._node.meta.state
+        ends_undo = statement.full and session.user == state.auth.administrator and len(state.undo)
+        completion = await self._end_undo(deadline) if ends_undo else None
         await self._maintenance.merge(statement.full, deadline)
-        return Completion(EXECUTED, warnings=tuple(warnings)) if warnings else None
+        return completion
 
     async def _clear_cache(self, _: st.ClearCache, deadline: Deadline) -> None:
         await self._maintenance.clear_caches(deadline)

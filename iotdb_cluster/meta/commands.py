@@ -35,7 +35,9 @@ from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.meta.mqtt_records import RecordChange
 from iotdb_cluster.meta.partial_restores import RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NodeAddress
+from iotdb_cluster.meta.undo_endings import EndReason
 from iotdb_cluster.meta.undo_records import UndoOrigin
+from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.tables.catalog import Database, Table
 from iotdb_cluster.tables.changes import CatalogChange, GrantedTags
@@ -1008,23 +1010,42 @@ class DropUndoably(_Command, tag="drop_undoably"):
 
     origin: UndoOrigin
     drop: UndoableDrop
+    rows: int | msgspec.UnsetType = msgspec.UNSET  # since level 12
 
 
 class RecordChangedRows(_Command, tag="record_changed_rows"):
     """Record a statement that is about to change these databases. Result: the "undo" and "number" of the record.
 
-    With `undo`, add the databases to that record instead.
+    With `undo`, add the databases and `selections` to that record instead.
     """
 
     origin: UndoOrigin
     database_ids: Sequence[int]
     undo: int = 0
+    selections: Sequence[Selection] | msgspec.UnsetType = msgspec.UNSET  # since level 12
+    rows: int | msgspec.UnsetType = msgspec.UNSET  # since level 12; added to the record's count
+
+
+class UndoCheck(msgspec.Struct, frozen=True):
+    """The outcome of a search for later statements in the way of an undo, among the records up to the id `last`.
+
+    The undo writes within `restored`, and makes the `overridden` records final.
+    """
+
+    last: int
+    restored: tuple[Selection, ...] = ()
+    overridden: tuple[int, ...] = ()
 
 
 class BeginUndo(_Command, tag="begin_undo"):
-    """Start or repeat the undo of a statement. Result: {"undo": the id of its record}."""
+    """Start or repeat the undo of a statement. Result: {"undo": the id of its record}.
+
+    Since level 12, the result is empty if a statement has come in between, and the `check` must be repeated.
+    """
 
     number: int
+    check: UndoCheck | msgspec.UnsetType = msgspec.UNSET
+    is_forced: bool | msgspec.UnsetType = msgspec.UNSET  # since level 12
 
 
 class UndoEvent(StrEnum):
@@ -1047,10 +1068,16 @@ class AdvanceUndo(_Command, tag="advance_undo"):
 
 
 class EndUndo(_Command, tag="end_undo"):
-    """Make statements final. Unless it `is_forced`, this spares those whose undo must be completed."""
+    """Make statements final. Unless it `is_forced`, this spares those whose undo must be completed.
+
+    Since level 12, it has a `reason` and a time, and removes the ended statements with the `unlisted` numbers.
+    """
 
     undos: Sequence[int]
     is_forced: bool = False
+    reason: EndReason | msgspec.UnsetType = msgspec.UNSET
+    time_ms: int | msgspec.UnsetType = msgspec.UNSET
+    unlisted: Sequence[int] | msgspec.UnsetType = msgspec.UNSET
 
 
 UndoCommand: TypeAlias = DropUndoably | RecordChangedRows | BeginUndo | AdvanceUndo | EndUndo

@@ -61,6 +61,7 @@ from iotdb_cluster.meta.templates import TemplateRegistry
 from iotdb_cluster.meta.time_units import ACTIVE_TTL_BIT, has_legacy_time_units, mark_ttl_active
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX, TtlRules
+from iotdb_cluster.meta.undo_endings import EndReason
 from iotdb_cluster.meta.undo_log import UndoLog
 from iotdb_cluster.meta.uptime import Uptime
 from iotdb_cluster.partition.slots import SlotMap
@@ -332,7 +333,7 @@ class MetaState:
         Staged databases and those dropped meanwhile are incomplete, so they are left out. Columns added meanwhile are
         included, because a restored table would otherwise reuse their ids. Links and receivers lose their secrets.
         """
-        undo_commands.end_records(self, self._applied, self.undo.all())
+        undo_commands.end_records(self, self._applied, self.undo.all(), EndReason.RESTORE)
         self.undo = UndoLog()
         intact = {database.id for database in newer.databases(hidden=True)}
         paths = [old.path for old in self.databases(hidden=True) if old.staged or old.id not in intact]
@@ -549,7 +550,8 @@ class MetaState:
         """End the records whose databases have lost their schema. `owners` has the groups that had those before."""
         lost_groups = self.losses[-1].groups if self.losses[-1].node else ()
         lost = {database_id for database_id, group in owners.items() if group in lost_groups}
-        undo_commands.end_records(self, index, [item for item in self.undo.all() if lost & set(item.set_aside_ids)])
+        records = [item for item in self.undo.all() if lost & set(item.set_aside_ids)]
+        undo_commands.end_records(self, index, records, EndReason.LOSS)
 
     def _drop_lost_databases(self, index: int, result: dict[str, Any]) -> dict[str, Any]:
         """Drop the databases whose schema is lost according to the result of a join or leave, and return the result."""
@@ -753,7 +755,8 @@ class MetaState:
     def _restore_fully(self, index: int, command: commands.FullRestoreCommand) -> Any:
         if isinstance(command, commands.BeginRestore):
             self.check_restorable(command.backup)
-            undo_commands.end_records(self, index, self.undo.all())  # the backup's tables may have the same ids
+            # The backup's tables may have the same ids.
+            undo_commands.end_records(self, index, self.undo.all(), EndReason.RESTORE)
             # A restore that has let clients write may never pass its verification, and must not lock them out.
             is_exclusive = self.features.exclusive_restores if self._restore is None else self._restore.is_exclusive
             self._restore = RestoreAttempt(command.backup, index, is_exclusive)

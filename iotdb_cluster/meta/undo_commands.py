@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import Any, Protocol
 
+from msgspec import UNSET
+
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.meta import commands, tag_grants, undo_accounts, undo_grants, undo_tables
+from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.meta import commands, tag_grants, undo_accounts, undo_grants, undo_order, undo_tables
 from iotdb_cluster.meta.grace import ExpiryGrace
 from iotdb_cluster.meta.grant_changes import GrantChange
-from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.meta.links import Links
 from iotdb_cluster.meta.mqtt_records import account_of
+from iotdb_cluster.meta.undo_endings import EndReason
 from iotdb_cluster.meta.undo_log import UndoableState
 from iotdb_cluster.meta.undo_records import (
     ChangedRows,
@@ -28,6 +32,8 @@ from iotdb_cluster.meta.undo_records import (
     UndoState,
     UndoSubject,
 )
+from iotdb_cluster.meta.undo_selections import within_limit
+from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -39,9 +45,8 @@ class _State(UndoableState, Protocol):
     @property
     def restoring(self) -> bool: ...
 
-    @property
-    def features(self) -> Features: ...
 
+DATABASE_NAMES_MAX = 5  # in a record
 
 _Dispatch = Callable[[int, commands.Command], Any]
 
@@ -53,11 +58,13 @@ def apply(state: _State, index: int, command: commands.UndoCommand, dispatch: _D
             return _drop(state, index, command, dispatch)
         case commands.RecordChangedRows():
             return _record_rows(state, index, command)
-        case commands.BeginUndo(number):
-            return _begin(state, index, state.undo.numbered(number))
+        case commands.BeginUndo():
+            return _begin_if_checked(state, index, command)
         case commands.EndUndo(undos, is_forced):
             records = filter(None, map(state.undo.by_id, dict.fromkeys(undos)))
-            end_records(state, index, [record for record in records if is_forced or record.may_end])
+            ended = [record for record in records if is_forced or record.may_end]
+            end_records(state, index, ended, command.reason or EndReason.PURGE, command.time_ms or 0)
+            state.undo.endings.forget(command.unlisted or ())
         case commands.AdvanceUndo():
             _advance(state, index, command)
     return None
@@ -66,20 +73,45 @@ def apply(state: _State, index: int, command: commands.UndoCommand, dispatch: _D
 # --- recording --------------------------------------------------------------------------------------------------------
 
 
-def _add(state: _State, index: int, origin: UndoOrigin, subject: UndoSubject) -> dict[str, int]:
+def _database_names(state: _State, subject: UndoSubject) -> tuple[str, ...]:
+    """Return how users know the databases of a statement."""
+    if isinstance(subject, DroppedTables | DroppedColumn):
+        return (subject.database.name if isinstance(subject, DroppedTables) else subject.database,)
+    database_ids = subject.database_ids if isinstance(subject, ChangedRows | DroppedDatabases) else ()
+    names: list[str] = []
+    for database in filter(None, map(state.registry.by_id, database_ids)):
+        tables = state.tables.stored_at(database.path) if is_table_path(database.path) else None
+        names += [display_path(database.path)] if tables is None else [table.database for table in tables]
+    return tuple(dict.fromkeys(names))[:DATABASE_NAMES_MAX]
+
+
+def _add(state: _State, index: int, origin: UndoOrigin, subject: UndoSubject, **details: Any) -> dict[str, int]:
     record = state.undo.add(index, origin, subject)
-    while (surplus := state.undo.surplus()) is not None:
-        end_records(state, index, [surplus])
+    if state.features.exact_undo:
+        state.undo.change(record, databases=_database_names(state, subject), **details)
+    while (surplus := state.undo.surplus(state.features)) is not None:
+        end_records(state, index, [surplus], EndReason.COUNT, origin.time_ms)
     return {"undo": record.id, "number": record.number}
 
 
 def _record_rows(state: _State, index: int, command: commands.RecordChangedRows) -> dict[str, int]:
+    selections, rows = command.selections or (), None if command.rows is UNSET else command.rows
+    undo_order.check_no_running_undo(state.undo, selections)
     if not command.undo:
-        return _add(state, index, command.origin, ChangedRows(tuple(command.database_ids)))
+        subject = ChangedRows(tuple(command.database_ids))
+        return _add(state, index, command.origin, subject, selections=within_limit(selections), rows=rows)
     record = state.undo.by_id(command.undo)
-    if record is not None and isinstance(record.subject, ChangedRows):
-        database_ids = dict.fromkeys([*record.subject.database_ids, *command.database_ids])
-        state.undo.change(record, subject=ChangedRows(tuple(database_ids)))
+    if record is None or not isinstance(record.subject, ChangedRows):
+        return {}
+    subject = ChangedRows(tuple(dict.fromkeys([*record.subject.database_ids, *command.database_ids])))
+    state.undo.change(record, subject=subject)
+    if state.features.exact_undo:
+        state.undo.change(
+            record,
+            databases=_database_names(state, subject) or record.databases,
+            rows=record.rows if rows is None else (record.rows or 0) + rows,
+            selections=within_limit([*record.selections, *selections]),
+        )
     return {}
 
 
@@ -95,7 +127,8 @@ def _drop(state: _State, index: int, command: commands.DropUndoably, dispatch: _
         value, subject = _drop_databases(state, index, drop, dispatch)
     else:
         value, subject = _drop_definitions(state, index, drop, dispatch)
-    return value if subject is None else value | _add(state, index, command.origin, subject)
+    rows = None if command.rows is UNSET else command.rows
+    return value if subject is None else value | _add(state, index, command.origin, subject, rows=rows)
 
 
 def _drop_account(
@@ -159,6 +192,24 @@ def _dropped_column(before: Table, after: Table) -> DroppedColumn | None:
 
 
 # --- undoing ----------------------------------------------------------------------------------------------------------
+
+
+def _begin_if_checked(state: _State, index: int, command: commands.BeginUndo) -> dict[str, int]:
+    """Begin an undo, unless a statement has come in its way since its check."""
+    log, check = state.undo, command.check
+    record = log.numbered(command.number)
+    if check is UNSET or record.state in (UndoState.RUNNING, UndoState.UNDONE):
+        return _begin(state, index, record)
+    in_rows = undo_order.later_changes(log, check.last, check.restored)
+    later = chain(undo_order.changes_of_successors(state, record), in_rows)
+    unchecked = [statement.undo for statement in later if statement.undo > check.last]
+    ended = list(filter(None, map(log.by_id, dict.fromkeys([*check.overridden, *unchecked]))))
+    if (unchecked and not command.is_forced) or not all(other.may_end for other in ended):
+        return {}
+    result = _begin(state, index, record)
+    log.change(record, restored=check.restored)
+    end_records(state, index, ended, EndReason.FORCE)
+    return result
 
 
 def _begin(state: _State, index: int, record: UndoRecord) -> dict[str, int]:
@@ -225,13 +276,16 @@ def _advance(state: _State, index: int, command: commands.AdvanceUndo) -> None:
             state.registry.drop_set_aside(record.set_aside_ids, index)
             changes = {"merges": (), "holds_writers": False, "has_replaced_series": False}
             state.undo.change(record, state=UndoState.UNDONE, detail=command.detail, **changes)
-            _reopen_earlier(state, record)
+            if not state.features.exact_undo:
+                _reopen_earlier(state, record)
 
 
 def _reopen_earlier(state: _State, record: UndoRecord) -> None:
-    """Offer the undo of earlier statements again if it ran while this one hid their changes, which are now back."""
-    for earlier in state.undo.changing_same_data(record):
-        if earlier.id < record.id < earlier.attempt and earlier.state is UndoState.UNDONE:
+    """Before level 12, offer the undo of earlier statements again if it ran while this one hid their changes."""
+    database_ids = set(record.subject.database_ids if isinstance(record.subject, ChangedRows) else ())
+    for earlier, rows in state.undo.with_subject(ChangedRows):
+        is_undone = earlier.state is UndoState.UNDONE
+        if earlier.id < record.id < earlier.attempt and is_undone and not database_ids.isdisjoint(rows.database_ids):
             detail = f"Undoing statement {record.number} may have brought back its effect."
             state.undo.change(earlier, state=UndoState.AVAILABLE, detail=detail)
 
@@ -239,13 +293,18 @@ def _reopen_earlier(state: _State, record: UndoRecord) -> None:
 # --- ending -----------------------------------------------------------------------------------------------------------
 
 
-def end_records(state: UndoableState, index: int, records: Iterable[UndoRecord]) -> None:
+def end_records(
+    state: UndoableState, index: int, records: Sequence[UndoRecord], reason: EndReason, time_ms: int = 0
+) -> None:
     """Make statements final. The nodes remove their copies when they find that the records are gone."""
     has_tables = False
     for record in records:
         state.registry.drop_set_aside(record.set_aside_ids, index)
         state.undo.remove(record)
         has_tables |= isinstance(record.subject, DroppedTables)
+    if records and state.features.exact_undo:
+        state.undo.endings.add(records, reason, time_ms)
+        state.undo.forget_selections()
     if has_tables:
         _forget_ended_tables(state)
 

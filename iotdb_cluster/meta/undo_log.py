@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import re
 from collections import Counter
 from collections.abc import Hashable, Iterator, Mapping
 from typing import Any, Protocol, TypeVar
@@ -13,16 +15,20 @@ from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.limits import TABLES_MAX
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
+from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.meta.receivers import Receivers
 from iotdb_cluster.meta.sites import Sites
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import TemplateRegistry
+from iotdb_cluster.meta.undo_endings import Endings
 from iotdb_cluster.meta.undo_records import (
     ChangedRows,
     DroppedColumn,
+    DroppedDatabases,
     DroppedTables,
     UndoOrigin,
     UndoRecord,
+    UndoState,
     UndoSubject,
 )
 from iotdb_cluster.tables.catalog import TableColumn
@@ -32,12 +38,18 @@ SubjectT = TypeVar("SubjectT", bound=UndoSubject)
 
 UNDO_RECORDS_MAX = 2_000
 DROPPED_TABLES_MAX = 2 * TABLES_MAX  # in all records
+_CONSTANT = re.compile(r"'[^']*'?|-?\d[\w.:+-]*")
 
 
-def _series_of(record: UndoRecord) -> Hashable:
-    """Return a value that is equal for the statements of one job."""
+def _source_of(record: UndoRecord) -> Hashable:
+    """Return a value that is equal for the statements of one user on one table."""
     subject = record.subject
     return record.origin.user, subject.database_ids[:1] if isinstance(subject, ChangedRows) else type(subject)
+
+
+def _job_of(record: UndoRecord) -> Hashable:
+    """Return a value that is equal for the statements of one user that differ only in their constants."""
+    return record.origin.user, _CONSTANT.sub("", record.origin.text)
 
 
 class UndoLog:
@@ -46,6 +58,8 @@ class UndoLog:
     def __init__(self, dumped: Mapping[str, Any] | None = None) -> None:
         records = msgspec.convert(dumped["records"], list[UndoRecord]) if dumped else []
         self._by_id = {record.id: record for record in records}
+        self._jobs = {record.id: _job_of(record) for record in records}
+        self.endings = msgspec.convert(dumped.get("endings", {}) if dumped else {}, Endings)
         self.last_number: int = dumped["last"] if dumped else 0
         self.held_ids: frozenset[int] = frozenset()  # the databases that clients cannot write to for the moment
         self.unfinished: list[UndoRecord] = []  # these run, or must run again
@@ -66,19 +80,31 @@ class UndoLog:
             if record.number == number:
                 return record
         if 0 < number <= self.last_number:
-            reasons = "its time is over, it was purged, or its space was needed"
-            raise semantic_error(f"statement {number} can no longer be undone: {reasons}. Restore a backup instead")
+            ended = self.endings.numbered(number)
+            reason = "" if ended is None else f", because {ended.reason.text}"
+            raise semantic_error(f"statement {number} can no longer be undone{reason}. Restore a backup instead")
         raise semantic_error(f"there is no statement {number}: SHOW UNDO lists the numbers")
 
     def with_subject(self, kind: type[SubjectT]) -> Iterator[tuple[UndoRecord, SubjectT]]:
         """Yield the records with a kind of subject. They may be changed meanwhile."""
         return ((record, record.subject) for record in self.all() if isinstance(record.subject, kind))
 
-    def changing_same_data(self, record: UndoRecord) -> list[UndoRecord]:
-        """Return the other deletes and corrections of the tables or databases that one of these has changed."""
-        database_ids = set(record.subject.database_ids) if isinstance(record.subject, ChangedRows) else set()
-        others = self.with_subject(ChangedRows)
-        return [other for other, rows in others if other.id != record.id and database_ids & set(rows.database_ids)]
+    def first_dependent(self, database_id: int) -> float:
+        """Return the lowest id of a record whose undo a later change of this database may concern, or infinity."""
+        for record in self._by_id.values():
+            subject = record.subject
+            if isinstance(subject, DroppedTables | DroppedColumn | DroppedDatabases):
+                return record.id
+            is_same = isinstance(subject, ChangedRows) and database_id in subject.database_ids
+            if is_same and record.state is not UndoState.UNDONE:
+                return record.id
+        return math.inf
+
+    def forget_selections(self) -> None:
+        """Drop the selections of final statements before which no other can be undone."""
+        database_ids = {item.selection.database_id for item in self.endings.selections}
+        first_ids = {database_id: self.first_dependent(database_id) for database_id in database_ids}
+        self.endings.shorten(lambda item: first_ids[item.selection.database_id] < item.undo)
 
     def dropped_table_ids(self) -> set[int]:
         return {table.id for _, dropped in self.with_subject(DroppedTables) for table in dropped.tables}
@@ -96,16 +122,17 @@ class UndoLog:
     def add(self, index: int, origin: UndoOrigin, subject: UndoSubject) -> UndoRecord:
         self.last_number += 1
         record = self._by_id[index] = UndoRecord(index, self.last_number, origin, subject)
+        self._jobs[index] = _job_of(record)
         return record
 
     def change(self, record: UndoRecord, **changes: Any) -> None:
         """Replace some fields of a record."""
         self._by_id[record.id] = structs.replace(self._by_id[record.id], **changes)
-        if changes.keys() != {"subject"}:
+        if not changes.keys() <= {"subject", "databases", "rows", "selections"}:
             self._index()
 
     def remove(self, record: UndoRecord) -> None:
-        del self._by_id[record.id]
+        del self._by_id[record.id], self._jobs[record.id]
         if not record.may_end:
             self._index()
 
@@ -114,18 +141,27 @@ class UndoLog:
         holding = [record for record in self.unfinished if record.holds_writers]
         self.held_ids = frozenset(merge.target_id for record in holding for merge in record.table_merges)
 
-    def surplus(self) -> UndoRecord | None:
+    def surplus(self, features: Features) -> UndoRecord | None:
         """Return a record that must end because there are too many. A frequent job displaces only its own."""
         endable = [record for record in self.all()[:-1] if record.may_end]
         if sum(len(dropped.tables) for _, dropped in self.with_subject(DroppedTables)) > DROPPED_TABLES_MAX:
             return next((record for record in endable if isinstance(record.subject, DroppedTables)), None)
         if len(self._by_id) <= UNDO_RECORDS_MAX or not endable:
             return None
-        ((longest, _),) = Counter(map(_series_of, endable)).most_common(1)
-        return next(record for record in endable if _series_of(record) == longest)
+        if not features.exact_undo:
+            ((longest, _),) = Counter(map(_source_of, endable)).most_common(1)
+            return next(record for record in endable if _source_of(record) == longest)
+        lengths = Counter(self._jobs.values())
+
+        def worth(record: UndoRecord) -> tuple[bool, int, float]:
+            rows = math.inf if record.rows is None else record.rows
+            return record.state is not UndoState.UNDONE, -lengths[self._jobs[record.id]], rows
+
+        return min(endable, key=worth)
 
     def dump(self) -> dict[str, Any]:
-        return {"last": self.last_number, "records": msgspec.to_builtins(self.all())}
+        endings = {"endings": msgspec.to_builtins(self.endings)} if self.endings != Endings() else {}
+        return {"last": self.last_number, "records": msgspec.to_builtins(self.all()), **endings}
 
 
 class UndoableState(Protocol):
@@ -141,3 +177,6 @@ class UndoableState(Protocol):
 
     @property
     def registry(self) -> DatabaseRegistry: ...
+
+    @property
+    def features(self) -> Features: ...

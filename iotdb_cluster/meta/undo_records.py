@@ -7,6 +7,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.tables.catalog import Database, Table, TableColumn
 
 Grantee: TypeAlias = tuple[bool, str]  # whether it is a role, and its name
@@ -164,6 +165,8 @@ class UndoRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     * `attempt` is the meta index of the latest UNDO, and `detail` describes its outcome.
     * While the record `holds_writers`, no client writes to the targets of its table merges.
     * `has_replaced_series` is set once points that were written after the statement may exist only in its copies.
+    * Since level 12, it has the names of its `databases`, the number of its `rows` if that is known, and the
+      `selections` of a change of rows. `restored` encloses what the latest attempt brings back.
     """
 
     id: int
@@ -176,6 +179,10 @@ class UndoRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     merges: tuple[TableMerge | TreeMerge, ...] = ()
     holds_writers: bool = False
     has_replaced_series: bool = False
+    databases: tuple[str, ...] = ()
+    rows: int | None = None
+    selections: tuple[Selection, ...] = ()
+    restored: tuple[Selection, ...] = ()
 
     @property
     def table_merges(self) -> list[TableMerge]:
@@ -190,11 +197,6 @@ class UndoRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     def may_end(self) -> bool:
         """Whether time, lack of space or an erasure may end it."""
         return self.state is not UndoState.RUNNING and not self.has_newer_rows
-
-    @property
-    def keeps_rows(self) -> bool:
-        """Whether ending it may free disk space."""
-        return isinstance(self.subject, ChangedRows | DroppedColumn) or bool(self.merges or self.set_aside_ids)
 
     @property
     def set_aside_ids(self) -> list[int]:

@@ -13,6 +13,7 @@ def _require_administrator(caller: Caller) -> None:
 
 class Undo(TableStatement, frozen=True):
     number: int
+    is_forced: bool = False  # it makes the later statements that are in its way final
 
     def authorize(self, caller: Caller) -> None:
         _require_administrator(caller)

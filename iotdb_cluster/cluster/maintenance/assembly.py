@@ -17,6 +17,7 @@ from iotdb_cluster.cluster.maintenance.memtable_sorting import sorting_job
 from iotdb_cluster.cluster.maintenance.scrubber import Scrubber
 from iotdb_cluster.cluster.maintenance.undo_adoption import UndoAdoption
 from iotdb_cluster.cluster.maintenance.undo_copies import UndoCopies
+from iotdb_cluster.cluster.maintenance.undo_eviction import UndoEviction
 from iotdb_cluster.cluster.maintenance.undo_expiry import UndoExpiry
 from iotdb_cluster.cluster.replicas import (
     AdmissionControl,
@@ -116,6 +117,7 @@ class Maintenance:
         self.expiry = Expiry(node, gossip, health, checkpointer)
         GraceTimer(node)
         UndoExpiry(node)
+        UndoEviction(node, undo_copies)
         UndoAdoption(node, undo_copies)
         node.runner.add(sorting_job(node))
         self.loops = {

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from itertools import chain, islice
 
-from iotdb_cluster.cluster.replicas import NodeContext, is_short_of_space
+from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.undo_messages import (
     LIST_COPIES,
@@ -34,7 +34,7 @@ BATCH_COPIES_MAX = 128  # these share the syncs of their directory
 
 
 class UndoCopies:
-    """Writes the queued copies of a node, and removes those that have ended or whose space is needed.
+    """Writes the queued copies of a node, and removes those that have ended.
 
     A failure of the disk only costs the copy: the statement has been committed, and other replicas have one too.
     """
@@ -55,11 +55,11 @@ class UndoCopies:
         node.calls.serve(LIST_COPIES, self._list)
         node.calls.serve(LIST_KEPT_FILES, self._list_files)
         node.calls.serve(READ_KEPT_FILE, self._read_file)
-        node.calls.serve(MEASURE_KEPT, self._measure)
+        node.calls.serve(MEASURE_KEPT, lambda _, __: self.measure())
         node.calls.serve(SETTLE_COPIES, self._settle)
 
     def _has_room(self, size: int) -> bool:
-        return not is_short_of_space(self._free_bytes() - size, self._node.settings)
+        return self._free_bytes() - size >= self._node.settings.disk_free_min_bytes
 
     def _release_queued(self) -> None:
         while self._queue.copies:
@@ -89,10 +89,7 @@ class UndoCopies:
                 note_progress()
 
     def _is_needed(self, copy: QueuedCopy) -> bool:
-        undo = copy.key.undo
-        if self._has_ended(undo) or self._has_file(copy_name(copy.key)):  # the latter in a replay of the log
-            return False
-        return self._has_room(0) or not self._may_evict(undo)
+        return not self._has_ended(copy.key.undo) and not self._has_file(copy_name(copy.key))  # as in a replay
 
     def _has_file(self, name: str) -> bool:
         return name in self._sizes.get(undo_of(name), ())
@@ -100,10 +97,6 @@ class UndoCopies:
     def _has_ended(self, undo: int) -> bool:
         state = self._node.meta.state
         return undo <= state.applied and state.undo.by_id(undo) is None
-
-    def _may_evict(self, undo: int) -> bool:
-        record = self._node.meta.state.undo.by_id(undo)
-        return record is None or record.may_end
 
     async def _load(self) -> None:
         """List the files that an earlier process has written. The caller holds the lock."""
@@ -140,29 +133,26 @@ class UndoCopies:
     # --- removing -----------------------------------------------------------------------------------------------------
 
     async def _sweep(self) -> None:
-        """Remove the copies of ended records, and then the oldest ones while space is short."""
+        """Remove the copies of ended records."""
         async with self._lock:
             await self._load()
-            for undo in sorted(self._sizes):
-                if self._has_ended(undo) or (self._is_full() and self._may_evict(undo)):
-                    try:
-                        await self._node.world.workers.run(self._directory.remove, self._sizes[undo])
-                    except SystemFault as error:
-                        logger.warning("a copy for UNDO cannot be removed yet: %s", error)
-                        note_failure(str(error))
-                        continue
-                    del self._sizes[undo]
-                    note_progress()
+            for undo in list(filter(self._has_ended, sorted(self._sizes))):
+                await self._remove(undo)
 
-    def _is_full(self) -> bool:
-        """Return whether space is short. The polled value lags behind removals, so the disk is asked again."""
-        if self._has_room(0):
-            return False
+    async def discard(self, undo: int) -> None:
+        """Remove this node's copies of a record that goes on."""
+        async with self._lock:
+            await self._remove(undo)
+
+    async def _remove(self, undo: int) -> None:
         try:
-            return is_short_of_space(self._node.world.files.free_bytes(self.path), self._node.settings)
-        except OSError as error:
-            logger.warning("the free disk space cannot be determined: %s", error)
-            return True
+            await self._node.world.workers.run(self._directory.remove, self._sizes.get(undo, ()))
+        except SystemFault as error:
+            logger.warning("a copy for UNDO cannot be removed yet: %s", error)
+            note_failure(str(error))
+            return
+        self._sizes.pop(undo, None)
+        note_progress()
 
     # --- calls --------------------------------------------------------------------------------------------------------
 
@@ -195,7 +185,8 @@ class UndoCopies:
         if not self._is_loaded or any(map(self._has_ended, self._sizes)):
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"files in {self.path} cannot be removed: check the disk")
 
-    async def _measure(self, _: None, __: Deadline) -> dict[int, int]:
+    async def measure(self) -> dict[int, int]:
+        """Return the bytes that this node keeps, by the id of each record."""
         await self.save()
         kept = Counter({undo: sum(sizes.values()) for undo, sizes in self._sizes.items()})
         records = self._node.meta.state.undo.all()

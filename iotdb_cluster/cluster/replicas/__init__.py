@@ -48,7 +48,6 @@ from iotdb_cluster.cluster.replicas.sickness import SLOW_MARGIN_MS, Cause, Sympt
 from iotdb_cluster.cluster.replicas.snapshots import SnapshotProgress, SnapshotReceiver, SnapshotSender
 from iotdb_cluster.cluster.replicas.staging import run_syncs
 from iotdb_cluster.cluster.replicas.step_down import StepDown
-from iotdb_cluster.cluster.replicas.undo_space import is_short_of_space
 
 __all__ = [
     "DISK_FULL_ADVICE",
@@ -92,7 +91,6 @@ __all__ = [
     "file_damage",
     "has_applied",
     "is_damaged_input",
-    "is_short_of_space",
     "leader_replica",
     "local_replica",
     "mark_unreadable",

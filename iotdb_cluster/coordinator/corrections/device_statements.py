@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -23,6 +23,7 @@ from iotdb_cluster.coordinator.corrections.batches import BatchGuard
 from iotdb_cluster.coordinator.corrections.execution import CorrectionStatements
 from iotdb_cluster.coordinator.corrections.kept_readings import DeletedDevices
 from iotdb_cluster.coordinator.corrections.resends import ResendGuard
+from iotdb_cluster.coordinator.corrections.selections import condition_selections, device_selections, range_selections
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, read_schema
@@ -39,6 +40,7 @@ from iotdb_cluster.coordinator.views.source_deletes import table_delete_warning
 from iotdb_cluster.data.entries import IntentKind
 from iotdb_cluster.data.statement_steps import StatementStep
 from iotdb_cluster.dialects.write_outcomes import outcome_of
+from iotdb_cluster.meta.undo_selections import Effect, Selection
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.world import Pool
@@ -122,8 +124,20 @@ class DeviceStatements:
     ) -> BufferedResult:
         undo = UndoableStatement(self._node, call.session, call.text)
         result = await self.delete_devices(call, statement, context, undo)
+        await undo.finish()
         result.header = replace(result.header, undo=undo.note)
         return result
+
+    async def _declare(
+        self, undo: UndoableStatement | None, select: Callable[..., Sequence[Selection]], *arguments: object
+    ) -> None:
+        """Give a statement's record the result of a function that describes its selections."""
+        if undo is not None:
+            undo.select(await self._node.world.workers.run(select, *arguments, pool=Pool.SHORT))
+
+    async def count_rows(self, call: StatementCall, table: Table) -> int | None:
+        """Count all rows of a table for the record of its drop. Return None if that fails or takes long."""
+        return await self._corrections.count_rows(call, table, None, self._node.clock.wall_ms())
 
     async def _load_listing_module(self, table: Table) -> Any:
         if table.is_system or table.query is not None:
@@ -230,6 +244,7 @@ class DeviceStatements:
                 yield steps
 
         async with self._storage(table) as storage:
+            await self._declare(undo, condition_selections, storage.id, Effect.SETS_ATTRIBUTES, change, context)
             with self._resends.protect(call.session, change, storage) as check:
                 await self.queue.execute(storage, plan, check, undo)
         return Completion(EXECUTED, counts={"devices": count})
@@ -238,6 +253,8 @@ class DeviceStatements:
         self, call: StatementCall, correction: RowCorrection, context: ParseContext, undo: UndoableStatement | None
     ) -> Completion:
         async with self._storage(correction.table) as storage:
+            effect = Effect.OTHER if correction.deletes else Effect.SETS_FIELDS
+            await self._declare(undo, condition_selections, storage.id, effect, correction, context)
             with self._resends.protect(call.session, correction, storage) as check:
                 count, notice = await self._corrections.execute(call, correction, storage, context, check, undo)
         return Completion(notice or EXECUTED, counts={"deleted" if correction.deletes else "updated": count})
@@ -305,6 +322,9 @@ class DeviceStatements:
             yield steps
 
         async with self._storage(table) as storage:
+            await self._declare(undo, range_selections, storage.id, Effect.DELETES_POINTS, ranges)
+            if undo is not None:
+                undo.count_rows(count)
             if len(steps) == 1:  # the schema slot completes a single intent by itself
                 await self._changes.recording(undo).delete_in(storage, steps[0], self._node.write_deadline())
             elif steps:
@@ -329,15 +349,17 @@ class DeviceStatements:
         undo: UndoableStatement | None = None,
     ) -> BufferedResult:
         table = TableAccess(self._node, call.session).stored_table(statement.table, statement.privilege, by_tag=True)
-        table = await self._corrections.restrict(call, RowCorrection(table, (), statement.where), context)
+        table = await self._corrections.restrict(call, change := RowCorrection(table, (), statement.where), context)
         deleted = DeletedDevices(self._node, table)
         count = 0
+        try:  # a few patterns are much cheaper to apply than one for each device
+            ranges = await self._ranges(table, statement.where, context)
+        except CallerError:  # patterns cannot express the condition; evaluating it reports an invalid one
+            ranges = None
 
         async def plan() -> AsyncIterator[Iterable[StatementStep]]:
             nonlocal count
-            try:  # a few patterns are much cheaper to apply than one for each device
-                ranges = await self._ranges(table, statement.where, context)
-            except CallerError:  # patterns cannot express the condition; evaluating it reports an invalid one
+            if ranges is None:
                 async for devices in self._select_devices(call, table, statement.where, latest=True):
                     count += len(devices)
                     patterns = map(device_pattern, devices.selection.devices)
@@ -349,6 +371,12 @@ class DeviceStatements:
                 yield delete_steps(IntentKind.TIMESERIES, selected if count else [])
 
         async with self._storage(table) as storage:
+            if ranges is None:
+                await self._declare(undo, device_selections, storage.id, change, context)
+            else:
+                await self._declare(undo, range_selections, storage.id, Effect.DELETES_SERIES, ranges)
+            if undo is not None:
+                undo.count_rows(await self._corrections.count_rows(call, table, statement.where, context.now_ms))
             await self.queue.execute(storage, plan, undo=undo)
         await deleted.forget_readings(self._services.catalog, self.queue, undo)
         return rows_result("num_of_deleted_devices", [(str(count),)])

@@ -250,6 +250,8 @@ class CorrectionParts:
         *leading, last = _batches(part.steps)
         for steps in leading:
             await self._propose(StageRows(self._number, steps), self.deadline())
+        if self._undo is not None:
+            self._undo.count_rows(part.rows)
         undo = await self._undo.before_change(self._storage.id, self.deadline()) if self._undo and part.steps else 0
         await self._confirm()
         self._may_be_complete = remaining_from is None

@@ -23,7 +23,8 @@ from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.schema.series_creation import create_declared
 from iotdb_cluster.data.entries import AlterSeries, DeleteIntent, IntentKind
 from iotdb_cluster.dialects import Dialect
-from iotdb_cluster.meta import commands, mark_ttl_active
+from iotdb_cluster.meta import DatabaseRecord, commands, mark_ttl_active
+from iotdb_cluster.meta.undo_selections import Effect, Selection, globs_of
 from iotdb_cluster.query.metadata.schema_reads import (
     CoveringPatterns,
     FindSeries,
@@ -69,6 +70,9 @@ class _Batch:
     database: DatabaseRef
     indexes: list[int]
     specs: list[SeriesSpec]
+
+
+_EFFECTS = {IntentKind.RANGE: Effect.DELETES_POINTS, IntentKind.TIMESERIES: Effect.DELETES_SERIES}
 
 
 class SchemaChanges:
@@ -370,6 +374,8 @@ class SchemaChanges:
         is_direct = last in (ANY, ANY_DEPTH) or not (is_glob_node(last) or by_alias)
         if pattern is not None and choice == NO_FILTER and is_direct:
             return await self._delete(pattern, DeleteIntent(kind, (pattern,), *times), deadline)
+        effect = _EFFECTS[kind] if choice == NO_FILTER else Effect.OTHER
+        self._select(self._node.meta.state.registry.touched(glob), effect, (str(glob),), *times[:2])
         choice = structs.replace(
             choice, aliases=AliasMatching.ALL if kind is IntentKind.TIMESERIES else AliasMatching.NONE
         )
@@ -456,12 +462,26 @@ class SchemaChanges:
 
         return await self._catalog.retry_on_move(send, deadline)
 
+    def _select(
+        self,
+        databases: Iterable[DatabaseRef | DatabaseRecord],
+        effect: Effect,
+        globs: tuple[str, ...],
+        low: int = INT64_MIN,
+        high: int = INT64_MAX,
+    ) -> None:
+        """Tell the statement's record what a delete concerns."""
+        if self._undo is not None:
+            columns = () if effect.deletes_all else None
+            self._undo.select(Selection(database.id, effect, low, high, globs, columns) for database in databases)
+
     async def _delete(self, pattern: PathPattern, intent: DeleteIntent, deadline: Deadline) -> bool:
         """Execute a delete in all databases that the pattern touches. Return whether any series matched.
 
         A failure in one database does not stop the others; the error lists all failures.
         """
         databases = [database_ref(database) for database in self._node.meta.state.databases_touched(pattern)]
+        self._select(databases, _EFFECTS[intent.intent], globs_of([pattern]), intent.low, intent.high)
         if self._undo is not None:
             await self._undo.cover([database.id for database in databases], deadline)
         outcomes = await asyncio.gather(

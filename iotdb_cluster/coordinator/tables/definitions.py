@@ -64,6 +64,7 @@ class DefinitionStatements:
     `view_field_types` returns the fields of those views that are widened together with a field of the table.
     `rounding_warning` returns any warning about the values that such a widening would round.
     `review_readers` updates the saved queries over a table after its change, and returns any warning.
+    `count_rows` counts the rows of a table that is about to be dropped, unless that takes long.
     """
 
     _services: ReadServices
@@ -74,6 +75,7 @@ class DefinitionStatements:
     _rounding_warning: Callable[[StatementCall, Table, changes.SetColumnType], Awaitable[WarningText | None]]
     _review_readers: Callable[[Table], Awaitable[WarningText | None]]
     _update_tree: Callable[[Session, tree.ChangePrivileges], Awaitable[object]]
+    _count_rows: Callable[[StatementCall, Table], Awaitable[int | None]]
 
     def __post_init__(self) -> None:
         self._node = self._services.node
@@ -122,6 +124,8 @@ class DefinitionStatements:
             widened = with_column_type(before, change.column, change.new_type)
             change = structs.replace(change, view_fields=await self._view_field_types(access, widened))
             warnings.append(await self._rounding_warning(call, before, change))
+        if undo is not None and isinstance(change, changes.DropTable) and before is not None and before.is_base_table:
+            undo.count_rows(await self._count_rows(call, before))
         deadline = node.write_deadline()
         starts = []
         if isinstance(change, changes.SetColumnType) and before is not None:

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from functools import partial
 from itertools import groupby
 
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import OPEN_DELETES
-from iotdb_cluster.cluster.transport.undo_messages import SETTLE_COPIES
+from iotdb_cluster.cluster.transport.undo_messages import SETTLE_COPIES, SourcePage
+from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
+from iotdb_cluster.coordinator.undo.deleted_rows import without_deleted
 from iotdb_cluster.coordinator.undo.progress import Progress
 from iotdb_cluster.coordinator.undo.rows import RevertedShard, RowRestorer
 from iotdb_cluster.coordinator.undo.series import SeriesRestorer
@@ -20,6 +22,7 @@ from iotdb_cluster.coordinator.views.health import time_text
 from iotdb_cluster.data.entries import DeleteIntent, IntentKind
 from iotdb_cluster.data.undo_entries import CopyKey, StepKind, UndoListing
 from iotdb_cluster.meta.commands import UndoEvent
+from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.tables.errors import semantic_error
@@ -27,10 +30,24 @@ from iotdb_cluster.tables.errors import semantic_error
 RANGES_SHOWN_MAX = 5
 
 
-class LedgerUndo:
-    """One attempt to revert the steps of the record `undo`. `advance` records an event of that attempt."""
+async def _refuse_events(event: UndoEvent) -> None:
+    raise InvariantViolation(f"a ledger that is only read cannot record the event {event}")
 
-    def __init__(self, progress: Progress, undo: int, advance: Callable[[UndoEvent], Awaitable[None]]) -> None:
+
+class LedgerUndo:
+    """One attempt to revert the steps of the record `undo`. `advance` records an event of that attempt.
+
+    What the final `deletes` select does not come back.
+    """
+
+    def __init__(
+        self,
+        progress: Progress,
+        undo: int,
+        advance: Callable[[UndoEvent], Awaitable[None]] = _refuse_events,
+        deletes: Sequence[Selection] = (),
+    ) -> None:
+        self._deletes = deletes
         self._progress = progress
         self._node = progress.services.node
         self._undo = undo
@@ -47,6 +64,25 @@ class LedgerUndo:
             self._listings[database] = await list_steps(self._progress, database, self._undo)
         self._holders = await CopyHolders.find(self._progress, self._undo)
 
+    async def pages(self) -> AsyncIterator[tuple[DatabaseRef, SourcePage]]:
+        """Yield the content of all copies, and write nothing. Raises CopyUnavailable."""
+        for database, listing in self._listings.items():
+            for step in listing.steps:
+                for shard_key in (*[None] * step.kind.changes_schema, *step.shard_keys):
+                    key = CopyKey(self._undo, database.id, step.number, step.step, shard_key)
+                    async for page in self._holders.pages(key):
+                        yield database, page
+
+    async def _pages_to_restore(self, key: CopyKey) -> AsyncIterator[SourcePage]:
+        deletes = [delete for delete in self._deletes if delete.database_id == key.database_id]
+        async for page in self._holders.pages(key):
+            if not deletes:
+                yield page
+            elif kept := await self._node.world.workers.run(
+                without_deleted, deletes, page, await tablets_of(self._progress, page)
+            ):
+                yield kept
+
     # --- series -------------------------------------------------------------------------------------------------------
 
     def series_restorer(self, database: DatabaseRef) -> SeriesRestorer:
@@ -57,7 +93,7 @@ class LedgerUndo:
             restorer = self.series_restorer(database)
             for step in (step for step in reversed(listing.steps) if step.kind.changes_schema):
                 try:
-                    async for page in self._holders.pages(
+                    async for page in self._pages_to_restore(
                         CopyKey(self._undo, database.id, step.number, step.step, None)
                     ):
                         if page.attributes is not None:
@@ -111,7 +147,7 @@ class LedgerUndo:
                 for shard_key in sorted(step.shard_keys, key=key_partition, reverse=True):
                     key = CopyKey(self._undo, database.id, step.number, step.step, shard_key)
                     try:
-                        async for page in self._holders.pages(key):
+                        async for page in self._pages_to_restore(key):
                             tablets = await tablets_of(self._progress, page)
                             if step.kind is not StepKind.CHANGE_CELLS:
                                 await restorer.fill(*tablets)

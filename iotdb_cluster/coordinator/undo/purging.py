@@ -9,9 +9,12 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.undo_messages import SETTLE_COPIES
 from iotdb_cluster.common.warning_text import WarningText
+from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.meta import commands
-from iotdb_cluster.meta.undo_records import DroppedColumn, UndoRecord
+from iotdb_cluster.meta.undo_endings import EndReason
+from iotdb_cluster.meta.undo_records import DroppedColumn, UndoRecord, UndoState
+from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.runtime.tasks import completes_within
 
 
@@ -22,21 +25,27 @@ class UndoPurger:
     _node: NodeContext
     _dropped_columns: DroppedColumnPurger
 
-    async def purge_all(self, deadline: Deadline) -> list[WarningText]:
-        """End all records but those whose undo must be completed. Return warnings about what stays."""
+    async def purge_all(self, deadline: Deadline) -> Completion:
+        """End all records but those whose undo must be completed. The result says how many, and what stays."""
         meta = self._node.meta
         await meta.barrier(deadline)
-        warnings = await self.purge(meta.state.undo.all(), deadline, is_forced=False)
-        return warnings + [
+        records = meta.state.undo.all()
+        count = sum(record.may_end and record.state is not UndoState.UNDONE for record in records)
+        warnings = await self.purge(records, deadline, is_forced=False)
+        warnings += [
             WarningText(f"the undo of statement {record.number} is not complete, so its values stay: see SHOW UNDO")
             for record in meta.state.undo.unfinished
         ]
+        return Completion(f"{count_of(count, 'statements')} can no longer be undone.", warnings=tuple(warnings))
 
     async def purge(self, records: Sequence[UndoRecord], deadline: Deadline, *, is_forced: bool) -> list[WarningText]:
         """End some records. Return warnings about the nodes that may still have their values."""
         node = self._node
         if records:
-            await node.meta.propose(commands.EndUndo([record.id for record in records], is_forced), deadline)
+            command = commands.EndUndo([record.id for record in records], is_forced)
+            if node.meta.state.features.exact_undo:
+                command.reason, command.time_ms = EndReason.PURGE, node.clock.wall_ms()
+            await node.meta.propose(command, deadline)
             await node.meta.barrier(deadline)
         limit = deadline.within(deadline.left_ms / 2)
         ended = [record for record in records if node.meta.state.undo.by_id(record.id) is None]

@@ -16,7 +16,7 @@ from iotdb_cluster.coordinator.undo.ledgers import LedgerUndo
 from iotdb_cluster.coordinator.undo.progress import Progress, UndoServices
 from iotdb_cluster.coordinator.undo.rows import RowRestorer
 from iotdb_cluster.coordinator.undo.sources import list_steps, stored_pages, tablets_of
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import commands, undo_order
 from iotdb_cluster.meta.commands import UndoEvent
 from iotdb_cluster.meta.undo_records import ChangedRows, TreeMerge, UndoRecord, UndoState
 from iotdb_cluster.meta.undo_tables import spare_suffix
@@ -153,7 +153,8 @@ class _Attempt:
         copies = [
             (self._stored(item.source_id), targets[item.target_id]) for item in merges if item.target_id in targets
         ]
-        ledger = LedgerUndo(progress, self._record.id, self._advance)
+        deletes = undo_order.final_deletes(self._node.meta.state.undo, self._record)
+        ledger = LedgerUndo(progress, self._record.id, self._advance, deletes)
         await ledger.list_steps(targets.values())
         await ledger.restore_schemas()
         for source, target in copies:

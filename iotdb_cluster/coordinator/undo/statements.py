@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, replace
 
 from iotdb_cluster.cluster.maintenance import freeze_erased_windows
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport.undo_messages import MEASURE_KEPT
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.warning_text import WarningText, present
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.undoable import WAIVER_MINUTES
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
-from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
+from iotdb_cluster.coordinator.undo.later_statements import check_order
+from iotdb_cluster.coordinator.undo.listing import list_statements
+from iotdb_cluster.coordinator.undo.progress import UndoServices
 from iotdb_cluster.coordinator.undo.purging import UndoPurger
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, UndoRecord, UndoState, UndoSubject
@@ -28,19 +27,27 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error
 
 WAIT_MS = 30 * DAY_MS  # unless the client sets a timeout
-MEASURE_MS = 2_000
-NUMBERS_SHOWN_MAX = 5
-_LISTING = "Number:INT64 Time:TIMESTAMP User Statement KeptBytes:INT64 Until:TIMESTAMP State Detail"
+CHECKS_MAX = 3  # of one UNDO, each of which a concurrent statement can outdate
+
+
+def _extent(record: UndoRecord) -> str:
+    """Return a sentence on what a statement had changed, or "" if that is unknown."""
+    rows = "" if record.rows is None else f"{count_of(record.rows, 'rows')} in "
+    return f"It had changed {rows}{', '.join(record.databases)}." if record.databases else ""
 
 
 @dataclass(frozen=True, slots=True)
 class UndoStatements:
     """Executes the statements about undo. `review_readers` updates the saved queries over a table that is back."""
 
-    _node: NodeContext
+    _services: UndoServices
     _queries: QueryExecutor
     _purger: UndoPurger
     _review_readers: Callable[[Table], Awaitable[WarningText | None]]
+
+    @property
+    def _node(self) -> NodeContext:
+        return self._services.node
 
     def add_handlers(self, handlers: StatementHandlers) -> None:
         handlers.add(st.Undo, self._undo)
@@ -48,13 +55,12 @@ class UndoStatements:
         handlers.add(st.PurgeUndo, self._purge)
 
     async def _undo(self, call: StatementCall, statement: st.Undo) -> Completion:
-        node, deadline = self._node, self._node.write_deadline()
+        node, call = self._node, replace(call, timeout_ms=call.timeout_ms or WAIT_MS)
         before = node.meta.state.undo.numbered(statement.number)
         if before.state is UndoState.UNDONE:
             return Completion(f"Statement {before.number} has already been undone.")
-        await node.meta.propose(commands.BeginUndo(statement.number), deadline)
-        await node.meta.barrier(deadline)
-        await node.meta.settle(deadline)  # writes and logins use their node's state without a barrier
+        await self._begin(call, statement)
+        await node.meta.settle(node.write_deadline())  # writes and logins use their node's state without a barrier
         warnings = [await self._resume_readers(table) for table in self._revived_tables(before.subject)]
         silenced = list(self._receiver_warnings(before.subject))
 
@@ -63,22 +69,36 @@ class UndoStatements:
                 await node.meta.wait_for_change()
             return record
 
-        record = await self._queries.compute(replace(call, timeout_ms=call.timeout_ms or WAIT_MS), wait)
+        record = await self._queries.compute(call, wait)
         if record.state is not UndoState.UNDONE:
             text = f"statement {record.number} is not completely undone. {record.detail} UNDO can be repeated."
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, text)
-        sentences = f"Statement {record.number} is undone.", record.detail, *self._advice_on_others(record)
+        sentences = f"Statement {record.number} is undone.", _extent(record), record.detail
         return Completion(" ".join(filter(None, sentences)), warnings=present(*warnings, *silenced))
 
-    def _advice_on_others(self, record: UndoRecord) -> Iterator[str]:
-        """Yield what to do about the statements that may have changed the same rows."""
-        others = self._node.meta.state.undo.changing_same_data(record)
-        available = [other for other in others if other.state is UndoState.AVAILABLE]
-        for other in [other for other in reversed(available) if other.attempt][:NUMBERS_SHOWN_MAX]:
-            yield f"Run UNDO {other.number} again, because it ran before this one."
-        if later := [str(other.number) for other in available if other.id > record.id and not other.attempt]:
-            numbers = ", ".join(later[:NUMBERS_SHOWN_MAX]) + ", ..." * (len(later) > NUMBERS_SHOWN_MAX)
-            yield f"Later statements ({numbers}) did not apply to the values that are back: repeat or undo them."
+    async def _begin(self, call: StatementCall, statement: st.Undo) -> None:
+        """Start an undo, or raise CallerError if it would not give the state without its statement."""
+        meta = self._node.meta
+        for _ in range(CHECKS_MAX):
+            command, record = commands.BeginUndo(statement.number), meta.state.undo.numbered(statement.number)
+            if record.may_end and record.state is not UndoState.UNDONE:
+                check = await self._check(call, record, statement)
+                if meta.state.features.exact_undo:
+                    command.check, command.is_forced = check, statement.is_forced
+            has_begun = await meta.propose(command, self._node.write_deadline())
+            await meta.barrier(self._node.write_deadline())
+            if has_begun:
+                return
+        raise semantic_error(
+            f"nothing was changed: other statements keep changing rows near those of statement {statement.number}. "
+            "Pause the job that sends them, and run UNDO again"
+        )
+
+    async def _check(self, call: StatementCall, record: UndoRecord, statement: st.Undo) -> commands.UndoCheck:
+        """Search for later statements as a query, which can be listed and killed."""
+        return await self._queries.compute(
+            call, lambda _: check_order(self._services, record, is_forced=statement.is_forced)
+        )
 
     def _receiver_warnings(self, subject: UndoSubject) -> Iterator[WarningText]:
         """Yield a warning for each alert that is back without some of its receivers."""
@@ -105,38 +125,15 @@ class UndoStatements:
         return await self._review_readers(table)
 
     async def _show(self, _: StatementCall, __: st.ShowUndo) -> ResultSet:
-        node, precision = self._node, self._node.settings.timestamp_precision
-        records = node.meta.state.undo.all()
-        responses = await node.poll(node.registered, MEASURE_KEPT, MEASURE_MS) if records else {}
-
-        def build() -> ResultSet:
-            kept_bytes = sum(map(Counter, responses.values()), Counter[int]())
-            rows = [
-                (
-                    record.number,
-                    from_ms(record.origin.time_ms, precision),
-                    record.origin.user,
-                    record.origin.text,
-                    kept_bytes[record.id],
-                    from_ms(record.origin.end_ms, precision),
-                    record.state.value,
-                    record.detail or None,
-                )
-                for record in records
-            ]
-            return rows_result(_LISTING, rows)
-
-        return await node.world.workers.run(build)
+        return await list_statements(self._node)
 
     async def _purge(self, _: StatementCall, statement: st.PurgeUndo) -> Completion:
         node = self._node
         undo, deadline = node.meta.state.undo, node.write_deadline()
         if statement.number is None:
-            count = sum(record.may_end for record in undo.all())
             if node.undo_space.short_nodes(node.settings):  # a purge for another reason must not waive later undos
                 node.undo_space.waived_until_ms = node.world.clock.monotonic_ms() + WAIVER_MINUTES * 60_000
-            warnings = await self._purger.purge_all(deadline)
-            return Completion(f"{count_of(count, 'statements')} can no longer be undone.", warnings=tuple(warnings))
+            return await self._purger.purge_all(deadline)
         record = undo.numbered(statement.number)
         if record.has_newer_rows and not statement.is_forced:
             raise semantic_error(

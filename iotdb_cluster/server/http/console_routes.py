@@ -20,7 +20,7 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.chart_routes import CHART_CALLS
 from iotdb_cluster.server.http.console.pages import HEADERS, INDEX_PAGE, StaticFile, pages
 from iotdb_cluster.server.http.rest.bodies import JsonBody, RestVersion
-from iotdb_cluster.server.http.rest.calls import CallService, RestCall
+from iotdb_cluster.server.http.rest.calls import CallService, RestCall, read_statement, success, update
 from iotdb_cluster.server.http.rest.queries import QueryCall, read_query
 from iotdb_cluster.server.http.rest.responses import JsonColumnEncoder, Outline
 from iotdb_cluster.server.http.rest.tables import read_table_query
@@ -53,6 +53,7 @@ class _FirstRows(JsonColumnEncoder):
 CONSOLE_CALLS = {
     "query": QueryCall(lambda data: replace(read_query(RestVersion.V2, data), truncates=True), _FirstRows),
     "table-query": QueryCall(lambda data: replace(read_table_query(data), truncates=True), _FirstRows),
+    "update": RestCall(lambda data: read_statement(RestVersion.V2, data), update, success),  # it names the undo
 }
 
 

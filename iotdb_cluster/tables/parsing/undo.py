@@ -20,10 +20,10 @@ def _number(token: Token) -> int:
 class UndoRules:
     """Parser callbacks for the statements about undo."""
 
-    def undo(self, number: Token | None = None) -> st.Undo:
+    def undo(self, number: Token | None = None, is_forced: bool = False) -> st.Undo:
         if number is None:
             raise semantic_error("UNDO needs the number of a statement, as in UNDO 17: SHOW UNDO lists the numbers")
-        return st.Undo(_number(number))
+        return st.Undo(_number(number), is_forced)
 
     def show_undo(self) -> st.ShowUndo:
         return st.ShowUndo()

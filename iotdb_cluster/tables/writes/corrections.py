@@ -49,15 +49,25 @@ class RowCorrection:
 
         One that reads no field needs none: it has the same effect as if it had run after the concurrent inserts.
         """
-        if not _named_fields(self.table, self.expressions):
+        if not _named(self.expressions, self.table.fields):
             return self
-        tested = _named_fields(self.table, [self.where or ""])
+        tested = _named([self.where or ""], self.table.fields)
         replaced = tuple(field for field, _ in self.assignments if field not in tested)
         return replace(self, tested=tested, replaced=replaced)
 
     @property
     def seen_fields(self) -> tuple[TableColumn, ...]:
         return self.tested + self.replaced
+
+    @property
+    def named_column_ids(self) -> tuple[int, ...]:
+        """The fields and attributes that it sets or may read."""
+        named = _named(self.expressions, (*self.table.fields, *self.table.attributes))
+        return tuple(sorted({column.id for column in (*named, *(column for column, _ in self.assignments))}))
+
+    @property
+    def has_subquery(self) -> bool:
+        return any(_starts_query(*pair) for text in self.expressions for pair in pairwise([*_tokens(text), ""]))
 
     @property
     def deletes(self) -> bool:
@@ -98,9 +108,13 @@ class RowCorrection:
         return select_from(table, ", ".join(columns), self.where)
 
 
-def _named_fields(table: Table, expressions: Iterable[str]) -> tuple[TableColumn, ...]:
+def _named(expressions: Iterable[str], columns: Iterable[TableColumn]) -> tuple[TableColumn, ...]:
     tokens = {token for text in expressions for token in _tokens(text)}
-    return tuple(field for field in table.fields if not tokens.isdisjoint(_spellings([field.name])))
+    return tuple(column for column in columns if not tokens.isdisjoint(_spellings([column.name])))
+
+
+def _starts_query(token: str, following: str) -> bool:
+    return token == "select" or (token == "(" and following in ("table", "from", "with"))
 
 
 def _spellings(columns: Collection[str]) -> set[str]:
@@ -117,8 +131,7 @@ def is_independent(expression: str, columns: Collection[str]) -> bool:
     names = _spellings(columns)
     for token, following in pairwise([*_tokens(expression), ""]):
         is_call = following == "(" and (token[-1].isalnum() or token[-1] in '_"`') and token not in _BEFORE_OPERAND
-        starts_query = token == "select" or (token == "(" and following in ("table", "from", "with"))
-        if is_call or starts_query or token in names:
+        if is_call or _starts_query(token, following) or token in names:
             return False
     return True
 

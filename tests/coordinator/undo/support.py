@@ -54,10 +54,19 @@ def slip(sql: SqlSession, statement: str) -> int:
     return int(match[1])
 
 
-def listed(sql: SqlSession) -> dict[int, dict[str, Any]]:
-    """Return the rows of SHOW UNDO by number."""
-    names = ("time", "user", "statement", "kept_bytes", "until", "state", "detail")
+def _shown(sql: SqlSession) -> dict[int, dict[str, Any]]:
+    names = ("time", "user", "statement", "kept_bytes", "until", "state", "detail", "database", "rows")
     return {number: dict(zip(names, cells, strict=True)) for number, *cells in sql("SHOW UNDO")}
+
+
+def listed(sql: SqlSession) -> dict[int, dict[str, Any]]:
+    """Return the rows of SHOW UNDO by number, without the statements that are final."""
+    return {number: row for number, row in _shown(sql).items() if row["state"] != "ENDED"}
+
+
+def ended(sql: SqlSession) -> dict[int, str]:
+    """Return the reason of each final statement that SHOW UNDO lists."""
+    return {number: row["detail"] for number, row in _shown(sql).items() if row["state"] == "ENDED"}
 
 
 def tree_session(trial: Trial, node: int = 1) -> SqlSession:

@@ -1,4 +1,4 @@
-"""What statements have removed is kept for a limited time, never fills a disk, and can be erased."""
+"""What statements have removed is kept for a limited time, and can be erased."""
 
 import pytest
 
@@ -85,18 +85,15 @@ def test_with_no_retention_statements_are_final():
         assert (listed(sql), kept_files(trial, 1)) == ({}, [])
 
 
-def test_kept_state_goes_before_inserts_are_refused():
+def test_statements_wait_for_a_waiver_while_a_disk_is_short():
     with Trial(1, nodes=1, replication=1, disk_free_min_bytes=RESERVE_BYTES) as trial:
         sql = create_meters(trial)
         sql("CREATE USER visitor 'secret-123456'")
         user = slip(sql, "DROP USER visitor")
-        for statement in ("DELETE FROM meters WHERE time = 0", "ALTER TABLE meters DROP COLUMN note"):
-            slip(sql, statement)
         disk = trial.disk(1)
-        disk.capacity = disk.used_bytes + 3 * RESERVE_BYTES // 2
+        disk.capacity = disk.used_bytes + 5 * RESERVE_BYTES // 4
         trial.simulation.run_until(10_000)
 
-        assert (list(listed(sql)), kept_files(trial, 1)) == ([user], [])
         insert(sql, [(1, "a", 1.0)], "time, meter, kw")
         sql(f"UNDO {user}")
         assert slip(sql, "DROP USER visitor") > user  # an account takes no space
@@ -140,13 +137,6 @@ def test_the_servers_own_deletes_keep_nothing(trial, sql):
     sql(f"PURGE UNDO {slip(sql, 'DELETE FROM meters')}")
     assert refreshed(sql) == []
     assert (listed(sql), kept_files(trial, 1)) == ({}, [])
-
-
-def test_a_frequent_job_displaces_only_its_own_statements(sql, monkeypatch):
-    monkeypatch.setattr("iotdb_cluster.meta.undo_log.UNDO_RECORDS_MAX", 4)
-    dropped = slip(sql, "ALTER TABLE meters DROP COLUMN note")
-    numbers = [slip(sql, f"UPDATE meters SET kw = {value} WHERE time = 0") for value in range(6)]
-    assert list(listed(sql)) == [dropped, *numbers[-3:]]
 
 
 def test_a_purge_discards_newer_rows_only_with_force(sql, monkeypatch):

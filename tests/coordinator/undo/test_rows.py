@@ -38,7 +38,7 @@ def test_each_kind_of_change_is_undone_in_the_table_and_its_view(trial, sql):
         refreshed(sql)
         trial.restart_all()
         compact_everything(trial)
-        assert sql.message(f"UNDO {number}") == f"Statement {number} is undone."
+        assert sql.message(f"UNDO {number}").startswith(f"Statement {number} is undone. It had changed ")
         assert (everything(sql), refreshed(sql)) == before, mistake
     assert [row["state"] for row in listed(sql).values()] == ["UNDONE"] * len(MISTAKES)
 
@@ -52,7 +52,7 @@ def test_later_writes_stay(sql):
     insert(sql, [(0, "a", 9.0, None), (120_000, "a", 8.0, None), (5, "z", 1.0, "new")])
     sql("DELETE FROM meters WHERE time = 0 AND meter = 'b'")
     sql("UPDATE meters SET model = 'right' WHERE meter = 'a'")
-    for number in (delete, update, attributes, update):
+    for number in (delete, f"{update} FORCE", f"{attributes} FORCE", update):
         sql(f"UNDO {number}")
 
     expected = {
@@ -85,8 +85,8 @@ def test_columns_may_be_widened_renamed_and_dropped_meanwhile(sql):
 
 def test_a_dropped_table_must_be_brought_back_first(sql):
     deleted, dropped = slip(sql, "DELETE FROM meters"), slip(sql, "DROP TABLE meters")
-    refuses(sql, f"UNDO {deleted}", f"not completely undone.*first run UNDO {dropped}")
-    assert listed(sql)[deleted]["state"] == "INCOMPLETE"
+    refuses(sql, f"UNDO {deleted}", f"nothing was changed.*first run UNDO {dropped}")
+    assert listed(sql)[deleted]["state"] == "AVAILABLE"
     sql(f"UNDO {dropped}")
     sql(f"UNDO {deleted}")
     assert readings(sql) == READINGS
@@ -141,13 +141,3 @@ def test_a_repeated_undo_leaves_later_deletes_alone(sql):
     sql("DELETE FROM meters WHERE meter = 'b'")
     assert sql.message(f"UNDO {number}") == f"Statement {number} has already been undone."
     assert readings(sql) == [row for row in READINGS if row[1] != "b"]
-
-
-@pytest.mark.parametrize("later", ["UPDATE meters SET kw = 200", "DELETE FROM meters"])
-def test_an_undo_in_the_wrong_order_is_offered_again(sql, later):
-    first, second = slip(sql, "UPDATE meters SET kw = 100"), slip(sql, later)
-    assert f"Later statements ({second})" in sql.message(f"UNDO {first}")
-    assert f"Run UNDO {first} again" in sql.message(f"UNDO {second}")
-    assert [row["state"] for row in listed(sql).values()] == ["AVAILABLE", "UNDONE"]
-    assert sql.message(f"UNDO {first}") == f"Statement {first} is undone."
-    assert readings(sql) == READINGS

@@ -62,10 +62,10 @@ def test_series_that_a_write_has_created_again_get_their_types_and_labels_back(t
     assert tree("SELECT on_line FROM root.plant.d2") == [(True,)]
 
 
-def test_points_of_series_that_were_deleted_later_are_named(tree):
+def test_series_that_were_deleted_later_come_back_first(tree):
     points, series = slip(tree, "DELETE FROM root.plant.**"), slip(tree, "DELETE TIMESERIES root.plant.d1.kw")
-    refuses(tree, f"UNDO {points}", "Series such as root.plant.d1.kw no longer exist")
-    assert tree("SELECT * FROM root.plant.d1 ALIGN BY DEVICE") != []
+    refuses(tree, f"UNDO {points}", f"first run UNDO {series}")
+    assert tree("SELECT * FROM root.plant.d1 ALIGN BY DEVICE") == []
     tree(f"UNDO {series}")
     tree(f"UNDO {points}")
     assert tree("SELECT wh, kw, state FROM root.plant.d1") == [row[1:] for row in POINTS]

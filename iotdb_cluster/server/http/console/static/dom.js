@@ -98,12 +98,14 @@ export function empty(title, ...children) {
 
 const CONTROLS = "a, button, input, select, summary";
 
-/** Replaces all children like `fill`, and moves the keyboard focus to the corresponding new control. */
+/** Replaces all children like `fill`, and moves the focus to the new control with the same `data-key` or position. */
 export function refill(element, ...children) {
   const focused = [...element.querySelectorAll(CONTROLS)].indexOf(document.activeElement);
+  const key = document.activeElement?.dataset.key;
   fill(element, ...children);
   if (focused < 0) return;
-  const controls = [...element.querySelectorAll(CONTROLS)].slice(0, focused + 1);
+  const all = [...element.querySelectorAll(CONTROLS)];
+  const controls = key === undefined ? all.slice(0, focused + 1) : all.filter((control) => control.dataset.key === key);
   controls.findLast((control) => !control.disabled)?.focus({ preventScroll: true });
 }
 

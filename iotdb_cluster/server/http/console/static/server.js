@@ -173,7 +173,7 @@ export async function records(...query) {
 export const scalar = async (sql, signal, database) => (await rows(sql, 1, signal, database)).columns[0]?.[0];
 
 export const executeUpdate = (sql, database = undefined) =>
-  call(database === undefined ? "rest/v2/nonQuery" : "rest/table/v1/nonQuery", { sql, database });
+  call(database === undefined ? "console/update" : "rest/table/v1/nonQuery", { sql, database });
 
 let precision;
 

@@ -1,15 +1,15 @@
 // The Undo view: the statements that can still be reverted, each with a button.
 
 import { showCard } from "./cluster/data.js";
-import { button, empty, fill, make, note } from "./dom.js";
-import { bytes, formatSecond } from "./formats.js";
+import { button, empty, fill, make } from "./dom.js";
+import { bytes, formatSecond, number as formatNumber } from "./formats.js";
 import { keepAdminViewCurrent } from "./freshness.js";
 import { SYSTEM_DATABASE } from "./schema/tables.js";
 import { executeUpdate, perMs, records, toMs } from "./server.js";
 
 const POLL_MS = 3_000;
 const ROWS_MAX = 10_000;
-const STYLES = { RUNNING: "warn", INCOMPLETE: "bad", UNDONE: "good" };
+const STYLES = { RUNNING: "warn", INCOMPLETE: "bad", UNDONE: "good", ENDED: "soft" };
 
 const small = (...children) => make("small", {}, ...children);
 
@@ -23,6 +23,7 @@ export function showUndo(view) {
   let statements = [];
   let unitsPerMs = 1;
   let confirming = null; // the number of the statement that waits for confirmation
+  const outcomes = new Map(); // the response to the latest UNDO of each statement, as [text, whether it is an error]
   fill(view, card, none);
 
   const timeOf = (time) => formatSecond(toMs(time, unitsPerMs));
@@ -35,9 +36,10 @@ export function showUndo(view) {
     draw();
     if (!isConfirmed) return;
     try {
-      note((await executeUpdate(`UNDO ${statement.Number}`, SYSTEM_DATABASE)).message);
+      const { message, warnings = [] } = await executeUpdate(`UNDO ${statement.Number}`, SYSTEM_DATABASE);
+      outcomes.set(statement.Number, [[message, ...warnings.map((text) => `Warning: ${text}`)].join(" "), false]);
     } catch (error) {
-      note(error.message, true);
+      outcomes.set(statement.Number, [error.message, true]);
     }
     polling.restart();
   }
@@ -45,19 +47,25 @@ export function showUndo(view) {
   function actionCell(statement) {
     const { Number: number, State: state, Detail: detail } = statement;
     const label = confirming === number ? "Confirm undo" : state === "INCOMPLETE" ? "Undo again" : "Undo";
+    const [outcome, hasFailed] = outcomes.get(number) ?? [];
     return [
       state !== "AVAILABLE" && make("div", { class: STYLES[state] }, state.toLowerCase()),
-      ["AVAILABLE", "INCOMPLETE"].includes(state) && button(label, (event) => undo(statement, event)),
-      detail && small(detail),
+      ["AVAILABLE", "INCOMPLETE"].includes(state) &&
+        button(label, (event) => undo(statement, event), { data: { key: number } }),
+      outcome && make("small", { class: hasFailed ? "wrong" : undefined, role: "status" }, outcome),
+      detail && !outcome?.includes(detail) && small(detail),
     ];
   }
+
+  const rowCount = ({ Rows: rows }) => rows !== null && small(`${formatNumber(rows)} ${rows === 1 ? "row" : "rows"}`);
 
   const cells = (statement) => [
     [
       make("code", {}, statement.Statement),
       small(`number ${statement.Number}, by ${statement.User} at ${timeOf(statement.Time)}`),
     ],
-    [timeOf(statement.Until), small(`${bytes(statement.KeptBytes)} kept`)],
+    [statement.Database ?? "", rowCount(statement)],
+    [timeOf(statement.Until), statement.State !== "ENDED" && small(`${bytes(statement.KeptBytes)} kept`)],
     actionCell(statement),
   ];
 
@@ -66,10 +74,10 @@ export function showUndo(view) {
     none.hidden = !card.hidden;
     showCard(card, {
       title: "Statements that can be undone",
-      headings: ["Statement", "Until", ""],
+      headings: ["Statement", "Database", "Until", ""],
       items: statements,
       render: cells,
-      footnote: "An undo keeps what was written since. Of several mistakes in the same rows, undo the newest first.",
+      footnote: "An undo keeps what was written since.",
     });
   }
 
