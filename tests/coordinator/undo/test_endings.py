@@ -4,6 +4,7 @@ from random import Random
 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.coordinator.undo.findings import undo_findings
+from iotdb_cluster.dialects import DEFAULT_DIALECT
 from tests.coordinator.undo.support import READINGS, create_meters, ended, insert, kept_files, listed, readings, slip
 from tests.coordinator.views.support import refuses
 from tests.support.simulated_cluster import Trial
@@ -19,7 +20,8 @@ def findings(trial):
 def delete_large_rows(sql):
     """Store and delete two megabytes, and return the number of the delete."""
     rng = Random(5)
-    insert(sql, [(1_000 + row, "large", None, rng.randbytes(20_000).hex()) for row in range(100)])
+    for row in range(40):
+        insert(sql, [(1_000 + row, "large", None, rng.randbytes(50_000).hex())])
     sql("FLUSH")
     return slip(sql, "DELETE FROM meters WHERE meter = 'large'")
 
@@ -68,7 +70,7 @@ def test_one_short_node_gives_up_only_its_own_copies():
         assert [bool(kept_files(trial, node)) for node in (1, 2, 3)] == [True, False, True]
         trial.disk(2).capacity = None
         sql(f"UNDO {large}")
-        assert sql("SELECT count(*) FROM meters WHERE meter = 'large'") == [(100,)]
+        assert sql("SELECT count(*) FROM meters WHERE meter = 'large'") == [(40,)]
 
 
 def test_a_frequent_job_displaces_its_own_small_statements(trial, sql, monkeypatch):
@@ -89,9 +91,12 @@ def test_only_the_administrators_full_merge_ends_an_undo(trial, sql):
     sql("CREATE USER keeper 'secret-123456'")
     SqlSession(trial, tables=False)("GRANT MAINTAIN ON root.** TO USER keeper")
     number = slip(sql, "DROP TABLE meters")
-    SqlSession(trial, tables=False, user="keeper")("FULL MERGE")
+    SqlSession(trial, tables=False, user="keeper", dialect=DEFAULT_DIALECT)("FULL MERGE")
     assert list(listed(sql)) == [number]
-    assert SqlSession(trial, tables=False).message("FULL MERGE") == "1 statement can no longer be undone."
+    assert (
+        SqlSession(trial, tables=False, dialect=DEFAULT_DIALECT).message("FULL MERGE")
+        == "1 statement can no longer be undone."
+    )
     assert ended(sql)[number] == "It is final, because the administrator has purged it."
     assert findings(trial) == []
 

@@ -141,7 +141,7 @@ def test_deletes_in_the_tree_are_respected_series_by_series(trial):
     slip(tree, "DELETE TIMESERIES root.grid.b.amps")
     tree(f"UNDO {wrong} FORCE")
     assert [row[0] for row in tree("SHOW TIMESERIES")] == ["root.grid.a.amps", "root.grid.a.volts", "root.grid.b.volts"]
-    assert tree("SELECT a.amps, a.volts, b.volts FROM root.grid") == [(1, 1, 2, 2), (2, 3, None, None)]
+    assert tree("SELECT a.amps, a.volts, b.volts FROM root.grid") == [(1, 2, 2), (3, None, None)]
 
 
 def test_a_statement_cannot_overtake_a_running_undo(trial, sql, monkeypatch):

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
+from iotdb_cluster.cluster.maintenance import undo_eviction as eviction
 from tests.installation.firmware import Firmware
 from tests.installation.installation import REPEATED_CORRECTION, Installation
 from tests.installation.interfaces import INTERFACES
@@ -15,7 +16,7 @@ from tests.installation.model import DOORS, FIELDS, TEMPS, Slip, Violation
 from tests.installation.queries import Condition, draw_condition, draw_range, draw_value_test, of_unit
 from tests.installation.refusals import NO_COLUMN, NO_LOGIN, NO_PRIVILEGE, NO_TABLE
 from tests.installation.screens import share_screen
-from tests.installation.sessions import retry, until
+from tests.installation.sessions import retry
 from tests.installation.side_tables import UNITS, device_path, pick_side_table
 from tests.installation.steps.registry import step
 from tests.installation.steps.side_tables import BOTH_ENDS
@@ -24,12 +25,14 @@ from tests.installation.times import DAY
 from tests.installation.wire import RequestFailed
 
 REACTION_S_MAX = 8.0
+REPORT_S = 5.0
 WRONG_VALUES = {"temp": -7_777, "door": "oops"}  # no device sends these, so an undo can tell them from later writes
 STEADY = Subject.TABLE | Subject.CLUSTER | Subject.TTL | Subject.SPACE  # the last two can end an undo
 
 
 async def _listed(installation: Installation) -> dict[int, str]:
-    return {row["Number"]: row["Statement"] for row in await installation.edge.records("SHOW UNDO")}
+    rows = await installation.edge.records("SHOW UNDO")
+    return {row["Number"]: row["Statement"] for row in rows if row["State"] != "ENDED"}
 
 
 async def _undo(installation: Installation, number: int) -> None:
@@ -177,19 +180,18 @@ async def undo_in_tree(installation: Installation, rng: Random) -> None:
     is_simulated=True,
 )
 async def lose_undo_for_space(installation: Installation, rng: Random) -> None:
-    """Fill a disk to just above its reserve. What was kept must go, while the devices keep writing."""
+    """Fill a disk to just above its reserve. A drop that keeps little must stay, while the devices keep writing."""
     edge = installation.edge
     await edge.execute("CREATE DATABASE IF NOT EXISTS scratch")
     await edge.execute("CREATE TABLE IF NOT EXISTS scratch.notes (v INT32)")
     await edge.execute("DROP DATABASE IF EXISTS scratch")
     disk = edge.cluster.machines.disk(rng.choice(edge.cluster.members))
-    disk.capacity = disk.used_bytes + 3 * DISK_RESERVE_BYTES // 2
-
-    async def is_nothing_kept() -> bool:
-        return not any(row["KeptBytes"] or "scratch" in row["Statement"] for row in await edge.records("SHOW UNDO"))
-
-    await until("the eviction of what was kept", is_nothing_kept)
+    disk.capacity = disk.used_bytes + 5 * DISK_RESERVE_BYTES // 4
+    await asyncio.sleep((eviction.PATIENCE_MS + 2 * eviction.ROUND_MS) / 1000)
     disk.capacity = None
+    if not any("scratch" in text for text in (await _listed(installation)).values()):
+        raise Violation("a shortage of space has ended an undo that costs nothing", await _listed(installation))
+    await asyncio.sleep(REPORT_S)  # until the other nodes know that there is room again
 
 
 @step(needs=Subject.UNDO, needs_upgrade=True)
