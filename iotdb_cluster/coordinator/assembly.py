@@ -153,6 +153,7 @@ class Coordinator:
             self._end_undo,
             audit,
         )
+        self._postgres_writer: PostgresWriter | None = None
         tables = self._table_executors(services, writes, statements, scheduler, rollup_guard)
         self._create_port(services, writes, statements, tables, mqtt_clients)
         ReceiptExpiry(node)
@@ -211,7 +212,6 @@ class Coordinator:
         attributes = AttributeWriter(services.catalog, self.changes)
         self._table_writer = writer = TableWriter(services, self.privileges, writes, attributes)
         self.bulk_writer = BulkWriter(node, writer, writes, services.catalog, attributes)
-        self._postgres_writer: PostgresWriter | None = None
         self.table_queries = queries = TableQueries(services, self.queries)
         dropped_columns = DroppedColumnPurger(node, services.catalog, self.changes, attributes)
         refreshing = RefreshServices(

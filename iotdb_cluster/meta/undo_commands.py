@@ -33,7 +33,6 @@ from iotdb_cluster.meta.undo_records import (
     UndoSubject,
 )
 from iotdb_cluster.meta.undo_selections import within_limit
-from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -74,14 +73,14 @@ def apply(state: _State, index: int, command: commands.UndoCommand, dispatch: _D
 
 
 def _database_names(state: _State, subject: UndoSubject) -> tuple[str, ...]:
-    """Return how users know the databases of a statement."""
+    """Return the names of a statement's databases, which in the tree are paths."""
     if isinstance(subject, DroppedTables | DroppedColumn):
         return (subject.database.name if isinstance(subject, DroppedTables) else subject.database,)
     database_ids = subject.database_ids if isinstance(subject, ChangedRows | DroppedDatabases) else ()
     names: list[str] = []
     for database in filter(None, map(state.registry.by_id, database_ids)):
         tables = state.tables.stored_at(database.path) if is_table_path(database.path) else None
-        names += [display_path(database.path)] if tables is None else [table.database for table in tables]
+        names += [database.path] if tables is None else [table.database for table in tables]
     return tuple(dict.fromkeys(names))[:DATABASE_NAMES_MAX]
 
 

@@ -6,7 +6,6 @@ import logging
 
 from iotdb_cluster.cluster.maintenance.undo_copies import UndoCopies
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.replicas.undo_space import is_nearly_full, negligible_bytes
 from iotdb_cluster.cluster.transport.undo_messages import LIST_COPIES
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import commands
@@ -19,6 +18,9 @@ logger = logging.getLogger(__name__)
 ROUND_MS = 3_000  # long enough for the space of an ended record to be free
 PATIENCE_MS = 30_000  # for a shortage that does not yet threaten inserts
 CALL_MS = 5_000
+# Multiples of `disk_free_min_bytes`, below which inserts are refused.
+URGENT_RESERVES = 1.125
+NEGLIGIBLE_RESERVES = 1 / 16  # removing this much would not help
 
 
 class UndoEviction:
@@ -37,7 +39,8 @@ class UndoEviction:
             self._short_since_ms, self._count = None, 1
             return
         since_ms = self._short_since_ms = now_ms if self._short_since_ms is None else self._short_since_ms
-        if now_ms - since_ms >= PATIENCE_MS or is_nearly_full(node.undo_space.free_bytes()[node.id], node.settings):
+        urgent_bytes = URGENT_RESERVES * node.settings.disk_free_min_bytes
+        if now_ms - since_ms >= PATIENCE_MS or node.undo_space.free_bytes()[node.id] < urgent_bytes:
             with self._activity.attempt("the kept state", CallerError):
                 for record in (await self._costly_records())[: self._count]:
                     await self._evict(record)
@@ -47,7 +50,8 @@ class UndoEviction:
         """Return the records, largest first, without which this node would keep next to nothing."""
         kept = await self._copies.measure()
         records = [record for record in self._node.meta.state.undo.all() if record.may_end and record.id in kept]
-        excess = sum(kept[record.id] for record in records) - negligible_bytes(self._node.settings)
+        negligible_bytes = NEGLIGIBLE_RESERVES * self._node.settings.disk_free_min_bytes
+        excess = sum(kept[record.id] for record in records) - negligible_bytes
         costly = []
         for record in sorted(records, key=lambda record: -kept[record.id]):
             if excess <= 0:

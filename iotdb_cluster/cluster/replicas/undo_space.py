@@ -8,25 +8,12 @@ from dataclasses import dataclass
 
 from iotdb_cluster.cluster.config import Settings
 
-# These are multiples of `disk_free_min_bytes`, below which inserts are refused.
-RESERVES_MIN = 1.5
-URGENT_RESERVES = 1.125
-NEGLIGIBLE_RESERVES = 1 / 16
+RESERVES_MIN = 1.5  # kept state goes before inserts are refused
 
 
 def is_short_of_space(free_bytes: int, settings: Settings) -> bool:
     """Return whether a disk is too full to keep what statements remove."""
     return free_bytes < RESERVES_MIN * settings.disk_free_min_bytes
-
-
-def is_nearly_full(free_bytes: int, settings: Settings) -> bool:
-    """Return whether a node is about to refuse inserts."""
-    return free_bytes < URGENT_RESERVES * settings.disk_free_min_bytes
-
-
-def negligible_bytes(settings: Settings) -> float:
-    """Return how much a node keeps even on a full disk, since removing it would not help."""
-    return NEGLIGIBLE_RESERVES * settings.disk_free_min_bytes
 
 
 @dataclass(slots=True)

@@ -11,10 +11,15 @@ from iotdb_cluster.coordinator.tables.results import rows_result
 from iotdb_cluster.meta.undo_endings import EndedRecord
 from iotdb_cluster.meta.undo_records import UndoRecord
 from iotdb_cluster.rpc.handler import ResultSet
+from iotdb_cluster.sql.names import display_path
 
 MEASURE_MS = 2_000
 ENDED = "ENDED"  # the state of a statement that is final
 _COLUMNS = "Number:INT64 Time:TIMESTAMP User Statement KeptBytes:INT64 Until:TIMESTAMP State Detail Database Rows:INT64"
+
+
+def database_names(record: UndoRecord | EndedRecord) -> str:
+    return ", ".join(display_path(name) if name.startswith("root.") else name for name in record.databases)
 
 
 def _row(record: UndoRecord | EndedRecord, kept_bytes: Counter[int], precision: str) -> tuple[object, ...]:
@@ -25,7 +30,7 @@ def _row(record: UndoRecord | EndedRecord, kept_bytes: Counter[int], precision: 
         size, until_ms, state = 0, min(record.ended_ms or origin.end_ms, origin.end_ms), ENDED
         detail = f"It is final, because {record.reason.text}."
     head = record.number, from_ms(origin.time_ms, precision), origin.user, origin.text, size
-    return *head, from_ms(until_ms, precision), state, detail or None, ", ".join(record.databases) or None, record.rows
+    return *head, from_ms(until_ms, precision), state, detail or None, database_names(record) or None, record.rows
 
 
 async def list_statements(node: NodeContext) -> ResultSet:

@@ -16,7 +16,7 @@ from iotdb_cluster.coordinator.access.undoable import WAIVER_MINUTES
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.undo.later_statements import check_order
-from iotdb_cluster.coordinator.undo.listing import list_statements
+from iotdb_cluster.coordinator.undo.listing import database_names, list_statements
 from iotdb_cluster.coordinator.undo.progress import UndoServices
 from iotdb_cluster.coordinator.undo.purging import UndoPurger
 from iotdb_cluster.meta import commands
@@ -33,7 +33,7 @@ CHECKS_MAX = 3  # of one UNDO, each of which a concurrent statement can outdate
 def _extent(record: UndoRecord) -> str:
     """Return a sentence on what a statement had changed, or "" if that is unknown."""
     rows = "" if record.rows is None else f"{count_of(record.rows, 'rows')} in "
-    return f"It had changed {rows}{', '.join(record.databases)}." if record.databases else ""
+    return f"It had changed {rows}{database_names(record)}." if record.databases else ""
 
 
 @dataclass(frozen=True, slots=True)

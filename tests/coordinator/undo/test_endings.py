@@ -62,7 +62,7 @@ def test_a_full_disk_ends_only_what_frees_space():
 
 
 def test_one_short_node_gives_up_only_its_own_copies():
-    with Trial(1, nodes=3, replication=3, disk_free_min_bytes=RESERVE_BYTES) as trial:
+    with Trial(1, nodes=3, replication=3, disk_free_min_bytes=RESERVE_BYTES, log_segment_bytes=4 * MIB) as trial:
         sql = create_meters(trial)
         large = delete_large_rows(sql)
         leave_free(trial, 2, 1.05)

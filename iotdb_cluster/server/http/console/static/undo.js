@@ -37,7 +37,7 @@ export function showUndo(view) {
     if (!isConfirmed) return;
     try {
       const { message, warnings = [] } = await executeUpdate(`UNDO ${statement.Number}`, SYSTEM_DATABASE);
-      outcomes.set(statement.Number, [[message, ...warnings.map((text) => `Warning: ${text}`)].join(" "), false]);
+      outcomes.set(statement.Number, [[message, ...warnings].join(" "), false]);
     } catch (error) {
       outcomes.set(statement.Number, [error.message, true]);
     }
