@@ -62,10 +62,19 @@ class EpisodeStore:
         self._remembered = no_spans()
         self.recent = OPEN
 
-    async def remember_from(self, time: int) -> None:
-        """Change `recent`. The caller has evaluated all devices from any earlier time on."""
-        self.recent = time
-        self._remembered = await self._run(overlapping, self._remembered, time, TIME_MAX)
+    async def forget_before(self, time: int) -> None:
+        """Raise `recent`. Call this before `replace` with that time, which keeps no earlier spans."""
+        if time > self.recent:
+            self.recent = time
+            self._remembered = await self._run(overlapping, self._remembered, time, TIME_MAX)
+
+    async def remember_from(self, time: int, last: int) -> None:
+        """Lower `recent`. The caller has evaluated all devices from that time up to `last`."""
+        if time < self.recent:  # if the clocks were set back, later episodes are stored already
+            later = await read_episodes(self._queries, self._binding.view, ALL_GROUPS, (last + 1, TIME_MAX))
+            known = self._remembered
+            self._remembered = await self._run(lambda: joined([known[~_are_among(known, later)], later]))
+            self.recent = time
         if len(self._remembered) > REMEMBERED_SPANS_MAX:
             self.forget()
 

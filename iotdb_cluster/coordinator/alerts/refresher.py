@@ -220,6 +220,7 @@ class AlertRefresher:
         claimed = claim.changes | ViewChanges((), relabeled)
         live_low = max(first, self._live_start(claimed, now))
         recent = max(min(self._store.recent, live_low), now - self._length(RECENT_MS))
+        await self._store.forget_before(recent)
         rules = EpisodeRules(self._plan.is_silence, self._rule.delay, now, recent, outages)
         retirements = [exemption for exemption in self._rule.exemptions if exemption.is_retirement]
         source = ReadingSource(self._queries, self._plan)
@@ -242,7 +243,7 @@ class AlertRefresher:
             is_history = not self._rule.is_filled and self._store.recent == OPEN
             change = Change(live_low, max(live_low, evaluation.last))
             await evaluator.evaluate(change, ALL_GROUPS, device_count, is_history=is_history)
-            await self._store.remember_from(recent)
+            await self._store.remember_from(recent, change.high)
             # An episode that waits for the next round must not wait long, but late rows must not double the rounds.
             self._has_hurried = bool(self._uploading) and not self._has_hurried
             result.pause_ms = 0 if self._has_hurried else PAUSE_MS_PER_DEVICE * device_count

@@ -296,6 +296,34 @@ def test_a_restored_copy_sends_nothing_until_it_is_resumed(trial: AlertTrial) ->
         assert episodes(target.sql, alert="quiet") == []  # the time since the backup is an outage
 
 
+@pytest.mark.parametrize("step_ms", [9 * HOUR, 400 * DAY])
+def test_a_late_row_moves_an_episode_after_the_clocks_were_set_back(trial: AlertTrial, step_ms: int) -> None:
+    trial.sql(WARM)
+    trial.write("a", (4 * HOUR, -3), (3 * HOUR, -20))
+    trial.wait(MINUTE)  # a new leader reads all episodes again in each round
+    assert episodes(trial.sql) == [("a", -3)]
+    clock = trial.simulation.nodes["node1"].clock
+    clock.jump(-step_ms)
+    trial.wait(30 * SECOND)
+    trial.write("a", (5 * HOUR - step_ms, -7))
+    trial.sql("REFRESH ALERT warm")
+    clock.jump(step_ms)
+    trial.wait(30 * SECOND)
+    assert episodes(trial.sql) == [("a", -3)]
+
+
+def test_late_rows_leave_one_episode_if_a_round_comes_hours_after_the_last(trial: AlertTrial) -> None:
+    trial.sql(WARM)
+    trial.write("a", (0, -20))
+    trial.wait(MINUTE)
+    trial.write("a", (-2 * HOUR, -9), (-4 * HOUR, -20))  # too far ahead to count yet
+    trial.sql("REFRESH ALERT warm")
+    trial.write("a", (-3 * HOUR, -3))
+    trial.simulation.nodes["node1"].clock.jump(6 * HOUR)
+    trial.wait(30 * SECOND)
+    assert episodes(trial.sql) == [("a", -3)]
+
+
 def test_an_alert_that_would_outlast_its_readings_is_refused(trial: AlertTrial) -> None:
     trial.sql("CREATE TABLE brief (unit TAG, temp DOUBLE) WITH (TTL=10m)")
     with pytest.raises(CallerError, match="could miss episodes"):
