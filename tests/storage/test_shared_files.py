@@ -19,6 +19,7 @@ from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ExpectedShard, ShardId, Store, StoreOptions
 from iotdb_cluster.storage.maintenance import shared_jobs, sharing
 from tests.storage import store_model
+from tests.storage.weeks import Weeks
 from tests.storage.window_statistics import statistics_of
 from tests.support.store_contents import all_files, copy_of
 
@@ -338,6 +339,24 @@ def test_corrupt_shared_file_affects_only_the_shards_stored_in_it() -> None:
     history.store = open_store(disk)
     assert set(history.store.corrupt) == corrupt
     assert other != broken
+
+
+def test_a_shard_that_fails_to_load_does_not_keep_its_shared_files_for_good() -> None:
+    weeks = Weeks(shared=True)
+    for measurement in "ab":
+        weeks.write(["d0"], [measurement], range(3))
+        store_model.flush(weeks.store)
+    intact, lost = sorted(weeks.files())
+    weeks.store.close()
+    weeks.disk.remove(lost)
+
+    weeks.restart()
+    weeks.store.collect_garbage()
+    assert (len(weeks.store.corrupt), list(weeks.files())) == (3, [intact])  # a salvage still needs it
+    for shard in weeks.store.shards():
+        weeks.store.drop_shard(shard)
+    weeks.store.collect_garbage()
+    assert not weeks.files()
 
 
 def test_thousands_of_sparse_shards_use_few_files() -> None:

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import posixpath
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from iotdb_cluster.common.errors import CorruptData, SystemFault
@@ -23,6 +24,7 @@ from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 from iotdb_cluster.storage.shards.shard import Shard
 from iotdb_cluster.storage.shards.spill import Spill
 from iotdb_cluster.storage.shared.files import SharedFiles
+from iotdb_cluster.storage.shared.parts import FilePart
 from iotdb_cluster.storage.types import NO_POSITION, ExpectedShard, Position, ShardId
 
 # If 0.6.0 is started after an upgrade, it examines files until it has a quorum and learns that it must stop.
@@ -131,7 +133,8 @@ class ShardLoader:
             if spill is None or required == NO_POSITION:
                 shard = self.load(shard_id, path, required)
             else:
-                shard = self._with_spill(self.load(shard_id, path, spill.state.opened), spill)
+                with self._releasing_on_failure(self.load(shard_id, path, spill.state.opened)) as loaded:
+                    shard = self._with_spill(loaded, spill)
         except SystemFault as error:
             stored.corrupt[shard_id] = str(error)
             shard = Shard(shard_id, path, None, ManifestState())
@@ -185,9 +188,28 @@ class ShardLoader:
         # Reading all files would make a start too slow, so their checksums are left to reads and scrubbing.
         shard = Shard(shard_id, path, manifest, state)
         shard.is_new = False
+        with self._releasing_on_failure(shard):
+            self._open_files(shard)
+        return shard
+
+    @contextmanager
+    def _releasing_on_failure(self, shard: Shard) -> Iterator[Shard]:
+        """Give up the parts of a shard that fails to load. Their shared files could otherwise never be removed."""
+        try:
+            yield shard
+        except SystemFault:
+            for part in shard.files:
+                if isinstance(part, FilePart):
+                    self._shared.close_part(part)
+                    self._shared.release_part(part.info)  # the start lists a file without users among its leftovers
+            raise
+
+    def _open_files(self, shard: Shard) -> None:
+        """Open the files that a shard's manifest lists, and delete the others."""
+        path, state, manifest = shard.directory, shard.state, shard.manifest
         for info in state.files.values():
             if info.part_of is not None:
-                shard.files.append(self._shared.open_part(shard_id, info))
+                shard.files.append(self._shared.open_part(shard.id, info))
                 continue
             with open_listed_file(self._files, info.path) as file:
                 info.check_size(file.size())
@@ -201,4 +223,3 @@ class ShardLoader:
                 for name in self._files.list(path):
                     if name not in listed:
                         self._files.remove(f"{path}/{name}")
-        return shard
