@@ -60,6 +60,16 @@ def test_new_accounts_inherit_nothing_from_dropped_ones_of_their_names(trial, sq
     assert privileges(sql) == []
 
 
+@pytest.mark.usefixtures("clerk")
+def test_a_role_returns_to_its_member_although_a_dropped_namesake_had_it_too(trial, sql):
+    sql("DROP USER clerk")
+    create_user(trial, "clerk")
+    sql("GRANT ROLE staff TO clerk")
+    before = privileges(sql)
+    sql(f"UNDO {slip(sql, 'DROP ROLE staff')}")
+    assert privileges(sql) == before != []
+
+
 def test_only_the_administrator_lists_undoes_and_purges(sql, clerk):
     note = clerk.undo_note("DELETE FROM meters")
     ((number, row),) = listed(sql).items()
