@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from fractions import Fraction
 from math import inf
 
 from iotdb_cluster.coordinator.alerts.channel import LATE_BURST
@@ -34,7 +35,7 @@ def retirements_of(installation: Installation, database: str, name: str) -> list
     """Return the retirements of an alert, whose exact times only the server knows. Real processes have none."""
     state, per_ms = _meta_state(installation), installation.edge.cluster.per_ms
     return [
-        Retirement(unit, each.start // per_ms, each.end // per_ms)
+        Retirement(unit, Fraction(each.start, per_ms), Fraction(each.end, per_ms))
         for each in (state.tables.get(database, name).alert.exemptions if state else ())
         if each.is_retirement
         for unit in dict(each.devices)[UNIT_TAG]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from fractions import Fraction
 from operator import itemgetter
 from random import Random
 from typing import Any, NamedTuple
@@ -30,9 +31,11 @@ class Episode(NamedTuple):
 
 
 class Retirement(NamedTuple):
+    """Its times come from the server's clock, which can be finer than a millisecond."""
+
     unit: str
-    start: int
-    end: int
+    start: Fraction
+    end: Fraction
 
 
 class Clock(NamedTuple):

@@ -28,6 +28,7 @@ class CopyModel:
         self.horizon = 0  # the center's lies between the start and this, after a break
         self._start_ms = start_ms
         self._breaks = 0
+        self._has_certain_break = False
         self._center_losses = 0
         self._all_values: defaultdict[Cell, set[Value]] = defaultdict(set)
         self.settle([], [])
@@ -57,9 +58,13 @@ class CopyModel:
                 self._recent_values[row.key, column].add(value)
                 self._all_values[row.key, column].add(value)
 
-    def record_break(self, now_ms: int, *, with_overwrites: bool = False) -> None:
-        """Record that the center has learned of a loss at the edge, in a round that may have overwritten old rows."""
-        self._has_overwrites |= with_overwrites
+    def record_break(self, now_ms: int, *, is_undone: bool = False) -> None:
+        """Record that the center has learned of a loss at the edge.
+
+        If the loss `is_undone`, the link may never have seen it, and its round may have overwritten old rows.
+        """
+        self._has_overwrites |= is_undone
+        self._has_certain_break |= not is_undone
         self._breaks += 1
         self._is_broken = True
         self.horizon = now_ms
@@ -117,6 +122,6 @@ class CopyModel:
             return {None, *self._all_values[cell]}
         if self._is_broken or time <= self.horizon:
             kept = {seen, *self._recent_values[cell]}
-            return kept if time < self._start_ms else kept | {None}
+            return kept if time < self._start_ms and self._has_certain_break else kept | {None}
         # A surplus value from an earlier loss stays until a statement selects it.
         return {None, seen} if self._at_edge.get(cell) is None else {None}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from math import inf
+from math import floor, inf
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -45,7 +45,7 @@ class Evidence:
             must_clear, must_interrupt = is_certain and all(clearing), is_certain and not may_breach
             self._points[unit].append(_Point(time, may_breach, any(clearing), must_clear, must_interrupt, values))
         for each in retirements:
-            self._points[each.unit].append(_Point(each.start, False, True, False, False, set()))
+            self._points[each.unit].append(_Point(floor(each.start), False, True, False, False, set()))
         for points in self._points.values():
             points.sort(key=_TIME)
 

@@ -137,9 +137,15 @@ class Installation:
         """Change a definition as any user who may, through any client."""
         await self.edge.execute(statement, rng.choice(("root", "engineer")), client=rng.choice(list(CLIENTS)))
 
+    def _begin(self, change: Change) -> None:
+        self.table.begin(change)
+        times = [time for time, _ in change.written_keys(self.table.states)]
+        for view in self.defined.direct_views.values():
+            view.note_writes(times)
+
     async def change(self, rng: Random, change: Change, statement: str, user: str = "") -> None:
         """Change rows through any client, by default as any user who may change all."""
-        self.table.begin(change)
+        self._begin(change)
         user = user or rng.choice(("root", "clerk"))
         client = rng.choice(list(CLIENTS))
         was_resent = await self.edge.execute(statement, user, repeated=REPEATED_CORRECTION, client=client)
@@ -161,7 +167,7 @@ class Installation:
                 raise RequestFailed("the acknowledgement may be that of the lost table")
             return interface.port == "mqtt" and any(refusal.keeps_messages for refusal in refusals)
 
-        self.table.begin(insert)
+        self._begin(insert)
         if await retry(f"a write of {user}", attempt):
             self.round.waiting.append(insert)
         else:

@@ -55,6 +55,9 @@ class Insert:
     def keys(self, _: Collection[Key]) -> Collection[Key]:
         return self.rows
 
+    def written_keys(self, _: States) -> Collection[Key]:
+        return self.rows
+
     def result(self, key: Key, state: State, fields: Collection[str] = FIELDS) -> State:
         if (row := self.rows.get(key)) is None:
             return state
@@ -75,6 +78,10 @@ class Correction:
 
     def keys(self, existing: Collection[Key]) -> Collection[Key]:
         return list(existing)
+
+    def written_keys(self, states: States) -> Collection[Key]:
+        """Return the rows to which it may assign values, which can be those that they have."""
+        return [key for key, rows in states.items() if any(self.selects(r) and self.corrected(r) for r in rows if r)]
 
     def result(self, _: Key, state: State) -> State:
         return self.corrected(state) if state and self.selects(state) else state

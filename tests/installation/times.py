@@ -10,7 +10,7 @@ of an hour, and a TTL ends in the empty time between them:
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import NamedTuple
 
@@ -48,7 +48,8 @@ def cutoff_before(hour: int) -> int:
 
 
 def parse_time(text: str) -> int:
-    return round(datetime.fromisoformat(text).timestamp() * 1000)
+    """Return the millisecond in which a time lies."""
+    return (datetime.fromisoformat(text) - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
 
 
 def is_filled(time: int) -> bool:

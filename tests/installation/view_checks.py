@@ -55,9 +55,8 @@ async def accept_thawed_windows(installation: Installation, reader: Reader) -> N
 
 
 def _has_cause(installation: Installation, name: str, cutoff: int, low: int, end: int) -> bool:
-    """Return whether each window of a gap ignores a change, or has frozen when the clocks were corrected.
+    """Return whether each window of a gap ignores a write, or has frozen when the clocks were corrected.
 
-    A view cannot tell a row that is sent again from a late one, so each frozen window that may have got rows counts.
     To a node whose clock was in the past, the correction looks like an outage of that length.
     """
     view = installation.defined.views.get(name)
@@ -66,11 +65,7 @@ def _has_cause(installation: Installation, name: str, cutoff: int, low: int, end
     if (step_ms := installation.round.clock_step_ms) < 0:
         skipped = range(cutoff + step_ms - (installation.now_ms() - installation.start_ms), cutoff)
     outdated = view.outdated_windows if view else ()
-    written = range(0)
-    if view and name in installation.defined.direct_views:
-        times = [time for time, _ in installation.round.states] + [row.time for row in installation.rows]
-        written = range(windows.start(min(times, default=cutoff)), view.frozen_before)
-    return all(start in skipped or start in outdated or start in written for start in range(low, end, windows.length))
+    return all(start in skipped or start in outdated for start in range(low, end, windows.length))
 
 
 async def check_gaps(installation: Installation) -> None:

@@ -211,7 +211,7 @@ class ViewModel:
     frozen_before: int = 0
     groups: Groups = field(default_factory=dict)
     frozen_by_statement: int = 0  # like `frozen_before`, but whatever the clock shows
-    outdated_windows: set[int] = field(default_factory=set)  # frozen ones whose source rows have changed
+    outdated_windows: set[int] = field(default_factory=set)  # frozen ones whose source rows were written or deleted
     _frozen_readings: dict[Key, Row] = field(default_factory=dict)  # from which a counter can continue
     _doubtful_readings: set[Key] = field(default_factory=set)
 
@@ -233,13 +233,16 @@ class ViewModel:
         """Record that DELETE DEVICES has erased the kept reading of a unit."""
         self._frozen_readings = {key: row for key, row in self._frozen_readings.items() if row.unit != unit}
 
+    def note_writes(self, times: Iterable[int]) -> None:
+        """Record writes of source rows. A view cannot tell a value that is written again from a late one."""
+        self.outdated_windows.update(self.form.windows.start(time) for time in times if time < self.frozen_before)
+
     def follow(self, rows: Iterable[Row], seen: States) -> None:
         """Let the kept readings follow late rows and updates in frozen windows, but not deletes.
 
         `seen` has the states since the last check. Whether a refresh has met one that did not last is not known.
         """
-        changed = [time for (time, _), states in seen.items() if len(states) > 1 and time < self.frozen_before]
-        self.outdated_windows.update(map(self.form.windows.start, changed))
+        self.note_writes(time for (time, _), states in seen.items() if len(states) > 1)
         if not (counter := self.form.counter):
             return
         present = {row.key: row for row in rows if row.time < self.frozen_before and counter.counts(row)}

@@ -67,7 +67,7 @@ async def _undoing(installation: Installation, rng: Random, beginning: str) -> A
 
 async def _record_break(installation: Installation, table: str) -> None:
     await installation.edge.execute("FLUSH LINK up")
-    installation.at_center.copies[table].record_break(installation.now_ms(), with_overwrites=True)
+    installation.at_center.copies[table].record_break(installation.now_ms(), is_undone=True)
     installation.at_center.has_view_break |= table == "rooms"  # its horizon also protects the rows of its views
 
 
