@@ -69,6 +69,10 @@ class EntryKind(IntEnum):
     LIST_UNDO_STEPS = 55
     FORGET_UNDO_STEPS = 56
     SEAL_DATABASE = 57
+    INSERT_MARKED = 58
+    LIST_WATCHES = 59
+    RETRACT_NOTES = 60
+    FORGET_WATCHES = 61
 
 
 class EntryScope(IntEnum):

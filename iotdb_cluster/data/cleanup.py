@@ -79,7 +79,8 @@ def close_shards(state: DataGroupState, store: Store, index: int, database_id: i
     """
     empty, kept = set(body.empty), set()
     for key, shard in _register_cleanup(state, database_id, body).items():
-        if shard.cleanup == body.number and shard.marked and key in empty:
+        is_watched = (database_id, key) in state.watches.by_shard  # an undo may bring back the watched rows
+        if shard.cleanup == body.number and shard.marked and key in empty and not is_watched:
             del state.shards[database_id, key]
             store.drop_shard(ShardId(database_id, key), (state.slots[shard.slot].epoch, index))
             continue

@@ -23,6 +23,8 @@ from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope, T
 _CHANGE = struct.Struct(">IQQB")  # the last field has the following flags
 _DELETES = 1
 _HAS_UNDO = 2  # since level 11; the id of the statement's record follows
+_IS_WATCHED = 4  # this and the next since level 12
+_DELETES_LAST = 8
 _UNDO = struct.Struct(">Q")
 _ZSTD_LEVEL: Final = 1
 
@@ -85,6 +87,12 @@ class RowChange(NamedTuple):
     step: int
     deletes: bool
     undo: int = 0
+    is_watched: bool = False  # its cells get a watch; see `undo_watches.py`
+    deletes_last: bool = False  # the rows of its last block are removed
+
+    @property
+    def is_reversion(self) -> bool:
+        return self.position == REVERSION.position
 
     @property
     def position(self) -> tuple[int, int, int]:
@@ -173,18 +181,27 @@ def decode_row_step(encoded: str) -> list[Block]:
 
 def encode_change(change: RowChange, blocks: list[Block], parts: list[Any]) -> None:
     """Append the body of a CHANGE_ROWS entry to `parts`: the fields of `change`, and the body of an INSERT."""
-    parts.append(_CHANGE.pack(*change.position, _DELETES * change.deletes | _HAS_UNDO * bool(change.undo)))
+    flags = _DELETES * change.deletes | _HAS_UNDO * bool(change.undo)
+    flags |= _IS_WATCHED * change.is_watched | _DELETES_LAST * change.deletes_last
+    parts.append(_CHANGE.pack(*change.position, flags))
     if change.undo:
         parts.append(_UNDO.pack(change.undo))
     encode_blocks(blocks, parts)
 
 
-def decode_change(payload: bytes, offset: int, *, strict: bool) -> tuple[RowChange, list[Block]]:
-    """Decode the body of a CHANGE_ROWS entry, which starts at `offset`. Raises CorruptData."""
+def decode_row_change(payload: bytes, offset: int) -> tuple[RowChange, int]:
+    """Decode the fields at the start of a CHANGE_ROWS body, and return where its blocks begin. Raises CorruptData."""
     try:
         slot_epoch, number, step, flags = _CHANGE.unpack_from(payload, offset)
         undo = _UNDO.unpack_from(payload, offset + _CHANGE.size)[0] if flags & _HAS_UNDO else 0
     except struct.error:
         raise CorruptData(f"a change of rows has only {len(payload)} bytes") from None
-    blocks = decode_blocks(payload, offset + _CHANGE.size + _UNDO.size * bool(flags & _HAS_UNDO), strict)
-    return RowChange(slot_epoch, number, step, bool(flags & _DELETES), undo), blocks
+    deletes, is_watched, deletes_last = (bool(flags & flag) for flag in (_DELETES, _IS_WATCHED, _DELETES_LAST))
+    change = RowChange(slot_epoch, number, step, deletes, undo, is_watched, deletes_last)
+    return change, offset + _CHANGE.size + _UNDO.size * bool(flags & _HAS_UNDO)
+
+
+def decode_change(payload: bytes, offset: int, *, strict: bool) -> tuple[RowChange, list[Block]]:
+    """Decode the body of a CHANGE_ROWS entry, which starts at `offset`. Raises CorruptData."""
+    change, offset = decode_row_change(payload, offset)
+    return change, decode_blocks(payload, offset, strict)

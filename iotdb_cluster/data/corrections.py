@@ -12,6 +12,7 @@ import numpy as np
 from iotdb_cluster.common.blocks import Block, device_numbers
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN, UNFINISHED_CORRECTIONS_MAX
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.widened_series import earlier_series
 from iotdb_cluster.data.correction_entries import (
     BeginCorrection,
@@ -124,7 +125,8 @@ def change_rows(store: Store, header: EntryHeader, index: int, blocks: Sequence[
             if column.valid is not None and len(nulls := np.flatnonzero(~column.valid)):
                 names, numbers = device_numbers(tablet)
                 rows = RowKeys.of(names, numbers[nulls], tablet.times[nulls])
-                for series in (measurement, *earlier_series(measurement)):  # or an older value would reappear
+                earlier = earlier_series(measurement) if is_table_path(names[0]) else ()
+                for series in (measurement, *earlier):  # or an older value would reappear
                     store.delete_rows(*target, series, rows)
     if not deletes:
         store.write(*target, blocks)

@@ -17,8 +17,9 @@ atomically. Its header has only the request id, and is followed by
     u16 shards, and for each: u64 database id, u16 slot, u32 slot epoch, u32 generation, u32 schema epoch,
     i64 shard key, u32 blocks
 
-and the body of an INSERT with the blocks of all shards in this order. The body of every other kind is a JSON head made
-by `packing.pack` from a subclass of `EntryBody`, here or in a module that this one imports.
+and the body of an INSERT with the blocks of all shards in this order. INSERT_MARKED, since level 12, is an INSERT whose
+body follows a `u64`: the id of the record that makes it undoable, or `RESTORED`. The body of every other kind is a JSON
+head made by `packing.pack` from a subclass of `EntryBody`, here or in a module that this one imports.
 """
 
 from __future__ import annotations
@@ -80,7 +81,9 @@ ANY_EPOCH: Final = (1 << 32) - 1  # the schema epoch of a request that does not 
 _SHARD_COUNT = struct.Struct(">H")
 _SHARD_HEADER = struct.Struct(">QHIIIqI")
 SHARD_HEADER_BYTES = _SHARD_HEADER.size
-INSERTS: Final = frozenset({EntryKind.INSERT, EntryKind.INSERT_SHARDS})
+INSERTS: Final = frozenset({EntryKind.INSERT, EntryKind.INSERT_SHARDS, EntryKind.INSERT_MARKED})
+_MARK = struct.Struct(">Q")
+RESTORED: Final = INT64_MAX  # the mark of values that an undo brings back, which are no later write
 
 
 class EntryHeader(NamedTuple):
@@ -208,7 +211,7 @@ class AlterSeries(EntryBody[None], frozen=True):
     change: SeriesChange
 
 
-class SetAttributes(EntryBody[list[str]], frozen=True):
+class SetAttributes(EntryBody[list[str]], frozen=True, omit_defaults=True):
     """An entry that sets attributes of one measurement in many devices, skipping those without it. Since level 5.
 
     `values` maps a key to the new value for each device. None removes the attribute. The outcome lists the devices
@@ -220,6 +223,7 @@ class SetAttributes(EntryBody[list[str]], frozen=True):
     needs_request: ClassVar = True
     measurement: str
     values: dict[str, dict[str, str | None]]
+    undo: Count = 0  # the record of a load; since level 12
 
 
 class ListPartition(EntryBody[ShardListing], frozen=True, omit_defaults=True):
@@ -489,9 +493,13 @@ def _encode_header(kind: int, header: EntryHeader) -> bytes:
     return _HEADER.pack(VERSION, kind, slot, *request, database_id, slot_epoch, generation, schema_epoch, shard_key)
 
 
-def encode_insert(header: EntryHeader, blocks: Sequence[Block]) -> bytes:
-    """Encode an INSERT entry (see `blocks.py`). Each buffer is copied once, by the final join."""
-    parts: list[Any] = [_encode_header(EntryKind.INSERT, header)]
+def encode_insert(header: EntryHeader, blocks: Sequence[Block], mark: int = 0) -> bytes:
+    """Encode an INSERT entry (see `blocks.py`), or INSERT_MARKED. Each buffer is copied once, by the final join."""
+    parts: list[Any] = (
+        [_encode_header(EntryKind.INSERT_MARKED, header), _MARK.pack(mark)]
+        if mark
+        else [_encode_header(EntryKind.INSERT, header)]
+    )
     encode_blocks(blocks, parts)
     return b"".join(parts)
 
@@ -576,12 +584,20 @@ def decode_insert(payload: bytes, strict: bool = False) -> list[Block]:
 
     Raises CorruptData if lengths are inconsistent or a name is not UTF-8.
     """
-    return decode_blocks(payload, HEADER_BYTES, strict)
+    offset = HEADER_BYTES + _MARK.size if payload[1] == EntryKind.INSERT_MARKED else HEADER_BYTES
+    return decode_blocks(payload, offset, strict)
+
+
+def insert_mark(payload: bytes) -> int:
+    """Return the mark of an INSERT_MARKED entry, or 0 for any other."""
+    if payload[1] != EntryKind.INSERT_MARKED:
+        return 0
+    return int.from_bytes(payload[HEADER_BYTES : HEADER_BYTES + _MARK.size], "big")
 
 
 def decode_points(kind: EntryKind, payload: bytes, strict: bool = False) -> list[list[Block]]:
-    """Decode an INSERT or INSERT_SHARDS into a list of blocks per shard, in the order of `shard_headers`."""
-    if kind is EntryKind.INSERT:
+    """Decode an insert of any kind into a list of blocks per shard, in the order of `shard_headers`."""
+    if kind is not EntryKind.INSERT_SHARDS:
         return [decode_insert(payload, strict)]
     counts = [count for *_, count in _read_shards(payload)]
     blocks = decode_blocks(payload, HEADER_BYTES + _SHARD_COUNT.size + len(counts) * SHARD_HEADER_BYTES, strict)

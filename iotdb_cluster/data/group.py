@@ -38,7 +38,6 @@ from iotdb_cluster.data.checkpoints import (
     write_checkpoint,
 )
 from iotdb_cluster.data.correction_entries import (
-    REVERSION,
     Correction,
     RowChange,
     decode_change,
@@ -51,11 +50,13 @@ from iotdb_cluster.data.entries import (
     HEADER_BYTES,
     INSERTS,
     NEED_REQUEST,
+    RESTORED,
     EntryHeader,
     OpenShard,
     decode_body,
     decode_header,
     decode_points,
+    insert_mark,
     shard_headers,
 )
 from iotdb_cluster.data.handlers import HANDLERS, EntryContext, LastErasures
@@ -81,6 +82,7 @@ from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, Move
 from iotdb_cluster.data.statement_steps import OpenStatement
 from iotdb_cluster.data.undo_entries import CopyKey
 from iotdb_cluster.data.undo_queue import RowsBefore, UndoQueue
+from iotdb_cluster.data.undo_watches import UndoWatches, WatchedStep
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.schema import SchemaTree
 from iotdb_cluster.storage import MoveStage, PinnedShard, ShardId, ShardReader, Store, StoreOptions
@@ -144,6 +146,8 @@ class DataGroup:
         self.meta_epoch_of: Callable[[int], int] = _no_epoch
         # Whether this node's meta state has a database as dropped, although its data stays for an undo.
         self.is_set_aside: Callable[[int], bool] = lambda _: False
+        # Whether this node's meta state has an UNDO of the record with this id.
+        self.has_undo_begun: Callable[[int], bool] = lambda _: False
         self.undo_queue = UndoQueue()
         self.instance_id = next(_INSTANCE_IDS)  # identifies this object within the process; never reused
         self.applied = index
@@ -284,6 +288,11 @@ class DataGroup:
     def links(self) -> GroupLinks:
         """The trackers of links, which only entries change, and this replica's buffers."""
         return self._state.trackers.links
+
+    @property
+    def watches(self) -> UndoWatches:
+        """The cells that undoable statements have written, and the later writes to them. Read only."""
+        return self._state.watches
 
     def series_count(self) -> int:
         """Count the series of the databases whose schema slot this group owns."""
@@ -593,37 +602,58 @@ class DataGroup:
         for shard_header, blocks in zip(headers, by_shard, strict=True) if self._state.sealed else ():
             measurements = (name for block in blocks for name in block.shape.measurements)
             self._state.check_unsealed(shard_header.database_id, measurements)
-        inserted, trackers = self.inserted, self._state.trackers
+        inserted, trackers, watched = self.inserted, self._state.trackers, self._state.watches.by_shard
         for shard_header, blocks in zip(headers, by_shard, strict=True):
             shard_id = ShardId(shard_header.database_id, shard_header.shard_key)
             if self._state.shards[shard_id].marked:
                 self._state.change_shard(shard_id, marked=False)
+            if kind is EntryKind.INSERT_MARKED or shard_id in watched:
+                self._track_insert(shard_id, insert_mark(payload), (shard_header.slot_epoch, index), blocks)
             self.store.write(shard_id, shard_header.slot_epoch, index, blocks)
             inserted[shard_header.slot] = inserted.get(shard_header.slot, 0) + points_in(blocks)
             if shard_header.database_id in trackers.watching:
                 trackers.record(shard_header.database_id, RowsWritten(header.request, blocks, index, len(payload)))
 
+    def _track_insert(self, shard_id: ShardId, mark: int, position: tuple[int, int], blocks: Sequence[Block]) -> None:
+        """Note an insert for the undo of earlier statements, and prepare its own if it belongs to a load."""
+        if mark == RESTORED or not blocks:
+            return
+        self._state.watches.note(shard_id, mark, position, blocks)
+        if mark:
+            self._state.watches.watch(shard_id, mark, WatchedStep(*position, position), blocks)
+            if (reader := self.store.reader_before(shard_id, position)) is not None:
+                key = CopyKey(mark, shard_id[0], *position, shard_id[1])
+                self.undo_queue.add(key, RowsBefore(reader, blocks, deletes=False, writes_nulls=False))
+
     def _change_rows(self, index: int, header: EntryHeader, payload: bytes, is_duplicate: bool) -> None:
         change, blocks = _decode_change_or_refuse(payload, strict=False)
         shard_id = ShardId(header.database_id, header.shard_key)
         shard = self._state.writable_shard(header)
-        is_repeated = is_duplicate if change == REVERSION else change.position <= shard.corrected
+        is_repeated = is_duplicate if change.is_reversion else change.position <= shard.corrected
         if is_repeated:  # it would undo the writes since its first attempt
             return
         check_floor(shard, header)
-        corrected = shard.corrected if change == REVERSION else change.position
+        corrected = shard.corrected if change.is_reversion else change.position
         self._state.change_shard(shard_id, corrected=corrected, marked=False)
         if change.undo and (reader := self.store.reader_before(shard_id, (header.slot_epoch, index))) is not None:
             key = CopyKey(change.undo, header.database_id, change.number, change.step, header.shard_key)
             self.undo_queue.add(key, RowsBefore(reader, blocks, change.deletes))
         if not blocks:  # all its cells were written after its query
             return
-        change_rows(self.store, header, index, blocks, deletes=change.deletes)
-        if change.deletes:
+        if change.is_watched:
+            position = header.slot_epoch, index
+            self._state.watches.note(shard_id, change.undo, position, blocks, writes_nulls=True)
+            if change.undo:
+                step = WatchedStep(change.number, change.step, position)
+                self._state.watches.watch(shard_id, change.undo, step, blocks)
+        first_deleted = 0 if change.deletes else len(blocks) - change.deletes_last
+        if deleted := blocks[first_deleted:]:
+            change_rows(self.store, header, index, deleted, deletes=True)
             self.last_deletions[header.database_id] = index
-            self._state.trackers.record(header.database_id, RowsDeleted(header.request, blocks))
-        else:
-            written = RowsWritten(header.request, blocks, index, len(payload), nulls_remove=True)
+            self._state.trackers.record(header.database_id, RowsDeleted(header.request, deleted))
+        if changed := blocks[:first_deleted]:
+            change_rows(self.store, header, index, changed, deletes=False)
+            written = RowsWritten(header.request, changed, index, len(payload), nulls_remove=True)
             self._state.trackers.record(header.database_id, written)
 
     def _context(self, kind: EntryKind, index: int, header: EntryHeader, is_duplicate: bool = False) -> EntryContext:
@@ -687,6 +717,8 @@ class DataGroup:
                 if self.is_set_aside(shard_header.database_id):
                     text = f"storage group {shard_header.database_id} was deleted"
                     raise CallerError(Status.STORAGE_GROUP_NOT_EXIST, text)
+            if kind is EntryKind.INSERT_MARKED:
+                self._validate_mark(insert_mark(payload))
             if built is None:
                 built = decode_points(kind, payload, strict=True)
             elif not all(isinstance(block, RowBlock) for blocks in built for block in blocks):
@@ -695,6 +727,12 @@ class DataGroup:
             raise invalid_entry(str(error)) from None
         if len(payload) <= DECODED_BYTES_MAX:
             self._decoded.put(id(payload), (payload, headers, built))
+
+    def _validate_mark(self, mark: int) -> None:
+        if self.has_undo_begun(mark):
+            raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "the load was stopped by an UNDO of it")
+        if mark != RESTORED and self.undo_queue.is_backlogged:
+            raise NotReady("the values that earlier writes have replaced are still being saved for UNDO")
 
     def _validate_body(self, header: EntryHeader, body: EntryBody[object]) -> None:
         entry = self._context(body.kind, self.applied + 1, header)

@@ -50,7 +50,17 @@ from iotdb_cluster.data.schema_outcomes import (
     StartedDelete,
 )
 from iotdb_cluster.data.state import DatabaseState, DataGroupState, ShardState
-from iotdb_cluster.data.undo_entries import CopyKey, ForgetUndoSteps, ListUndoSteps, SealDatabase, UndoListing
+from iotdb_cluster.data.undo_entries import (
+    CopyKey,
+    ForgetUndoSteps,
+    ForgetWatches,
+    ListUndoSteps,
+    ListWatches,
+    RetractNotes,
+    SealDatabase,
+    UndoListing,
+    WatchedShard,
+)
 from iotdb_cluster.data.undo_queue import RangeBefore, UndoQueue
 from iotdb_cluster.schema import PathPattern, SchemaTree, split_path
 from iotdb_cluster.storage import ShardId, Store
@@ -221,8 +231,15 @@ def _alter_series(entry: EntryContext, body: entries.AlterSeries) -> None:
 @_applies(entries.SetAttributes)
 def _set_attributes(entry: EntryContext, body: entries.SetAttributes) -> list[str]:
     entry.state.check_unsealed(entry.database_id)
-    oversized = schema_slot.set_attributes(entry.schema(), body, entry.index, entry.is_duplicate)
-    entry.record(AttributesSet(body.values, body.values))
+    database, values = entry.schema(), body.values
+    changed, oversized = schema_slot.set_attributes(database, entry.header, body, entry.index, entry.is_duplicate)
+    if database.ledger.attributes.writers:  # writers then also send equal values, for which no view need be refreshed
+        values = {
+            key: kept
+            for key, by_device in values.items()
+            if (kept := {device: value for device, value in by_device.items() if device in changed})
+        }
+    entry.record(AttributesSet(values, values))
     return oversized
 
 
@@ -436,6 +453,39 @@ def _list_undo_steps(entry: EntryContext, body: ListUndoSteps) -> UndoListing:
 @_applies(ForgetUndoSteps)
 def _forget_undo_steps(entry: EntryContext, body: ForgetUndoSteps) -> None:
     entry.schema().ledger.forget(body.undos)
+
+
+def _watched_shards(entry: EntryContext, body: ListWatches | RetractNotes) -> list[tuple[int, int]]:
+    """Return the shards of the entry's database and slots that have watches. Raises Moved, NotReady or error 322."""
+    state, epochs = entry.state, dict(body.slots)
+    state.check_exists(entry.database_id)
+    for slot, epoch in epochs.items():
+        state.check_slot(slot, epoch)
+    return sorted(
+        key for key in state.watches.by_shard if key[0] == entry.database_id and state.shards[key].slot in epochs
+    )
+
+
+@_applies(ListWatches, _watched_shards)
+def _list_watches(entry: EntryContext, body: ListWatches) -> list[WatchedShard]:
+    listed = []
+    for key in _watched_shards(entry, body):
+        shard, watched = entry.state.shards[key], entry.state.watches.by_shard[key]
+        if (watch := watched.watches.get(body.undo)) is not None:
+            steps = [(step.number, step.step) for step in watch.steps]
+            lacks_notes, has_own_notes = bool(watch.unnoted_writers), watched.has_writer(body.undo)
+            listed.append(WatchedShard(key[1], shard.slot, shard.generation, steps, lacks_notes, has_own_notes))
+    return listed
+
+
+@_applies(RetractNotes, _watched_shards)
+def _retract_notes(entry: EntryContext, body: RetractNotes) -> None:
+    entry.state.watches.retract(_watched_shards(entry, body), body.undo)
+
+
+@_applies(ForgetWatches)
+def _forget_watches(entry: EntryContext, body: ForgetWatches) -> None:
+    entry.state.watches.forget(set(body.undos))
 
 
 @_applies(SealDatabase)

@@ -1,8 +1,8 @@
 """Applies the entries of slot moves: fences, imports, and the decisions of the meta group.
 
 After the fence, the source produces an *export*, which is passed through the target's log. It contains the schemas,
-shard directories and open deletes of any moved schema slots, the `ShardState` of the moved shards, the ids of dropped
-databases, and the applied request ids. The points are copied as files into a staging area.
+shard directories and open deletes of any moved schema slots, the state and watches of the moved shards, the ids of
+dropped databases, and the applied request ids. The points are copied as files into a staging area.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from iotdb_cluster.data.moves import (
 )
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.state import DatabaseState, DataGroupState, MoveImport, ShardState, SlotState
+from iotdb_cluster.data.undo_watches import UndoWatches
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.schema import SchemaTree, TreeSnapshot
 from iotdb_cluster.storage import MoveStage, ShardId, Store
@@ -71,11 +72,13 @@ class SlotExport:
             **state.cleanups_json(),
             **state.trackers.to_json(),
         }
+        self._watches = state.watches.capture(state.shards_in(moved_slots))
         self._trees: list[TreeSnapshot] = [database.tree.snapshot() for _, database in databases]
 
     def parts(self) -> list[ImportPart]:
         """Serialize the export into entries for the target's log, in order."""
-        content = pack(self._head, [tree.dump() for tree in self._trees])
+        watches = [shard for (shard,) in UndoWatches.serialize(self._watches)]
+        content = pack(self._head | ({"watches": watches} if watches else {}), [tree.dump() for tree in self._trees])
         export = int.from_bytes(hashlib.sha256(content).digest()[:8], "big") >> 1
         pieces = [content[offset : offset + PART_BYTES] for offset in range(0, len(content), PART_BYTES)]
         return [
@@ -93,6 +96,7 @@ class _DecodedExport:
     requests: RequestWindow
     cleanups: dict[int, int]
     trackers: ChangeTrackers
+    watches: UndoWatches
 
 
 def _decode_export(content: bytes) -> _DecodedExport:
@@ -100,7 +104,8 @@ def _decode_export(content: bytes) -> _DecodedExport:
     try:
         head, trees = unpack(content)
         requests, cleanups = RequestWindow.load(head["requests"]), dict(head.get("cleanups", ()))
-        decoded = _DecodedExport({}, {}, {}, requests, cleanups, ChangeTrackers.from_json(head))
+        watches = UndoWatches.from_json(head.get("watches", []))
+        decoded = _DecodedExport({}, {}, {}, requests, cleanups, ChangeTrackers.from_json(head), watches)
         decoded.dropped.update((int(schema_id), int(meta_index)) for schema_id, meta_index in head["dropped"])
         for database_id, shard_key, *shard in head["units"]:
             decoded.shards[database_id, shard_key] = ShardState.from_json(shard)
@@ -159,7 +164,8 @@ class Handoff:
         """Drop moved slots with their shards and schemas."""
         dropped = self.check_drop(state, body)
         state.slots.update(dropped)
-        for key in state.shards_in(dropped):
+        state.watches.drop_shards(keys := state.shards_in(dropped))
+        for key in keys:
             shard = state.shards.pop(key)
             self._store.drop_shard(ShardId(*key), (dropped[shard.slot].epoch, index))
         for database_id in [
@@ -319,6 +325,7 @@ class Handoff:
                 self._store.adopt_shard(
                     shard_id, epoch, index, staged.get(shard_id), f"move {move}: {reason}", shard.generation
                 )
+        state.watches.adopt(decoded.watches, state.shards)
 
     def _staged_shards(self, move: int, imported: MoveImport) -> tuple[dict[ShardId, str], str]:
         """Return the directories of a move's staged shards, and the reason to report for any shard that is missing."""
@@ -346,7 +353,8 @@ class Handoff:
         state.cleanups.pop(database_id, None)
         state.sealed.pop(database_id, None)
         state.trackers.drop(database_id)
-        for key in state.shards_of(database_id):
+        state.watches.drop_shards(keys := state.shards_of(database_id))
+        for key in keys:
             epoch = state.slots[state.shards.pop(key).slot].epoch
             self._store.drop_shard(ShardId(*key), (epoch, index))
 

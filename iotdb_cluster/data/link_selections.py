@@ -1,4 +1,4 @@
-"""Exact records of the cells that statements have removed or overwritten in a linked table.
+"""Exact records of the cells that statements have removed or overwritten, for links and for undo.
 
 They are replicated state, and their size decides what a tracker keeps. So they are not compressed: the output of a
 compressor can differ between machines.
@@ -124,9 +124,13 @@ def removed_cells(blocks: Sequence[Block], *, deletes: bool) -> Iterator[Selecti
 def written_cells(blocks: Sequence[Block], before: int) -> Iterator[Selection]:
     """Yield the values of these blocks whose times are before `before`."""
     for tablet in _tablets(block for block in blocks if len(block) and span_of(block)[0] < before):
-        is_old = tablet.times < before
-        columns = dict(zip(tablet.shape.measurements, tablet.columns, strict=True))
-        if full := tuple(sorted(name for name, column in columns.items() if column.value_count == len(tablet))):
-            yield from _of_rows(tablet, is_old, full, removes=False)
-        for name in sorted(columns.keys() - full):
-            yield from _of_rows(tablet, is_old & columns[name].mask(), (name,), removes=False)
+        yield from selected_cells(tablet, tablet.times < before)
+
+
+def selected_cells(tablet: Tablet, rows: BoolArray, *, with_nulls: bool = False) -> Iterator[Selection]:
+    """Yield the cells that a tablet writes in some of its rows."""
+    columns = dict(zip(tablet.shape.measurements, tablet.columns, strict=True))
+    if full := tuple(sorted(name for name, cells in columns.items() if with_nulls or cells.value_count == len(tablet))):
+        yield from _of_rows(tablet, rows, full, removes=False)
+    for name in sorted(columns.keys() - full):
+        yield from _of_rows(tablet, rows & columns[name].mask(), (name,), removes=False)

@@ -6,7 +6,7 @@ CallerError, it has changed nothing.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Container, Sequence
 
 from msgspec.structs import replace
 
@@ -35,6 +35,7 @@ from iotdb_cluster.data.schema_outcomes import (
     StartedDelete,
 )
 from iotdb_cluster.data.state import DatabaseState, DataGroupState, Intent, ListedShard, retired_shard
+from iotdb_cluster.data.statement_steps import AttributeChanges
 from iotdb_cluster.data.undo_entries import ListUndoSteps, StepKind, UndoableStep, UndoListing
 from iotdb_cluster.data.undo_queue import SeriesBefore
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
@@ -129,13 +130,34 @@ def alter(state: DatabaseState, body: AlterSeries, index: int) -> None:
     state.changed = index
 
 
-def set_attributes(state: DatabaseState, body: SetAttributes, index: int, is_duplicate: bool) -> list[str]:
-    """Set attributes of devices, and return the devices that were skipped because they would exceed the size limit."""
+def set_attributes(
+    state: DatabaseState, header: EntryHeader, body: SetAttributes, index: int, is_duplicate: bool
+) -> tuple[Collection[str], list[str]]:
+    """Set attributes. Return the devices that change, and those skipped because they would exceed the size limit."""
     changed, oversized = state.tree.changed_attributes(body.measurement, body.values)
-    if changed and not is_duplicate:
+    if is_duplicate:
+        return changed, oversized
+    if body.undo or state.ledger.attributes.writers:
+        changes = _note_attributes(state, body, set(oversized))
+        if body.undo and changes.devices:
+            state.ledger.add(body.undo, UndoableStep(StepKind.CHANGE_ATTRIBUTES, header.slot_epoch, index), changes)
+    if changed:
         state.tree.put_attributes(body.measurement, changed)
         state.changed = index
-    return oversized
+    return changed, oversized
+
+
+def _note_attributes(state: DatabaseState, body: SetAttributes, skipped: Container[str]) -> AttributeChanges:
+    """Record the writer of an entry's attributes, and return the values that change or are watched."""
+    changes = AttributeChanges(body.measurement, {}, body.undo)
+    for key, by_device in body.values.items():
+        for device, new in by_device.items():
+            if device in skipped or (stored := state.tree.attributes_of(device, body.measurement)) is None:
+                continue
+            old = stored.get(key)
+            if state.ledger.attributes.note(body.undo, key, device, changes=old != new) or old != new:
+                changes.devices.setdefault(device, {})[key] = (old, new)
+    return changes
 
 
 # --- the directory of partitions --------------------------------------------------------------------------------------
@@ -277,7 +299,8 @@ def list_undo_steps(state: DatabaseState, body: ListUndoSteps) -> UndoListing:
     keys = {key for step in steps for key in step.shard_keys} if body.undo else state.directory
     shards = {key: state.directory[key] for key in sorted(keys) if key in state.directory}
     generations = {key: shard.generation for key, shard in shards.items() if shard.generation}
-    return UndoListing(steps, {key: shard.slot for key, shard in shards.items()}, generations)
+    slots = {key: shard.slot for key, shard in shards.items()}
+    return UndoListing(steps, slots, generations, state.ledger.attributes.later_records(body.undo))
 
 
 def _resolve_aliases(state: DatabaseState, patterns: Sequence[PathPattern]) -> tuple[PathPattern, ...]:

@@ -27,7 +27,9 @@ from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.receipt_entries import Receipt
 from iotdb_cluster.data.shards import Sharding
 from iotdb_cluster.data.statement_steps import OpenStatement
+from iotdb_cluster.data.undo_attributes import WritersByKey
 from iotdb_cluster.data.undo_ledger import UndoLedger
+from iotdb_cluster.data.undo_watches import UndoWatches
 from iotdb_cluster.schema import PathPattern, SchemaTree
 
 STATE_VERSION = 3
@@ -315,7 +317,7 @@ class DatabaseState:
         named = {"statements": msgspec.to_builtins(list(self.statements.values()))}
         named |= {"corrections": msgspec.to_builtins(list(self.corrections.values()))}
         named |= {"receipts": msgspec.to_builtins(list(self.receipts.values()))}
-        named |= {"undo": self.ledger.to_json()}
+        named |= {"undo": self.ledger.to_json(), "attribute_writers": self.ledger.attributes.copy()}
         named |= {"last_cleanup": self.last_cleanup, "cleanup": self.cleanup and self.cleanup.to_json()}
         named = {name: value for name, value in named.items() if value}
         leading = [database_id, self.slot, self.epoch, self.last_intent, self.changed, intents]
@@ -341,6 +343,7 @@ class DatabaseState:
         state.corrections = {item.number: item for item in convert_json(named.get("corrections", []), list[Correction])}
         state.receipts = {item.token: item for item in convert_json(named.get("receipts", []), list[Receipt])}
         state.ledger = UndoLedger.from_json(named.get("undo", []))
+        state.ledger.attributes.writers = convert_json(named.get("attribute_writers", {}), WritersByKey)
         state.last_cleanup = named.get("last_cleanup", 0)
         state.cleanup = BeginCleanup.from_json(named["cleanup"]) if "cleanup" in named else None
         for number, delete, partitions, (node, start, sequence) in intents:
@@ -370,6 +373,7 @@ class DataGroupState:
     cleanups: dict[int, int] = field(default_factory=dict)  # by database: the last cleanup seen by this group
     trackers: ChangeTrackers = field(default_factory=ChangeTrackers, compare=False)
     sealed: dict[int, tuple[str, ...]] = field(default_factory=dict)  # by database; see `SealDatabase`
+    watches: UndoWatches = field(default_factory=UndoWatches, compare=False)
 
     @property
     def is_receiving(self) -> bool:
@@ -519,6 +523,7 @@ class DataGroupState:
         """
         shards = self.shards.copy()
         databases = [item.capture(number) for number, item in sorted(self.databases.items())]
+        watches = self.watches.capture(self.watches.by_shard)
 
         def shard_slices() -> Iterator[list[Any]]:
             return ([[*key, *shards[key].to_json()] for key in keys] for keys in in_key_order(shards))
@@ -535,6 +540,7 @@ class DataGroupState:
             **self.cleanups_json(),
             **self.trackers.to_json(),
             **({"sealed": sorted(self.sealed.items())} if self.sealed else {}),
+            **({"watches": SlicedList(lambda: UndoWatches.serialize(watches))} if watches else {}),
         }
 
     @classmethod
@@ -565,6 +571,7 @@ class DataGroupState:
             state.cleanups = dict(map(tuple, value.get("cleanups", ())))
             state.trackers = ChangeTrackers.from_json(value)
             state.sealed = {database_id: tuple(names) for database_id, names in value.get("sealed", ())}
+            state.watches = UndoWatches.from_json(value.get("watches", []))
         except (KeyError, TypeError, ValueError) as error:
             raise CorruptData(f"a group's state cannot be read: {error!r}") from None
         return state

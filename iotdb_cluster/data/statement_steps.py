@@ -19,6 +19,8 @@ class AttributeChanges(msgspec.Struct, frozen=True, omit_defaults=True):
     measurement: str
     devices: dict[str, dict[str, tuple[str | None, str | None]]]
     undo: int = 0  # since level 11
+    is_watched: bool = False  # this and the next since level 12; see `undo_attributes.py`
+    reverts: int = 0  # the record whose undo this is
 
 
 StatementStep: TypeAlias = AttributeChanges | DeleteIntent

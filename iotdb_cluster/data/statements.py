@@ -108,9 +108,15 @@ def _execute_step(
 def _change_attributes(state: DatabaseState, step: AttributeChanges, index: int) -> None:
     """Apply attribute changes, skipping values that a write ordered after the statement has changed since."""
     changed = {}
+    watches = state.ledger.attributes
     for device, changes in step.devices.items():
         if (stored := state.tree.attributes_of(device, step.measurement)) is not None:
-            merged = stored | {key: new for key, (old, new) in changes.items() if stored.get(key) == old}
+            due = {key: new for key, (old, new) in changes.items() if stored.get(key) == old}
+            if step.reverts:
+                due = {key: due[key] for key in changes if watches.retract(step.reverts, key, device) and key in due}
+            for key in due if step.is_watched else ():
+                watches.note(step.undo, key, device, changes=True)
+            merged = stored | due
             changed[device] = tuple(sorted([(key, value) for key, value in merged.items() if value is not None]))
     if changed:
         state.tree.put_attributes(step.measurement, changed)

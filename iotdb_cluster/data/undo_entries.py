@@ -48,12 +48,13 @@ class UndoableStep(msgspec.Struct, frozen=True, array_like=True):
     shard_keys: tuple[int, ...] = ()
 
 
-class UndoListing(msgspec.Struct, frozen=True):
+class UndoListing(msgspec.Struct, frozen=True, omit_defaults=True):
     """The steps of a statement in one database, oldest first, and the present location of some shards by key."""
 
     steps: list[UndoableStep]
     slots: dict[int, int]
     generations: dict[int, int]  # without those that are 0
+    later_records: list[int] = []  # that have replaced attributes of the statement; since level 12
 
 
 class ListUndoSteps(EntryBody[UndoListing], frozen=True):
@@ -71,6 +72,46 @@ class ForgetUndoSteps(EntryBody[None], frozen=True):
 
     kind: ClassVar = EntryKind.FORGET_UNDO_STEPS
     scope: ClassVar = EntryScope.SCHEMA
+    needs_request: ClassVar = False
+    undos: tuple[Count, ...]
+
+
+class WatchedShard(msgspec.Struct, frozen=True, array_like=True):
+    """A shard in which a statement has written cells. `steps` are the (number, step) of its copies, oldest first."""
+
+    key: int
+    slot: int
+    generation: int
+    steps: list[tuple[int, int]]
+    lacks_notes: bool  # some later writes to those cells are not known
+    has_own_notes: bool  # the statement is a later write for another one
+
+
+class ListWatches(EntryBody[list[WatchedShard]], frozen=True):
+    """An entry that lists where a statement has written cells, within some (slot, epoch). Since level 12."""
+
+    kind: ClassVar = EntryKind.LIST_WATCHES
+    scope: ClassVar = EntryScope.DATABASE
+    needs_request: ClassVar = False
+    undo: Count
+    slots: tuple[tuple[Count, Count], ...]
+
+
+class RetractNotes(EntryBody[None], frozen=True):
+    """An entry that removes the notes of an undone statement, within some (slot, epoch). Since level 12."""
+
+    kind: ClassVar = EntryKind.RETRACT_NOTES
+    scope: ClassVar = EntryScope.DATABASE
+    needs_request: ClassVar = False
+    undo: Count
+    slots: tuple[tuple[Count, Count], ...]
+
+
+class ForgetWatches(EntryBody[None], frozen=True):
+    """An entry that removes the watches of statements that are undone or final from a group. Since level 12."""
+
+    kind: ClassVar = EntryKind.FORGET_WATCHES
+    scope: ClassVar = EntryScope.GROUP
     needs_request: ClassVar = False
     undos: tuple[Count, ...]
 

@@ -53,7 +53,8 @@ class CopyHead(msgspec.Struct, frozen=True, omit_defaults=True):
     For a delete by time and pattern, the blocks are the selected rows of the memtables. The older ones are those that
     `selection` selects in the linked `files`, without the `tombstones`. The `path` of each file is only a name.
 
-    For a change of cells, each frame has the written values and the earlier ones.
+    For a change of cells, each frame has the written values and the earlier ones. A cell that a load has left out is
+    null in both.
     """
 
     version: int
@@ -147,6 +148,8 @@ def _changed_cells(old: RowsBefore) -> Iterator[bytes]:
         for begin in range(0, len(step), rows_max):
             written = as_tablet(take_rows(step, slice(begin, begin + rows_max)))
             earlier = stored_fields(old.reader, written, list(step.shape.column_indexes))
+            if not old.writes_nulls:
+                earlier = [cells.masked(column.mask()) for cells, column in zip(earlier, written.columns, strict=True)]
             yield encode_tablets(written, Tablet(written.devices, step.shape, written.times, earlier))
 
 

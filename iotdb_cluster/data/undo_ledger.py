@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -10,6 +10,7 @@ import msgspec
 
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.data.statement_steps import AttributeChanges
+from iotdb_cluster.data.undo_attributes import AttributeWatches
 from iotdb_cluster.data.undo_entries import CopyKey, UndoableStep
 from iotdb_cluster.data.undo_queue import SeriesBefore, UndoQueue
 
@@ -19,6 +20,7 @@ class UndoLedger:
     """The steps of the statements that can be undone, by the id of their record in the meta state."""
 
     steps: dict[int, list[UndoableStep]] = field(default_factory=dict)
+    attributes: AttributeWatches = field(default_factory=AttributeWatches)  # stored beside the steps
     # What the current entry has replaced in the schema. It is not stored.
     _replaced: list[tuple[int, UndoableStep, SeriesBefore | AttributeChanges]] = field(
         default_factory=list, compare=False
@@ -35,7 +37,8 @@ class UndoLedger:
             undo, step, old = self._replaced.pop()
             queue.add(CopyKey(undo, database_id, step.number, step.step, None), old)
 
-    def forget(self, undos: Iterable[int]) -> None:
+    def forget(self, undos: Collection[int]) -> None:
+        self.attributes.forget(set(undos))
         for undo in undos:
             self.steps.pop(undo, None)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, TypeAlias
@@ -13,7 +14,10 @@ from iotdb_cluster.data.undo_entries import CopyKey
 from iotdb_cluster.schema import PathPattern, TreeSnapshot
 from iotdb_cluster.storage import ShardReader
 
+logger = logging.getLogger(__name__)
+
 QUEUED_COPIES_MAX = 20_000  # further copies are not made, so that a slow disk cannot exhaust the memory
+BACKLOG_COPIES_MAX = 1_000  # with more, the node accepts no further inserts of loads as a leader
 
 
 class RangeBefore(NamedTuple):
@@ -24,11 +28,12 @@ class RangeBefore(NamedTuple):
 
 
 class RowsBefore(NamedTuple):
-    """A shard before a step of a correction."""
+    """A shard before a step of a correction, or before an insert of a load."""
 
     reader: ShardReader
     blocks: Sequence[Block]
     deletes: bool
+    writes_nulls: bool = True
 
 
 class SeriesBefore(NamedTuple):
@@ -62,11 +67,19 @@ class UndoQueue:
     def __init__(self) -> None:
         self.copies: deque[QueuedCopy] = deque()
         self.on_added: Callable[[], None] = lambda: None
+        self._overflowed_undo = 0
+
+    @property
+    def is_backlogged(self) -> bool:
+        return len(self.copies) >= BACKLOG_COPIES_MAX
 
     def add(self, key: CopyKey, old: OldState) -> None:
         copy = QueuedCopy(key, old)
         if len(self.copies) >= QUEUED_COPIES_MAX:
             copy.release()
+            if key.undo != self._overflowed_undo:
+                logger.error("this node cannot keep all copies for an UNDO: its disk is too slow to write them")
+            self._overflowed_undo = key.undo
             return
         self.copies.append(copy)
         self.on_added()

@@ -36,7 +36,8 @@ class RowKeys:
         indexes = np.zeros(len(names), np.int64)
         indexes[used] = np.arange(len(used))
         distinct, ranks = np.unique(times.astype(np.int64), return_inverse=True)
-        return cls(list(map(names.__getitem__, used)), distinct, np.sort(indexes[numbers] * len(distinct) + ranks))
+        keys = np.sort(indexes[numbers] * len(distinct) + ranks)
+        return cls(list(map(names.__getitem__, used)), distinct, keys[np.diff(keys, prepend=-1) > 0])
 
     def __len__(self) -> int:
         return len(self._keys)

@@ -73,7 +73,14 @@ from iotdb_cluster.data.link_tracking import (
 )
 from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, ImportPart, MoveReady, OwnSlots
 from iotdb_cluster.data.receipt_entries import FindReceipts, OpenReceipt, Receipt, SettleReceipts
-from iotdb_cluster.data.undo_entries import ForgetUndoSteps, ListUndoSteps, SealDatabase
+from iotdb_cluster.data.undo_entries import (
+    ForgetUndoSteps,
+    ForgetWatches,
+    ListUndoSteps,
+    ListWatches,
+    RetractNotes,
+    SealDatabase,
+)
 from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec
 from tests.data.decoding import decode
 
@@ -192,6 +199,9 @@ BODIES: list[EntryBody] = [
     AlterSeries("root.sg.d.s", SeriesChange.rename("a", "b")),
     ListUndoSteps(7),
     ForgetUndoSteps((7, 8)),
+    ListWatches(7, ((3, 1),)),
+    RetractNotes(7, ((3, 1), (4, 2))),
+    ForgetWatches((7, 8)),
     SealDatabase(("f1",)),
     BeginStatement(),
     StageSteps(7, ("eAEDAAAAAAE=",), commit=True),

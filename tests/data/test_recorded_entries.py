@@ -70,6 +70,9 @@ RANGE = entries.DeleteIntent(entries.IntentKind.RANGE, (PathPattern.exact("root.
 SERIES = entries.DeleteIntent(entries.IntentKind.TIMESERIES, (PathPattern.exact("root.db.d2.a"),))
 UNDOABLE = msgspec.structs.replace(RANGE, undo=30)
 LAST_INTENT = 9
+LOADED = 99
+WATCHED = corrections.RowChange(1, 1, 0, False, 32, is_watched=True)
+REMOVAL = corrections.REVERSION._replace(deletes_last=True)
 ATTRIBUTES = {"root.db.d1": {"site": [None, "x"]}, "root.db.d4": {"model": ["m", None]}}
 SOURCE = corrections.CorrectionSource("key", "SET a = 1", False, "UTC", 1_000)
 EMPTY_EXPORT = pack({"units": [], "storage_groups": [], "dropped": [], "requests": []})
@@ -150,6 +153,17 @@ LOG = [
     entry(undo.ListUndoSteps(30)),
     entry(undo.SealDatabase(("a",))),
     entry(lambda header: entries.encode_insert(header, rows(600))),
+    entry(entries.EnsureSeries("root.db", (series("d1.a"),)), database_id=LOADED),
+    entry(entries.OpenShard(0, 0), database_id=LOADED),
+    entry(lambda header: entries.encode_insert(header, rows(600), 31), database_id=LOADED),
+    entry(lambda header: entries.encode_row_change(header, WATCHED, rows(600)), database_id=LOADED),
+    entry(lambda header: entries.encode_insert(header, rows(600)), database_id=LOADED),
+    entry(lambda header: entries.encode_insert(header, rows(600), entries.RESTORED), database_id=LOADED),
+    entry(lambda header: entries.encode_row_change(header, REMOVAL, rows(600)), database_id=LOADED),
+    entry(entries.SetAttributes("a", {"site": {"root.db.d1": "north"}}, 31), database_id=LOADED),
+    entry(undo.ListWatches(32, ((SLOT, 1),)), database_id=LOADED),
+    entry(undo.RetractNotes(32, ((SLOT, 1),)), database_id=LOADED),
+    entry(undo.ForgetWatches((31, 32))),
 ]
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.data.undo_entries import ForgetUndoSteps
+from iotdb_cluster.data.undo_entries import ForgetUndoSteps, ForgetWatches
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.undo_endings import EndReason
-from iotdb_cluster.meta.undo_records import UndoRecord
+from iotdb_cluster.meta.undo_records import UndoRecord, UndoState
 from iotdb_cluster.runtime.maintenance import MaintenanceJob
 
 ROUND_MS = 3_000
@@ -30,6 +30,7 @@ class UndoExpiry:
         for group in [group for group in node.driver.groups.values() if group.id and group.leads_applied]:
             with self._activity.attempt(f"group {group.id}", CallerError):
                 await self._forget_steps(group.id)
+                await self._forget_watches(group.id)
 
     async def _end_expired(self) -> None:
         node, state = self._node, self._node.meta.state
@@ -57,3 +58,14 @@ class UndoExpiry:
             if ended and machine and database_id in machine.data.schemas():
                 header = machine.data.schema_header(database_id)
                 await node.proposals.propose_body(group_id, header, ForgetUndoSteps(ended), node.deadline(PROPOSAL_MS))
+
+    async def _forget_watches(self, group_id: int) -> None:
+        node, state = self._node, self._node.meta.state
+
+        def is_over(undo: int) -> bool:
+            record = state.undo.by_id(undo)
+            return undo <= state.applied and (record is None or record.state is UndoState.UNDONE)
+
+        machine = node.machines.get(group_id)
+        if machine and (over := tuple(sorted(filter(is_over, machine.data.watches.undos())))):
+            await node.proposals.propose_body_once(group_id, ForgetWatches(over), node.deadline(PROPOSAL_MS))

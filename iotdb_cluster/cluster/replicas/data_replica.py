@@ -99,6 +99,7 @@ class DataMachine:
             self.replaced.append(self.data)
             candidate.meta_epoch_of = self.data.meta_epoch_of
             candidate.is_set_aside = self.data.is_set_aside
+            candidate.has_undo_begun = self.data.has_undo_begun
             candidate.undo_queue = self.data.undo_queue
             self.data = candidate
             self.configured(snapshot.conf_state, snapshot.index)

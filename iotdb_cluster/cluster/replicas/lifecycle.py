@@ -52,6 +52,7 @@ from iotdb_cluster.common.limits import (
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.undo_queue import UndoQueue
 from iotdb_cluster.meta import META_GROUP, GroupRecord, MetaState
+from iotdb_cluster.meta.undo_records import UndoState
 from iotdb_cluster.raft import Config, ConfState, HardState, Message, RaftSnapshot, RawNode
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
 from iotdb_cluster.runtime.world import World, disk_is_full, make_durable_directories
@@ -330,6 +331,7 @@ class Replicas:
         data.replay_end = view.last_index()
         data.meta_epoch_of = self._slot_epoch
         data.is_set_aside = self._is_set_aside
+        data.has_undo_begun = self._has_undo_begun
         data.undo_queue = self.undo_queue
         machine = DataMachine(data, self._changed)
         if self._settings.accepts_log_loss:
@@ -380,6 +382,10 @@ class Replicas:
     def _is_set_aside(self, database_id: int) -> bool:
         database = None if self._meta is None else self._meta.state.database(database_id)
         return database is not None and database.is_set_aside
+
+    def _has_undo_begun(self, undo: int) -> bool:
+        record = None if self._meta is None else self._meta.state.undo.by_id(undo)
+        return record is not None and record.state is not UndoState.AVAILABLE
 
     def _directory_prefix(self, record: GroupRecord, replica: int) -> str:
         """Return the path prefix of a replica's directories, which includes the generation that created it."""

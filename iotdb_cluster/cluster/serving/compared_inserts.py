@@ -3,7 +3,7 @@
 The comparison and the insert are atomic. The leader locks the rows' devices, applies its whole log, compares, and
 appends an ordinary insert in the same term before it unlocks. See docs/design/tables.md.
 
-A fill stores values only in empty cells, and a reversion only in cells that still have the result of an UPDATE. Any
+A fill stores values only in empty cells, and a reversion only in cells that still have the result of a statement. Any
 write can change those, so these calls also hold back the group's other proposals.
 """
 
@@ -28,7 +28,7 @@ from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status, SystemFault
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.bodies import EntryKind
-from iotdb_cluster.data.correction_entries import REVERSION, decode_change
+from iotdb_cluster.data.correction_entries import REVERSION, decode_change, decode_row_change
 from iotdb_cluster.data.entries import (
     HEADER_BYTES,
     EntryHeader,
@@ -36,9 +36,11 @@ from iotdb_cluster.data.entries import (
     decode_insert,
     encode_insert,
     encode_row_change,
+    insert_mark,
 )
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.splitting import as_tablet, take_rows
+from iotdb_cluster.data.undo_watches import LaterWrites
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, fits_inline, run_by_cost
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool
@@ -114,12 +116,19 @@ class ComparedInserts:
                 raise error
         return collisions
 
+    def _later_writes(self, group: RaftGroup, header: EntryHeader, payload: bytes) -> LaterWrites | None:
+        """Return the writes since the step that a reversion names, or None if its shard has not watched that step."""
+        step = decode_row_change(payload, HEADER_BYTES)[0]
+        shard = self._node.machines[group.id].data.watches.by_shard.get((header.database_id, header.shard_key))
+        return None if shard is None else shard.writes_after(step.undo, step.number, step.step)
+
     async def _compare(
         self, group: RaftGroup, header: EntryHeader, blocks: list[Block], payload: bytes, method: _Method
     ) -> tuple[list[int], bytes]:
         """Return the indexes of the colliding rows, and an entry that writes the others, or b"" if there are none."""
         node, gap = self._node, from_ms(GAP_MS, self._node.settings.timestamp_precision)
-        block = blocks[0]
+        block, mark = blocks[0], insert_mark(payload)
+        later = self._later_writes(group, header, payload) if method is REVERT_CELLS else None
 
         def run() -> tuple[list[int], bytes]:
             check = compare_values if method is INSERT_GUARDED else compare
@@ -127,21 +136,25 @@ class ComparedInserts:
             if marked is tablet and not len(collisions):
                 return [], payload
             kept = take_rows(marked, np.delete(np.arange(len(block)), collisions))
-            return collisions.tolist(), encode_insert(header, [kept]) if len(kept) else b""
+            return collisions.tolist(), encode_insert(header, [kept], mark) if len(kept) else b""
 
         def fill() -> tuple[list[int], bytes]:
             superseded, is_needed, rest = only_empty_cells(reader, as_tablet(block), gap)
             kept = take_rows(rest, np.flatnonzero(is_needed))
-            return superseded.tolist(), encode_insert(header, [kept]) if len(kept) else b""
+            return superseded.tolist(), encode_insert(header, [kept], mark) if len(kept) else b""
 
         def restore() -> tuple[list[int], bytes]:
             if (rest := without_occupied_cells(reader, tablet := as_tablet(block))) is tablet:
                 return [], payload
-            return [], encode_insert(header, [rest]) if len(rest) else b""
+            return [], encode_insert(header, [rest], mark) if len(rest) else b""
 
         def revert() -> tuple[list[int], bytes]:
-            changes = reverted_cells(reader, as_tablet(block), as_tablet(blocks[1]))
-            return [], encode_row_change(header, REVERSION, changes) if changes else b""
+            written, earlier = map(as_tablet, blocks)
+            is_rewritten, is_exact = (None, False) if later is None else (later.mask(written), later.is_complete)
+            changed, removed = reverted_cells(reader, written, earlier, is_rewritten, is_exact=is_exact)
+            if removed is not None:
+                return [], encode_row_change(header, REVERSION._replace(deletes_last=True), [*changed, removed])
+            return [], encode_row_change(header, REVERSION, changed) if changed else b""
 
         comparisons = {**dict.fromkeys(_INSERTS, run), FILL_CELLS: fill, RESTORE_CELLS: restore, REVERT_CELLS: revert}
         low, high = span_of(block)
@@ -166,7 +179,7 @@ def _decode(payload: bytes, method: _Method) -> tuple[EntryHeader, list[Block], 
         blocks = decode_change(payload, HEADER_BYTES, strict=False)[1] if kind is EntryKind.CHANGE_ROWS else []
         is_valid = len(blocks) == 2 and blocks[0].shape == blocks[1].shape and len(blocks[0]) == len(blocks[1])
     else:
-        blocks = decode_insert(payload) if kind is EntryKind.INSERT else []
+        blocks = decode_insert(payload) if kind in (EntryKind.INSERT, EntryKind.INSERT_MARKED) else []
         is_valid = len(blocks) == 1 and (method is not INSERT_COMPARED or REMAINDER in blocks[0].shape.measurements)
     if not is_valid or not len(blocks[0]):
         raise CallerError(Status.INTERNAL_SERVER_ERROR, f"the blocks of a call to {method} are invalid")

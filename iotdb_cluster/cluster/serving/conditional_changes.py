@@ -8,27 +8,28 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import partial
 
 import numpy as np
 
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
 from iotdb_cluster.cluster.serving.points import read_error
-from iotdb_cluster.cluster.serving.writes import WriteServing
-from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline, Outcomes, failure_of
-from iotdb_cluster.cluster.transport.messages import CHANGE_UNCHANGED, CHANGE_UNCHANGED_TOGETHER, RemoteFailure
+from iotdb_cluster.cluster.serving.writes import WriteServing, serve_entries, serve_entry
+from iotdb_cluster.cluster.transport import Deadline, Outcomes
+from iotdb_cluster.cluster.transport.messages import CHANGE_UNCHANGED, CHANGE_UNCHANGED_TOGETHER
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.columns import BoolArray
 from iotdb_cluster.common.errors import CallerError, Status, SystemFault
-from iotdb_cluster.common.packing import unpack
 from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.correction_entries import decode_change
 from iotdb_cluster.data.entries import HEADER_BYTES, EntryHeader, decode_header, encode_row_change
-from iotdb_cluster.data.splitting import as_tablet, take_columns, take_rows
+from iotdb_cluster.data.splitting import as_tablet
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.storage.read.reader import ShardReader
 from iotdb_cluster.tables.layout import ROW_MARKER
 from iotdb_cluster.tables.writes.changed_cells import changed_cells, changed_since
+from iotdb_cluster.tables.writes.reversions import blocks_of_cells
 
 
 def _without_changed_cells(step: Tablet, seen: Tablet, is_changed: BoolArray) -> list[Block]:
@@ -38,17 +39,10 @@ def _without_changed_cells(step: Tablet, seen: Tablet, is_changed: BoolArray) ->
     tested = seen.shape.measurements.index(ROW_MARKER)
     is_selected = ~is_changed[:tested].any(axis=0)
     replaced = dict(zip(seen.shape.measurements[tested:], is_changed[tested:], strict=True))
-    by_rows: dict[bytes, list[int]] = {}
-    for number, name in enumerate(step.shape.measurements):
-        is_due = is_selected & ~replaced[name] if name in replaced else is_selected
-        if is_due.any():
-            by_rows.setdefault(is_due.tobytes(), []).append(number)
+    is_due = np.array([is_selected & ~replaced.get(name, np.False_) for name in step.shape.measurements])
     marker = step.shape.measurements.index(ROW_MARKER)
-    return [
-        take_rows(take_columns(step, sorted({*numbers, marker})), np.flatnonzero(np.frombuffer(mask, np.bool_)))
-        for mask, numbers in by_rows.items()
-        if numbers != [marker] or len(step.columns) == 1  # a DELETE has only the marker
-    ]
+    is_due[marker] &= len(step.columns) == 1  # a DELETE has only the marker
+    return blocks_of_cells(step, is_due, marker)
 
 
 class _ComparedStep:
@@ -58,8 +52,8 @@ class _ComparedStep:
     worker.
     """
 
-    def __init__(self, payload: bytes, reader: ShardReader) -> None:
-        self.header = decode_header(payload)[1]
+    def __init__(self, header: EntryHeader, payload: bytes, reader: ShardReader) -> None:
+        self.header = header
         self.reader = reader
         self._change, blocks = decode_change(payload, HEADER_BYTES, strict=False)
         tablets = list(map(as_tablet, blocks))
@@ -85,20 +79,8 @@ class ConditionalChanges:
     def __init__(self, node: NodeContext, writes: WriteServing) -> None:
         self._node = node
         self._writes = writes
-        node.calls.serve(CHANGE_UNCHANGED, self._change_one)
-        node.calls.serve(CHANGE_UNCHANGED_TOGETHER, self._change_together)
-
-    async def _change_one(self, body: memoryview, deadline: Deadline) -> None:
-        (group_id,) = GROUP_PREFIX.unpack_from(body)
-        ((_, error),) = await self._change(group_id, [bytes(body[GROUP_PREFIX.size :])], deadline)
-        if error is not None:
-            raise error
-
-    async def _change_together(self, body: memoryview, deadline: Deadline) -> list[tuple[None, RemoteFailure | None]]:
-        (group_id,) = GROUP_PREFIX.unpack_from(body)
-        _, entries = unpack(body[GROUP_PREFIX.size :])
-        outcomes = await self._change(group_id, list(map(bytes, entries)), deadline)
-        return [(None, None if error is None else failure_of(error)) for _, error in outcomes]
+        node.calls.serve(CHANGE_UNCHANGED, partial(serve_entry, self._change))
+        node.calls.serve(CHANGE_UNCHANGED_TOGETHER, partial(serve_entries, self._change))
 
     async def _change(self, group_id: int, payloads: Sequence[bytes], deadline: Deadline) -> Outcomes:
         """Propose the entries, and return (None, error) for each. If this raises, none was proposed."""
@@ -119,7 +101,7 @@ class ConditionalChanges:
             except SystemFault as error:
                 raise read_error(self._node, group.id, error) from None
         outcomes = iter(await self._writes.wait_applied(group, futures, deadline))
-        return [next(outcomes) if isinstance(entry, bytes) else (None, entry) for entry in entries]
+        return [(None, next(outcomes)[1] if isinstance(entry, bytes) else entry) for entry in entries]
 
     def _reader(self, group: RaftGroup, header: EntryHeader, pins: ExitStack) -> ShardReader | CallerError:
         if not group.leads:
@@ -139,7 +121,7 @@ class ConditionalChanges:
         reader = await self._writes.check_entry(group, payload, deadline) or self._reader(group, header, pins)
         if isinstance(reader, CallerError):
             return reader
-        return await self._node.world.workers.run(_ComparedStep, payload, reader, pool=Pool.LONG)
+        return await self._node.world.workers.run(_ComparedStep, header, payload, reader, pool=Pool.LONG)
 
     async def _final_entry(
         self, group: RaftGroup, step: _ComparedStep | CallerError, pins: ExitStack

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import chain
 from typing import Any, NamedTuple
 from weakref import ref
 
@@ -13,9 +14,11 @@ from iotdb_cluster.cluster.transport import READ_SCHEMA, Deadline, ReadSchema, S
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.shards import ShardMap
+from iotdb_cluster.data.undo_attributes import AttributeWatches
 from iotdb_cluster.query.metadata.schema_reads import FindSets, SchemaRead
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import SchemaTree, SchemaView
+from iotdb_cluster.tables.scans.schema_reads import ChangedAttributes
 
 SETS_CACHE_BYTES = 32 << 20  # limits of the cache of encoded `FindSets` results
 SETS_CACHE_ENTRIES = 256
@@ -29,6 +32,7 @@ class _Schema(NamedTuple):
     partitions: list[int]
     shards: ShardMap | None = None
     version: str = "empty"
+    watches: AttributeWatches | None = None
 
     @classmethod
     def of(cls, data: DataGroup, generation: int, database_id: int, path: str, slot: int, epoch: int) -> _Schema:
@@ -36,7 +40,13 @@ class _Schema(NamedTuple):
         if state is None:
             return cls(SchemaTree(path), 0, [])
         version = state.version(epoch, generation)
-        return cls(state.tree, state.epoch, state.partitions(), state.sharding.shard_map(), version)
+        return cls(
+            state.tree, state.epoch, state.partitions(), state.sharding.shard_map(), version, state.ledger.attributes
+        )
+
+    def logs_unchanged(self, read: ChangedAttributes) -> bool:
+        """Return whether an undo must learn of this write of attributes, even if it has the stored values."""
+        return self.watches is not None and self.watches.awaits(read.values)
 
 
 class SchemaServing:
@@ -58,7 +68,10 @@ class SchemaServing:
         )
         data, generation = node.machines[group].data, node.driver.groups[group].generation
         schemas = [_Schema.of(data, generation, *database) for database in request.databases]
-        if all(read.is_quick(schema.tree, schema.version) for schema in schemas):
+        if isinstance(read, ChangedAttributes) and any(schema.logs_unchanged(read) for schema in schemas):
+            devices = list(dict.fromkeys(chain.from_iterable(read.values.values())))
+            values = [Raw(read.encode((schema.version, devices))) for schema in schemas]
+        elif all(read.is_quick(schema.tree, schema.version) for schema in schemas):
             values = [_run_and_encode(read, schema.tree, schema.version) for schema in schemas]
         else:
             values = await self._search(read, schemas)

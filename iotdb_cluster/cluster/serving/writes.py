@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.multiraft import ApplyOutcome, RaftGroup
 from iotdb_cluster.cluster.replicas import (
@@ -38,6 +39,7 @@ from iotdb_cluster.runtime.group_commit import GroupCommit, Round
 from iotdb_cluster.runtime.turns import next_turn
 
 T = TypeVar("T")
+_Proposer: TypeAlias = Callable[[int, Sequence[bytes], Deadline], Awaitable[Outcomes]]
 RETIRED_POLL_MS = 200  # interval of the check that the schema slot is still here, while waiting for a delete
 RETIRING_POLL_MS = 10  # interval of the check whether a delete of series has ended
 CATCH_UP_MS_MAX = 1_000  # a deposed leader may never apply the end of its log
@@ -59,6 +61,25 @@ def _release(waiters: list[asyncio.Future[None]]) -> None:
             waiter.set_result(None)
 
 
+async def serve_entry(propose: _Proposer, body: memoryview, deadline: Deadline) -> Any:
+    """Serve a call with a group and one log entry. Return the entry's result once it is applied."""
+    (group_id,) = GROUP_PREFIX.unpack_from(body)
+    ((value, error),) = await propose(group_id, [bytes(body[GROUP_PREFIX.size :])], deadline)
+    if error is not None:
+        raise error
+    return value
+
+
+async def serve_entries(
+    propose: _Proposer, body: memoryview, deadline: Deadline
+) -> list[tuple[Any, RemoteFailure | None]]:
+    """Serve a call with a group and several entries, which are appended together. Return (result, failure) for each."""
+    (group_id,) = GROUP_PREFIX.unpack_from(body)
+    _, entries = unpack(body[GROUP_PREFIX.size :])
+    outcomes = await propose(group_id, [bytes(entry) for entry in entries], deadline)
+    return [(value, None if error is None else failure_of(error)) for value, error in outcomes]
+
+
 class WriteServing:
     """Serves proposals, series lookups and waits for deletes on the leader of a group."""
 
@@ -73,8 +94,8 @@ class WriteServing:
             node.world.clock.monotonic_ms, _release, ROUND_BYTES_MAX, lambda: GATHER_ROUNDS, merges=False
         )
         node.proposals.propose_locally = self.propose_locally
-        node.calls.serve(messages.PROPOSE, self.propose)
-        node.calls.serve(messages.PROPOSE_TOGETHER, self.propose_together)
+        node.calls.serve(messages.PROPOSE, partial(serve_entry, self._propose_entries))
+        node.calls.serve(messages.PROPOSE_TOGETHER, partial(serve_entries, self._propose_entries))
         node.calls.serve(messages.LOOK_UP_SETS, self.look_up_sets)
         node.calls.serve(messages.AWAIT_DELETE, self.wait_retired)
 
@@ -96,21 +117,6 @@ class WriteServing:
             await wait_until_applied(self._node.driver, group, group.raw.last_index, deadline.within(CATCH_UP_MS_MAX))
         except CallerError as error:
             raise NotReady(error.message) if group.leads else group.not_leader() from None
-
-    async def propose(self, body: memoryview, deadline: Deadline) -> Any:
-        """Propose one log entry, and return its result once it is applied."""
-        (group_id,) = GROUP_PREFIX.unpack_from(body)
-        ((value, error),) = await self._propose_entries(group_id, [bytes(body[GROUP_PREFIX.size :])], deadline)
-        if error is not None:
-            raise error
-        return value
-
-    async def propose_together(self, body: memoryview, deadline: Deadline) -> list[tuple[Any, RemoteFailure | None]]:
-        """Admit several entries one by one and append them together. Return (result, failure) for each."""
-        (group_id,) = GROUP_PREFIX.unpack_from(body)
-        _, entries = unpack(body[GROUP_PREFIX.size :])
-        outcomes = await self._propose_entries(group_id, [bytes(entry) for entry in entries], deadline)
-        return [(value, None if error is None else failure_of(error)) for value, error in outcomes]
 
     async def _propose_entries(self, group_id: int, payloads: Sequence[bytes], deadline: Deadline) -> Outcomes:
         """Propose entries and return (result, error) for each. If this raises NotLeader, none was proposed."""

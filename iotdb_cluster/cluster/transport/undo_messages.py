@@ -63,5 +63,6 @@ OPEN_STORED = PeerMethod("open undo source", StoredSource, SourceCursor)
 PULL_SOURCE = PeerMethod("pull undo source", int, SourcePage)
 # Like `FILL_CELLS`, but it compares no values, and treats the internal series of a table like fields.
 RESTORE_CELLS = PeerMethod("restore cells", memoryview, list[int])
-# Request: `u32 group`, then a CHANGE_ROWS entry with two blocks: the values of an UPDATE, and those before it.
+# Request: `u32 group`, then a CHANGE_ROWS entry with two blocks: the values of a step, and those before it. Its
+# `RowChange` has the record, number and step of that step's copy.
 REVERT_CELLS = PeerMethod("revert cells", memoryview, list[int])

@@ -22,7 +22,7 @@ from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.data.entries import AbortStatement, BeginStatement, StageSteps
-from iotdb_cluster.data.statement_steps import StatementStep, encode_step
+from iotdb_cluster.data.statement_steps import AttributeChanges, StatementStep, encode_step
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -38,10 +38,16 @@ StepPlanner: TypeAlias = Callable[[], AsyncIterator[Iterable[StatementStep]]]
 TurnCheck: TypeAlias = Callable[[int], Awaitable[None]]  # takes a statement's number, and may refuse the statement
 
 
-def _encode_steps(steps: Iterable[StatementStep], size: int, undo: int) -> list[str]:
+def _with_record(step: StatementStep, undo: int, is_watched: bool) -> StatementStep:
+    if isinstance(step, AttributeChanges):
+        return structs.replace(step, undo=undo, is_watched=is_watched)
+    return structs.replace(step, undo=undo)
+
+
+def _encode_steps(steps: Iterable[StatementStep], size: int, undo: int, is_watched: bool) -> list[str]:
     """Encode more steps of a statement whose earlier steps take `size` bytes. Raises if it becomes too large."""
     encoded = []
-    for step in (encode_step(structs.replace(step, undo=undo)) for step in steps):
+    for step in (encode_step(_with_record(step, undo, is_watched)) for step in steps):
         encoded.append(step)
         size += len(step)
         if size > STAGED_BYTES_MAX or len(step) > STEP_BYTES_MAX:
@@ -144,7 +150,9 @@ class StatementQueue:
             remaining = iter(steps)
             if (first := await run(next, remaining, None)) is not None:
                 undo_id = 0 if undo is None else await undo.before_change(storage.id, self._deadline())
-                encoded += await run(_encode_steps, chain([first], remaining), sum(map(len, encoded)), undo_id)
+                is_watched = undo is not None and self._node.meta.state.features.exact_undo
+                size = sum(map(len, encoded))
+                encoded += await run(_encode_steps, chain([first], remaining), size, undo_id, is_watched)
         return encoded
 
     async def _wait_for_turn(self, storage: DatabaseRef, earlier: list[int], deadline: Deadline) -> None:

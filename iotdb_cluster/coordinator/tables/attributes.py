@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
@@ -71,6 +72,13 @@ class AttributeWriter:
         self._catalog = catalog
         self._changes = changes
         self._cache = Cache[int, _CachedAttributes]("table_attributes", bytes_max=CACHE_BYTES_MAX, grows=True)
+        self._undo = 0
+
+    def undoable(self, undo: int) -> AttributeWriter:
+        """Return a writer whose changes belong to the record with this id."""
+        writer = copy(self)
+        writer._undo = undo
+        return writer
 
     async def write(self, storage: DatabaseRef, values: dict[str, dict[str, bytes]], deadline: Deadline) -> None:
         """Set the attributes that came with some rows. If none changes, this takes one small read and no log entry."""
@@ -148,8 +156,7 @@ class AttributeWriter:
                 }
                 values, oversized = {**values, key: fitting}, True
         for piece in filter(None, attribute_pieces(values, ENTRY_BYTES)):
-            oversized |= bool(
-                await self._catalog.propose_at_schema_slot(storage, SetAttributes(ROW_MARKER, piece), deadline)
-            )
+            entry = SetAttributes(ROW_MARKER, piece, self._undo)
+            oversized |= bool(await self._catalog.propose_at_schema_slot(storage, entry, deadline))
         if oversized:
             raise attributes_too_large()

@@ -95,6 +95,10 @@ class TableWriter:
         writer._ignores_ttl = True
         return writer
 
+    def undoable(self, undo: int) -> TableWriter:
+        """Return a writer whose rows and attributes belong to the record with this id, or to none if that is 0."""
+        return self.writing_through(self._writes.undoable(undo), self._attributes.undoable(undo))
+
     async def write(
         self, session: Session, rows: TableRows, creates: AutoCreate, deadline: Deadline
     ) -> list[WriteFailure]:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from itertools import compress
 
 import numpy as np
+from msgspec import structs
 
 from iotdb_cluster.cluster.transport.undo_messages import SourcePage
 from iotdb_cluster.common.blocks import Tablet, device_numbers
@@ -89,7 +90,7 @@ def _without_series(deletes: Sequence[Selection], series: DeclaredSeries) -> Ite
 def _without_devices(deletes: Sequence[Selection], changes: AttributeChanges) -> AttributeChanges:
     """Return the changes of attributes on those devices that no delete of series selects."""
     (is_deleted,) = _deleted_series(deletes, list(changes.devices), [changes.measurement])
-    return AttributeChanges(changes.measurement, dict(compress(changes.devices.items(), ~is_deleted)))
+    return structs.replace(changes, devices=dict(compress(changes.devices.items(), ~is_deleted)))
 
 
 def without_deleted(deletes: Sequence[Selection], page: SourcePage, tablets: Sequence[Tablet]) -> SourcePage | None:

@@ -18,9 +18,10 @@ from iotdb_cluster.coordinator.undo.progress import Progress
 from iotdb_cluster.coordinator.undo.rows import RevertedShard, RowRestorer
 from iotdb_cluster.coordinator.undo.series import SeriesRestorer
 from iotdb_cluster.coordinator.undo.sources import LISTING_MS, CopyHolders, CopyUnavailable, list_steps, tablets_of
+from iotdb_cluster.coordinator.undo.watches import list_watches, retract_notes, with_load_steps
 from iotdb_cluster.coordinator.views.health import time_text
-from iotdb_cluster.data.entries import DeleteIntent, IntentKind
-from iotdb_cluster.data.undo_entries import CopyKey, StepKind, UndoListing
+from iotdb_cluster.data.entries import RESTORED, DeleteIntent, IntentKind
+from iotdb_cluster.data.undo_entries import CopyKey, StepKind, UndoListing, WatchedShard
 from iotdb_cluster.meta.commands import UndoEvent
 from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.partition.slots import partition_bounds
@@ -53,6 +54,7 @@ class LedgerUndo:
         self._undo = undo
         self._advance = advance
         self._listings: dict[DatabaseRef, UndoListing] = {}
+        self._watched: dict[DatabaseRef, list[WatchedShard]] = {}
         self._holders = CopyHolders(progress, {}, ())
         self._has_new_steps = False  # since the last listing
 
@@ -61,7 +63,9 @@ class LedgerUndo:
         for database in databases:
             wait = partial(self._progress.services.changes.wait_until_retired, database, OPEN_DELETES)
             await self._progress.patiently(wait)
-            self._listings[database] = await list_steps(self._progress, database, self._undo)
+            listing = await list_steps(self._progress, database, self._undo)
+            self._watched[database] = await list_watches(self._progress, database, self._undo, listing)
+            self._listings[database] = with_load_steps(listing, self._watched[database])
         self._holders = await CopyHolders.find(self._progress, self._undo)
 
     async def pages(self) -> AsyncIterator[tuple[DatabaseRef, SourcePage]]:
@@ -82,6 +86,11 @@ class LedgerUndo:
                 without_deleted, deletes, page, await tablets_of(self._progress, page)
             ):
                 yield kept
+
+    @property
+    def lacks_notes(self) -> bool:
+        """Whether so much was written over the statement's cells that an equal later value could be reverted."""
+        return any(shard.lacks_notes for shards in self._watched.values() for shard in shards)
 
     # --- series -------------------------------------------------------------------------------------------------------
 
@@ -137,10 +146,14 @@ class LedgerUndo:
     async def restore_older(self) -> None:
         """Restore the points that the statement has deleted or changed."""
         await self._restore_points(set(StepKind) - {StepKind.REPLACE_SERIES})
+        if self.lacks_notes:
+            self._progress.notes.add("Later writes of the very values that it had written may have been reverted too.")
+        for database, shards in self._watched.items() if not self._progress.problems.count else ():
+            await retract_notes(self._progress, database, self._undo, shards)
 
     async def _restore_points(self, kinds: Collection[StepKind]) -> None:
         for database, listing in self._listings.items():
-            restorer = RowRestorer(self._progress, database)
+            restorer = RowRestorer(self._progress, database, RESTORED)
             missing: dict[int, str] = {}  # the reason, by time partition
             # Only empty cells are filled, so of two values the one that is written first stays.
             for step in (step for step in reversed(listing.steps) if step.kind in kinds):
@@ -152,7 +165,7 @@ class LedgerUndo:
                             if step.kind is not StepKind.CHANGE_CELLS:
                                 await restorer.fill(*tablets)
                             elif (slot := listing.slots.get(shard_key)) is not None:  # or all its rows are gone
-                                shard = RevertedShard(shard_key, slot, listing.generations.get(shard_key, 0))
+                                shard = RevertedShard(key, shard_key, slot, listing.generations.get(shard_key, 0))
                                 await restorer.revert(shard, *tablets)
                     except CopyUnavailable as reason:
                         missing[key_partition(shard_key)] = str(reason)

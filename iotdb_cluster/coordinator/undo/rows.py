@@ -19,6 +19,7 @@ from iotdb_cluster.common.limits import ENTRY_POINTS_BYTES_MAX
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.common.widened_series import newest_values
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef, SchemaLookup
 from iotdb_cluster.coordinator.undo.progress import Progress
 from iotdb_cluster.data.blocks import encoded_bytes
@@ -26,20 +27,22 @@ from iotdb_cluster.data.correction_entries import REVERSION
 from iotdb_cluster.data.entries import ANY_EPOCH, EntryHeader, encode_row_change
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.data.splitting import as_tablet, take_columns, take_rows
+from iotdb_cluster.data.undo_entries import CopyKey
 from iotdb_cluster.meta.undo_tables import spare_name
 from iotdb_cluster.schema import SeriesSpec, declaration_of
 from iotdb_cluster.schema.client_declarations import with_alignment
 from iotdb_cluster.schema.lossless_conversion import split_convertible
 from iotdb_cluster.sql.names import display_path
-from iotdb_cluster.tables.layout import ROW_MARKER, field_id
+from iotdb_cluster.tables.layout import ROW_MARKER, field_id, field_series
 from iotdb_cluster.tables.writes.table_mapping import row_markers
 
 logger = logging.getLogger(__name__)
 
 
 class RevertedShard(NamedTuple):
-    """A shard as its database's directory lists it."""
+    """A shard as its database's directory lists it, with the copy of one step there."""
 
+    copy: CopyKey
     key: int
     slot: int
     generation: int
@@ -83,10 +86,14 @@ def _fit_to_series(tablet: Tablet, lookup: SchemaLookup) -> Iterator[_FittedPoin
 
 @dataclass(frozen=True, slots=True)
 class RowRestorer:
-    """Restores points in one database. Each call can be repeated."""
+    """Restores points in one database. Each call can be repeated.
+
+    `_undo` is that of `WriteOptions`: by default, the points count as later writes for the undo of other statements.
+    """
 
     _progress: Progress
     _database: DatabaseRef
+    _undo: int = 0
 
     async def fill(self, tablet: Tablet) -> None:
         """Store points in the cells that have no value."""
@@ -97,7 +104,8 @@ class RowRestorer:
 
     async def write(self, tablet: Tablet, *, overwrites: bool = False) -> None:
         """Store points whose series are known to have their types."""
-        await self._progress.patiently(partial(self._progress.services.writer.restore, tablet, overwrites=overwrites))
+        restore = partial(self._progress.services.writer.restore, tablet, overwrites=overwrites, undo=self._undo)
+        await self._progress.patiently(restore)
 
     def _existing_columns(self, tablet: Tablet) -> list[int]:
         """Return the positions of the columns that the table still has, or that an undo could bring back."""
@@ -135,13 +143,35 @@ class RowRestorer:
         progress.notes.add(f"Values that do not fit the type of their series are in series such as {path}.", spare)
 
     async def revert(self, shard: RevertedShard, written: Tablet, earlier: Tablet) -> None:
-        """Give the cells of one shard their `earlier` values, as far as they still have the `written` ones."""
+        """Give the cells of one shard their `earlier` values, unless they were written or deleted since."""
+        if columns := self._existing_columns(written):
+            written, earlier = take_columns(written, columns), take_columns(earlier, columns)
+            for blocks in [(written, earlier), *self._in_wider_series(written, earlier)]:
+                await self._revert_in_entries(shard, *blocks)
+
+    def _in_wider_series(self, written: Tablet, earlier: Tablet) -> Iterator[tuple[Tablet, Tablet]]:
+        """Yield the same change for each series that a field has got since, to which another undo may have written."""
+        services = self._progress.services
+        if (table := services.table_at(self._database.path)) is None:
+            return
+        fields = services.restorable_columns(table)
+        for name, *columns in zip(written.shape.measurements, written.columns, earlier.columns, strict=True):
+            field = None if (column_id := field_id(name)) is None else fields[column_id]
+            for wider, kind in reversed(field_series(field).items()) if field is not None else ():
+                if len(wider) > len(name):
+                    shape = shape_of((wider, ROW_MARKER), (kind.stored_type, DataType.BOOLEAN))
+                    new, old = (
+                        Tablet(written.devices, shape, written.times, [values, row_markers(len(written))])
+                        for values in (newest_values([column.dense()], kind.stored_type) for column in columns)
+                    )
+                    yield new, old
+
+    async def _revert_in_entries(self, shard: RevertedShard, written: Tablet, earlier: Tablet) -> None:
         if len(written) > 1 and encoded_bytes(written) + encoded_bytes(earlier) > ENTRY_POINTS_BYTES_MAX:
             for half in (slice(len(written) // 2), slice(len(written) // 2, None)):
-                await self.revert(shard, *(as_tablet(take_rows(rows, half)) for rows in (written, earlier)))
-        elif columns := self._existing_columns(written):
-            blocks = take_columns(written, columns), take_columns(earlier, columns)
-            await self._progress.patiently(partial(self._propose_reversion, shard, blocks))
+                await self._revert_in_entries(shard, *(as_tablet(take_rows(rows, half)) for rows in (written, earlier)))
+        else:
+            await self._progress.patiently(partial(self._propose_reversion, shard, (written, earlier)))
 
     async def _propose_reversion(self, shard: RevertedShard, blocks: tuple[Tablet, Tablet], deadline: Deadline) -> None:
         services = self._progress.services
@@ -149,7 +179,8 @@ class RowRestorer:
 
         def payload(request: RequestId) -> bytes:
             header = EntryHeader(request, self._database.id, slot, epoch, ANY_EPOCH, shard.key, shard.generation)
-            return encode_row_change(header, REVERSION, list(blocks))
+            step = REVERSION._replace(number=shard.copy.number, step=shard.copy.step, undo=shard.copy.undo)
+            return encode_row_change(header, step, list(blocks))
 
         entry = ProposedEntry(payload, method=REVERT_CELLS)
         try:

@@ -77,11 +77,12 @@ class SeriesRestorer:
             await self._add_labels(specs)
 
     async def revert_attributes(self, step: AttributeChanges) -> None:
-        """Give attributes the values that they had before a step of an UPDATE, unless they have changed again."""
+        """Give attributes the values that they had before a step of a statement, unless they were written again."""
+        reverts = step.undo if self._progress.services.node.meta.state.features.exact_undo else 0
         devices = {
             device: {key: (new, old) for key, (old, new) in changes.items()} for device, changes in step.devices.items()
         }
-        await self._change_attributes([AttributeChanges(step.measurement, devices)])
+        await self._change_attributes([AttributeChanges(step.measurement, devices, reverts=reverts)])
 
     async def _change_attributes(self, steps: Iterable[AttributeChanges]) -> None:
         progress = self._progress

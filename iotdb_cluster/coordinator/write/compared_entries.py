@@ -72,7 +72,7 @@ class ComparedEntries:
             header = EntryHeader(
                 request, part.database.id, location.slot, location.epoch, part.epoch, part.partition, part.generation
             )
-            return encode_insert(header, [block])
+            return encode_insert(header, [block], options.undo)
 
         open_shard = partial(self._open_shard, part, deadline)
         insert = INSERT_GUARDED if options.keeps_values else INSERT_COMPARED

@@ -72,6 +72,13 @@ class WriteService:
         self._latest_plausible = INSERTED_TIME_MS_MAX * PER_MS[node.settings.timestamp_precision]
         self._rows = UntypedRowsWriter(node, creation, writer)
         self._fills = False
+        self._undo = 0
+
+    def undoable(self, undo: int) -> WriteService:
+        """Return a service whose typed values belong to the record with this id, or to none if that is 0."""
+        service = copy(self)
+        service._undo = undo
+        return service
 
     def filling(self) -> WriteService:
         """Return a service whose `write_table_rows` and `write_published` store values only in empty cells."""
@@ -119,6 +126,8 @@ class WriteService:
         options = _GUARDED_ROWS if keeps_values else _COMPARED_ROWS if compared else _TABLE_ROWS
         if ignores_ttl or self._fills:
             options = options._replace(ignores_ttl=ignores_ttl, fills=self._fills)
+        if self._undo:
+            options = options._replace(undo=self._undo)
         return await self._writer.insert(batch_of(blocks), self._node.world.clock.wall_ms(), deadline, options, sender)
 
     async def write_query_result(self, request: Write, deadline: Deadline) -> None:
@@ -138,6 +147,8 @@ class WriteService:
             for device, names in self._to_authorize(session.user, [piece.block for piece in batch]):
                 await self._authorize(session, device, names, deadline)
         self._privileges.require_writable()
+        if self._undo:
+            options = options._replace(undo=self._undo)
         return await self._writer.insert(batch, self._node.world.clock.wall_ms(), deadline, options)
 
     def _to_authorize(self, user: str, blocks: Sequence[Block]) -> dict[tuple[str, tuple[str, ...]], None]:

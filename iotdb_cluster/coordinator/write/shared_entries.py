@@ -22,10 +22,12 @@ from iotdb_cluster.coordinator.write.parts import PartOutcomes, WritePart
 from iotdb_cluster.data.entries import SHARD_HEADER_BYTES, EntryHeader, encode_insert, encode_shards
 from iotdb_cluster.data.splitting import coalesce_row_blocks
 from iotdb_cluster.data.state import retired_shard
+from iotdb_cluster.runtime.tasks import gather_all
 
 WAITING_BYTES_MAX = 512 * KIB  # limit for the points that share an entry; a larger call is proposed immediately
 SINGLE_NODE_BYTES_MAX = 64 * KIB  # limit for a call on a single node, where an entry costs no messages
 WAITING_BLOCKS_MAX = 1_000  # limit for the blocks that share an entry, which is applied without yielding
+MARKED_ENTRIES_MAX = 100  # proposed together; each queues a copy, and a leader checks its backlog only beforehand
 LocatedParts: TypeAlias = Sequence[tuple[WritePart, SlotLocation]]
 OpenShardCallback: TypeAlias = Callable[[WritePart, Deadline], Awaitable[None]]
 
@@ -57,6 +59,22 @@ class SharedEntries:
             return await self._batcher.write_now(writes, deadline)
         return await self._batcher.submit(writes, deadline, start)
 
+    async def write_marked(
+        self, by_owner: Mapping[int, LocatedParts], mark: int, deadline: Deadline
+    ) -> Sequence[PartOutcomes]:
+        """Write each part as an INSERT_MARKED entry of its own."""
+
+        async def write_to(owner: int, located: LocatedParts) -> PartOutcomes:
+            outcomes: PartOutcomes = []
+            for first in range(0, len(located), MARKED_ENTRIES_MAX):
+                bundles = [[item] for item in located[first : first + MARKED_ENTRIES_MAX]]
+                outcomes += [
+                    (part, error) for ((part, _),), error in await self._propose(owner, bundles, deadline, mark)
+                ]
+            return outcomes
+
+        return await gather_all(write_to(owner, located) for owner, located in by_owner.items())
+
     async def _write_calls(self, owner: int, calls: Sequence[LocatedParts], deadline: Deadline) -> list[PartOutcomes]:
         if len(calls) == 1:
             return [await self._write(owner, calls[0], deadline)]
@@ -82,15 +100,15 @@ class SharedEntries:
         return results
 
     async def _propose(
-        self, owner: int, bundles: Sequence[LocatedParts], deadline: Deadline
+        self, owner: int, bundles: Sequence[LocatedParts], deadline: Deadline, mark: int = 0
     ) -> list[tuple[LocatedParts, CallerError | None]]:
         """Propose one entry for each bundle of parts, and return each bundle with its error or None."""
-        entries = [self._entry(bundle, deadline) for bundle in bundles]
+        entries = [self._entry(bundle, deadline, mark) for bundle in bundles]
         outcomes = await self._node.proposals.propose_together(lambda: owner, entries, deadline)
         errors = [outcome if isinstance(outcome, CallerError) else None for outcome in outcomes]
         return list(zip(bundles, errors, strict=True))
 
-    def _entry(self, bundle: LocatedParts, deadline: Deadline) -> ProposedEntry:
+    def _entry(self, bundle: LocatedParts, deadline: Deadline, mark: int) -> ProposedEntry:
         shards: dict[tuple[int, int, int, int, int], tuple[list[int], list[Block]]] = {}
         for part, location in bundle:
             key = part.database.id, location.slot, location.epoch, part.partition, part.generation
@@ -105,7 +123,7 @@ class SharedEntries:
                 for (database_id, slot, epoch, shard_key, generation), (epochs, _) in shards.items()
             ]
             if len(headers) == 1:
-                return encode_insert(headers[0], by_shard[0])
+                return encode_insert(headers[0], by_shard[0], mark)
             return encode_shards(list(zip(headers, by_shard, strict=True)))
 
         async def open_shards() -> None:

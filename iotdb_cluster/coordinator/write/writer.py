@@ -232,6 +232,7 @@ class BlockWriter:
         The step has a block of rows, and possibly one with the values that its query has seen. After a CallerError,
         repeat the call.
         """
+        change = change._replace(is_watched=not change.deletes and self._node.meta.state.features.exact_undo)
         options = WriteOptions(CURRENT_DIALECT, change=change, seen=blocks[1] if len(blocks) > 1 else None)
         now_ms = self._node.world.clock.wall_ms()
         shard_keys: set[int] = set()
@@ -240,10 +241,15 @@ class BlockWriter:
             raise errors[0]
         return shard_keys
 
-    async def restore(self, block: Block, deadline: Deadline, *, overwrites: bool) -> None:
-        """Write old points, whatever their age, by default only into empty cells. After a CallerError, repeat it."""
+    async def restore(self, block: Block, deadline: Deadline, *, overwrites: bool, undo: int = 0) -> None:
+        """Write old points, whatever their age, by default only into empty cells. After a CallerError, repeat it.
+
+        For `undo`, see `WriteOptions`.
+        """
         dialect = CURRENT_DIALECT if is_table_path(block.devices.names[0]) else DEFAULT_DIALECT
         options = WriteOptions(dialect, lenient=True, ignores_ttl=True, fills=not overwrites, is_undo=True)
+        if self._node.meta.state.features.exact_undo:
+            options = options._replace(undo=undo)
         now_ms = self._node.world.clock.wall_ms()
         failures = await self._insert(batch_of([block]), now_ms, deadline, options, StartPolicy.NOW)
         if (error := most_severe(failure.error for failure in failures)) is not None:
@@ -490,5 +496,8 @@ class BlockWriter:
         by_owner: dict[int, list[tuple[WritePart, SlotLocation]]] = {}
         for part, location in located:
             by_owner.setdefault(location.group, []).append((part, location))
-        written = await self._entries.write(by_owner, deadline, start)
+        if options.undo:
+            written = await self._entries.write_marked(by_owner, options.undo, deadline)
+        else:
+            written = await self._entries.write(by_owner, deadline, start)
         return [*outcomes, *(outcome for group_outcomes in written for outcome in group_outcomes)]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import chain, islice
 
 import numpy as np
@@ -12,14 +12,15 @@ from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, concat_c
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.widened_series import earlier_series, newest_values
 from iotdb_cluster.storage.read.device_scan import scan_devices
+from iotdb_cluster.storage.read.inventory import Inventory
 from iotdb_cluster.storage.read.request import ShardRead
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 
 
 def stored_fields(reader: SnapshotReader, tablet: Tablet, fields: Sequence[SeriesKey]) -> list[Column]:
-    """Return the values that a query would find in some series of a table, with a cell for each row of a tablet."""
-    layers = list(map(_layers, fields))
+    """Return the values that a query would find in some series, with a cell for each row of a tablet."""
+    layers = _layers_in(tablet, fields)
     columns = iter(_stored_cells(reader, tablet, list(chain.from_iterable(layers))))
     return [newest_values(list(islice(columns, len(keys))), keys[0][1]) for keys in layers]
 
@@ -36,11 +37,20 @@ def _stored_cells(reader: SnapshotReader, tablet: Tablet, wanted: Sequence[Serie
     return [concat_columns(cells)[sources] for cells in parts]
 
 
+def rows_with_other_series(reader: SnapshotReader, tablet: Tablet, ignored: Container[str]) -> BoolArray:
+    """Return the rows of a tablet that have a value in any series except the `ignored` measurements."""
+    inventory = Inventory([reader], sorted(set(tablet.devices.names)))
+    groups = inventory.groups(np.ones(len(inventory.names), np.bool_))
+    wanted = list(dict.fromkeys(key for group in groups for key in group.keys if key[0] not in ignored))
+    is_occupied = np.zeros(len(tablet), np.bool_)
+    for rows, columns, stored_rows in _scan(reader, tablet, wanted, range(len(wanted))) if wanted else ():
+        is_occupied[rows] = np.logical_or.reduce([column.mask()[stored_rows] for column in columns])
+    return is_occupied
+
+
 def occupied_cells(reader: SnapshotReader, tablet: Tablet) -> BoolArray:
     """Return for each column of a tablet the rows that have a value, in a table also under an earlier type."""
-    keys = zip(tablet.shape.measurements, tablet.shape.types, strict=True)
-    is_table = is_table_path(tablet.devices.names[0])
-    layers = [_layers(key) if is_table else [key] for key in keys]
+    layers = _layers_in(tablet, list(tablet.shape.column_indexes))
     wanted = list(dict.fromkeys(chain.from_iterable(layers)))
     is_occupied = np.zeros((len(layers), len(tablet)), np.bool_)
     for rows, columns, stored_rows in _scan(reader, tablet, wanted, presence_only=range(len(wanted))):
@@ -50,9 +60,11 @@ def occupied_cells(reader: SnapshotReader, tablet: Tablet) -> BoolArray:
     return is_occupied
 
 
-def _layers(key: SeriesKey) -> list[SeriesKey]:
-    """Return a series of a table, and those that its field had before, newest first."""
-    return [key, *((name, kind.stored_type) for name, kind in earlier_series(key[0]).items())]
+def _layers_in(tablet: Tablet, keys: Sequence[SeriesKey]) -> list[list[SeriesKey]]:
+    """Return each series and, if the tablet is a table's, those that its field had before, newest first."""
+    if not is_table_path(tablet.devices.names[0]):
+        return [[key] for key in keys]
+    return [[key, *((name, kind.stored_type) for name, kind in earlier_series(key[0]).items())] for key in keys]
 
 
 def _scan(

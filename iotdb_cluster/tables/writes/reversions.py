@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import NamedTuple
+
 import numpy as np
 
 from iotdb_cluster.common.blocks import Block, Tablet, shape_of
 from iotdb_cluster.common.columns import BoolArray, Column
+from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage.read.stored_cells import occupied_cells, stored_fields
+from iotdb_cluster.common.widened_series import earlier_series
+from iotdb_cluster.storage.read.stored_cells import occupied_cells, rows_with_other_series, stored_fields
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 from iotdb_cluster.tables.layout import ROW_MARKER
 
@@ -24,27 +29,64 @@ def without_occupied_cells(reader: SnapshotReader, tablet: Tablet) -> Tablet:
     return Tablet(tablet.devices.take(rows), tablet.shape, tablet.times[rows], [column[rows] for column in columns])
 
 
-def reverted_cells(reader: SnapshotReader, written: Tablet, earlier: Tablet) -> list[Block]:
-    """Return the blocks of a change that gives back their earlier values to the cells that an UPDATE has written.
+class Reversion(NamedTuple):
+    """The blocks whose values and nulls an undo writes, and the rows of a table that it removes."""
 
-    It leaves out the cells that have changed again, and the rows that were deleted.
+    changed: list[Block]
+    removed: Tablet | None
+
+
+def reverted_cells(
+    reader: SnapshotReader, written: Tablet, earlier: Tablet, is_rewritten: BoolArray | None, *, is_exact: bool
+) -> Reversion:
+    """Return the change that gives back their `earlier` values to the cells that a statement has `written`.
+
+    It leaves out the cells that have another value now or are marked in `is_rewritten`, and the rows that were deleted.
+    A row that the statement has added is removed, unless someone else has written to it. If the marks are not exact,
+    its remaining values decide that. Without marks, no row is removed.
     """
-    keys = list(written.shape.column_indexes)
-    fields = [number for number, key in enumerate(keys) if key != _MARKER_KEY]
-    markers, *stored = stored_fields(reader, written, [_MARKER_KEY, *(keys[number] for number in fields)])
-    by_rows: dict[bytes, list[int]] = {}
-    for number, current in zip(fields, stored, strict=True):
-        is_due = markers.mask() & are_same(current, written.columns[number])
-        is_due &= ~are_same(current, earlier.columns[number])
-        if is_due.any():
-            by_rows.setdefault(is_due.tobytes(), []).append(number)
-    blocks: list[Block] = []
-    for mask, numbers in by_rows.items():
-        rows = np.flatnonzero(np.frombuffer(mask, np.bool_))
-        names, types = zip(*(keys[number] for number in numbers), _MARKER_KEY, strict=True)
-        columns = [*(earlier.columns[number][rows] for number in numbers), markers[rows]]
-        blocks.append(Tablet(earlier.devices.take(rows), shape_of(names, types), earlier.times[rows], columns))
-    return blocks
+    stored = stored_fields(reader, written, list(written.shape.column_indexes))
+    is_due = np.array(
+        [
+            are_same(current, new) & ~are_same(current, old)
+            for current, new, old in zip(stored, written.columns, earlier.columns, strict=True)
+        ]
+    )
+    if is_rewritten is not None:
+        is_due &= ~is_rewritten
+    if not is_table_path(written.devices.names[0]):
+        return Reversion(blocks_of_cells(earlier, is_due), None)
+
+    marker = written.shape.column_indexes[_MARKER_KEY]
+    is_due &= stored[marker].mask()
+    is_added = is_due[marker] & (is_rewritten is not None)
+    if not is_exact and is_added.any():
+        is_added &= ~(np.array([column.mask() for column in stored]) & ~is_due).any(axis=0)
+        own = {series for name in written.shape.measurements for series in (name, *earlier_series(name))}
+        is_added &= ~rows_with_other_series(reader, written, own)
+    is_due &= ~is_added
+    is_due[marker] = False
+    columns = [written.columns[marker] if number == marker else old for number, old in enumerate(earlier.columns)]
+    changed = blocks_of_cells(Tablet(earlier.devices, earlier.shape, earlier.times, columns), is_due, marker)
+    return Reversion(changed, _cells(written, [marker], is_added) if is_added.any() else None)
+
+
+def blocks_of_cells(tablet: Tablet, is_selected: BoolArray, marker: int | None = None) -> list[Block]:
+    """Return blocks with exactly the selected rows of each column, because a null in a change removes a value.
+
+    Each block also gets the column `marker`.
+    """
+    by_rows: dict[bytes, set[int]] = {}
+    for number in np.flatnonzero(is_selected.any(axis=1)).tolist():
+        by_rows.setdefault(is_selected[number].tobytes(), set() if marker is None else {marker}).add(number)
+    return [_cells(tablet, sorted(numbers), np.frombuffer(mask, np.bool_)) for mask, numbers in by_rows.items()]
+
+
+def _cells(tablet: Tablet, numbers: Sequence[int], is_selected: BoolArray) -> Tablet:
+    rows, shape = np.flatnonzero(is_selected), tablet.shape
+    names, types = zip(*((shape.measurements[number], shape.types[number]) for number in numbers), strict=True)
+    columns = [tablet.columns[number].dense()[rows] for number in numbers]
+    return Tablet(tablet.devices.take(rows), shape_of(names, types), tablet.times[rows], columns)
 
 
 def are_same(left: Column, right: Column) -> BoolArray:
