@@ -21,6 +21,7 @@ from iotdb_cluster.auth.grouped_privileges import (
     PATH_SCOPED,
     GroupedPrivilege,
     PatternGrants,
+    implying_privileges,
 )
 from iotdb_cluster.auth.passwords import no_password
 from iotdb_cluster.auth.privileges import ALTERNATIVES, OPERATION_PRIVILEGES, PATH_PRIVILEGES, Privilege
@@ -141,6 +142,12 @@ class AuthState:
         self._tag_grants: dict[tuple[bool, str], TagGrants] = {}  # likewise
         self.grantors = Grantors()  # other modules only read it
         self._changed_users: dict[str, None] = {}  # see `take_changed_users`; not replicated
+        # Called before a user or role is created or dropped, or its grants or roles change; not replicated.
+        self.before_change: Callable[[Holder], None] | None = None
+
+    def _announce(self, holder: Holder) -> None:
+        if self.before_change is not None:
+            self.before_change(holder)
 
     # --- users --------------------------------------------------------------------------------------------------------
 
@@ -154,6 +161,7 @@ class AuthState:
             raise _auth_error(f"Username's size must be greater than or equal to {NAME_CHARS_MIN}")
         if name in self._users:
             raise _auth_error(f"User {name} already exists")
+        self._announce((False, name))
         self._users[name] = _User(hashed)
 
     def create_users(self, accounts: Mapping[str, str], role: str) -> list[str]:
@@ -167,6 +175,7 @@ class AuthState:
                 )
         missing = [name for name in accounts if name not in self._users]
         for name in missing:
+            self._announce((False, name))
             self._users[name] = _User(no_password(accounts[name]), roles={role})
         return missing
 
@@ -175,6 +184,7 @@ class AuthState:
             raise _auth_error("Default administrator cannot be deleted")
         if name not in self._users:
             raise _auth_error(f"User {name} does not exist")
+        self._announce((False, name))
         del self._users[name]
         self._changed_users[name] = None
         self._table_grants.pop((False, name), None)
@@ -221,6 +231,8 @@ class AuthState:
     def drop_role(self, name: str) -> None:
         if name not in self._roles:
             raise _auth_error(f"Role {name} does not exist")
+        for holder in (True, name), *((False, user) for user in self.users_of(name)):
+            self._announce(holder)
         del self._roles[name]
         self._role_patterns.pop(name, None)
         self._table_grants.pop((True, name), None)
@@ -234,6 +246,7 @@ class AuthState:
         account = self._user(user)
         if role in account.roles:
             raise _auth_error(f"User {user} already has role {role}")
+        self._announce((False, user))
         account.roles.add(role)
 
     def revoke_role(self, role: str, user: str) -> None:
@@ -241,9 +254,11 @@ class AuthState:
         account = self._user(user)
         if role not in account.roles:
             raise _auth_error(f"User {user} does not have role {role}")
+        self._announce((False, user))
         account.roles.remove(role)
 
     def set_roles(self, user: str, roles: Iterable[str]) -> None:
+        self._announce((False, user))
         self._user(user).roles = set(roles)
 
     # --- privileges ---------------------------------------------------------------------------------------------------
@@ -252,20 +267,24 @@ class AuthState:
         """Grant 0.12 privileges to a user, atomically."""
         if user == self.administrator:
             raise _auth_error("Invalid operation, administrator already has all privileges")
+        self._announce((False, user))
         _grant(self._user(user).grants, f"User {user}", sorted(set(privileges)), path)
 
     def revoke_user(self, user: str, privileges: Iterable[Privilege], path: str) -> None:
         """Revoke 0.12 privileges from a user, atomically."""
         if user == self.administrator:
             raise _auth_error("Invalid operation, administrator must have all privileges")
+        self._announce((False, user))
         _revoke(self._user(user).grants, f"User {user}", sorted(set(privileges)), path)
 
     def grant_role_privileges(self, role: str, privileges: Iterable[Privilege], path: str) -> None:
         """Grant 0.12 privileges to a role, atomically."""
+        self._announce((True, role))
         _grant(self._role(role), f"Role {role}", sorted(set(privileges)), path)
 
     def revoke_role_privileges(self, role: str, privileges: Iterable[Privilege], path: str) -> None:
         """Revoke 0.12 privileges from a role, atomically."""
+        self._announce((True, role))
         _revoke(self._role(role), f"Role {role}", sorted(set(privileges)), path)
 
     def _role(self, name: str) -> V012Grants:
@@ -349,6 +368,18 @@ class AuthState:
                     patterns |= {grant_path, f"{grant_path}.**"}
         return None if EVERYWHERE in patterns else tuple(sorted(patterns))
 
+    def own_reads(self, holder: Holder) -> list[tuple[str, str, str]]:
+        """Return the patterns that a holder's own grants let it read, each with the privilege and path to revoke."""
+        is_role, name = holder
+        patterns, user = self._own_patterns(holder), self._users.get(name)
+        privileges = implying_privileges(GroupedPrivilege.READ_DATA)
+        rows = [(path, own, path) for path, own, _ in (patterns.rows() if patterns else ()) if own in privileges]
+        grants = self._roles.get(name, {}) if is_role else {} if user is None else user.grants
+        for path, granted in grants.items():
+            if not granted.isdisjoint((Privilege.READ_TIMESERIES, Privilege.ALL)):
+                rows += [(pattern, GroupedPrivilege.READ_DATA.value, f"{path}.**") for pattern in (path, f"{path}.**")]
+        return rows
+
     def _own_patterns(self, holder: Holder) -> PatternGrants | None:
         is_role, name = holder
         if is_role:
@@ -363,6 +394,7 @@ class AuthState:
     def store_v012_grants(self, holder: Holder, grants: V012Grants) -> None:
         is_role, name = holder
         stored = self._role(name) if is_role else self._user(name).grants
+        self._announce(holder)
         stored.clear()
         stored.update((path, granted) for path, granted in grants.items() if granted)
 
@@ -396,6 +428,14 @@ class AuthState:
         return user == self.administrator or any(
             grants.allows(privilege, scope, to_grant=to_grant) for _, grants in self.table_grants(user)
         )
+
+    def own_selects(self, holder: Holder) -> list[TagGrant]:
+        """Return a holder's own grants of SELECT. Those for all devices have an empty condition."""
+        select, tables, by_tag = TablePrivilege.SELECT, self._table_grants.get(holder), self._tag_grants.get(holder)
+        unlimited = (
+            [TagGrant(scope, select, ()) for scope in tables.scopes_within(select, ObjectName())] if tables else []
+        )
+        return unlimited + [grant for grant in (by_tag.options if by_tag else ()) if grant.privilege is select]
 
     def sees_table(self, user: str, scope: ObjectName) -> bool:
         """Return whether the user has a grant without a condition on this table, or on or in this database."""
@@ -436,8 +476,11 @@ class AuthState:
 
     def _rewrite_tag_grants(self, holder: Holder, change: Callable[[TagGrants], TagGrants]) -> None:
         before = self._tag_grants[holder]
-        self._tag_grants[holder] = after = change(before)
-        if after is before or not (recorded := self.grantors.of(holder)):
+        if (after := change(before)) is before:
+            return
+        self._announce(holder)
+        self._tag_grants[holder] = after
+        if not (recorded := self.grantors.of(holder)):
             return
         rewritten: dict[Grant, Sources] = {grant: {} for grant in before.options}
         for grant, option in before.options.items():
@@ -509,6 +552,7 @@ class AuthState:
     def store_grants(self, holder: Holder, changes: Mapping[Grant, Sources]) -> None:
         """Replace the sources of some grants of an existing holder. It loses those that have none."""
         is_role, name = holder
+        self._announce(holder)
         tables = self._table_grants.setdefault(holder, TableGrants())
         for grant, sources in changes.items():
             option = any(sources.values()) if sources else None
@@ -606,6 +650,7 @@ class AuthState:
 
     def adopt(self, other: AuthState, name: str, is_role: bool) -> None:
         """Add a user or role of another state, which must no longer be used. A user loses unknown roles."""
+        self._announce((is_role, name))
         self._copy_account(other, name, is_role)
         if not is_role:
             self._users[name].roles &= self._roles.keys()

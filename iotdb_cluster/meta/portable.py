@@ -59,6 +59,8 @@ CLUSTER_SPECIFIC = {
     "MetaState.partial_restores": "their data is incomplete",
     "MetaState.undo": "refers to copies on this cluster's nodes, and to data that backups leave out",
     "TableCatalog.revivable_ids": "an index of that",
+    "MetaState.access_history": "serves only those records",
+    "AuthState.before_change": "is set only while a command is applied",
     "DatabaseRegistry._set_aside": "dropped databases are not backed up",
     "DatabaseRecord.is_set_aside": "dropped databases are not backed up",
     "DatabaseRecord.hashed_path": "a restore sets it only if it keeps the backup's buckets",

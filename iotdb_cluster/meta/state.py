@@ -29,6 +29,7 @@ from iotdb_cluster.meta import (
     undo_grants,
     undo_tables,
 )
+from iotdb_cluster.meta.access_history import AccessHistory, recording_access
 from iotdb_cluster.meta.backup_schedule import BackupSchedule
 from iotdb_cluster.meta.backups import BackupHistory
 from iotdb_cluster.meta.cluster import ClusterState, command_error
@@ -114,6 +115,7 @@ class MetaState:
         self.backup_schedule: BackupSchedule | None = None
         self.partial_restores = PartialRestores()
         self.undo = UndoLog()
+        self.access_history = AccessHistory()
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -335,6 +337,7 @@ class MetaState:
         """
         undo_commands.end_records(self, self._applied, self.undo.all(), EndReason.RESTORE)
         self.undo = UndoLog()
+        self.access_history = AccessHistory()
         intact = {database.id for database in newer.databases(hidden=True)}
         paths = [old.path for old in self.databases(hidden=True) if old.staged or old.id not in intact]
         self._databases.begin_drop(paths, self._applied, hidden=True)
@@ -424,7 +427,7 @@ class MetaState:
 
     def _execute(self, index: int, command: commands.Command) -> Any:
         if self.features.expiry_grace:
-            with holding_shortened_ttls(self, index, command):
+            with holding_shortened_ttls(self, index, command), recording_access(self, index, command):
                 return self._dispatch(index, command)
         value = self._dispatch(index, command)
         if features_at(self.level).expiry_grace:  # the command has completed an upgrade
@@ -859,6 +862,7 @@ class MetaState:
                 **({"backup_schedule": msgspec.to_builtins(self.backup_schedule)} if self.backup_schedule else {}),
                 **({"partial_restores": self.partial_restores.dump()} if self.partial_restores.pending else {}),
                 **({"undo": self.undo.dump()} if self.undo.last_number else {}),
+                **({"access_history": self.access_history.dump()} if self.access_history else {}),
             },
             record_buffers,
         )
@@ -902,6 +906,7 @@ class MetaState:
         state.backup_schedule = msgspec.convert(dumped.get("backup_schedule"), BackupSchedule | None)
         state.partial_restores = PartialRestores(dumped.get("partial_restores", ()))
         state.undo = UndoLog(dumped.get("undo"))
+        state.access_history = AccessHistory(dumped.get("access_history", ()))
 
         # This index is not stored either. Without it, links and grants would forget tables that an undo can bring back.
         state.tables.revivable_ids = state.undo.dropped_table_ids()

@@ -89,6 +89,16 @@ def match_tags(lines: Lines, target: LineTarget, rejections: Rejections) -> dict
     return fitter.tag_columns()
 
 
+def choose_columns(keys: Sequence[LineKey], target: LineTarget) -> dict[LineKey, TableColumn]:
+    """Return the column, which may be new, that `fit` would choose for each of these tags and fields.
+
+    A field whose type would be rejected gets the column that has its other values, if there is one.
+    """
+    none, indexes = np.zeros(0, np.int64), np.zeros(0, np.int32)
+    lines = Lines(target.source.measurement, none, none, none, none != 0, list(keys), indexes, indexes, none, b"")
+    return _Fitter(lines, target, None, ()).columns_of_keys()
+
+
 def _layouts(lines: Lines) -> Iterator[tuple[list[int], Array]]:
     """Group the accepted lines by their keys. Yield the key indexes and rows, in the order of the first lines."""
     order = np.argsort(lines.rows, kind="stable")
@@ -147,6 +157,15 @@ class _Fitter:
             elif key.name.lower() not in self._columns:
                 names[key] = key.name.lower()
         return names
+
+    def columns_of_keys(self) -> dict[LineKey, TableColumn]:
+        rejected = {}
+        for key in self._lines.keys:
+            try:
+                self._assign([key])
+            except CallerError:
+                rejected[key] = next(iter(self._variants(key)), None) or self._unused(key)
+        return self._chosen | {key: column for key, column in rejected.items() if column is not None}
 
     def fit(self, rejections: Rejections) -> ColumnMapping:
         lines = self._lines
