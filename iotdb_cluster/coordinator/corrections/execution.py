@@ -57,8 +57,8 @@ logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.corrections
 PART_BYTES = 8 * MIB  # of compressed steps; a larger correction is committed in several parts if it can be
 STAGE_BYTES = MIB  # of the steps in one entry, unless it has only one
 STEP_WAIT_MS = 1_000  # added to the write timeout for each step that is left
-COUNT_TIMEOUT_MS = 250  # the longest that a range delete waits for its row count
-COUNTED_CONDITION_CHARS_MAX = 8_192  # translating a longer one would take most of that time
+COUNT_TIMEOUT_MS = 5_000  # for the row count of a range delete, including its waits for a worker and an engine
+COUNTED_CONDITION_CHARS_MAX = 8_192  # a longer one takes much longer to translate than to delete by
 
 
 @dataclass(eq=False, repr=False)

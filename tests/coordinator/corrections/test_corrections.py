@@ -510,3 +510,19 @@ def test_time_sample_divides_many_unordered_rows_evenly() -> None:
     sizes = np.bincount(np.searchsorted(sample.bounds(50_000), times, "right"))
     assert len(sizes) == 11
     assert sizes.max() < 55_000
+
+
+@pytest.mark.parametrize(("delay_ms", "is_counted"), [(2_000, True), (60_000, False)])
+def test_a_delete_waits_for_a_busy_node_to_count_but_not_forever(
+    sql: SqlSession, delay_ms: int, is_counted: bool
+) -> None:
+    count = CorrectionReads.count
+
+    async def delayed(*arguments: Any) -> int:
+        await asyncio.sleep(delay_ms / 1000)
+        return await count(*arguments)
+
+    with patch.object(CorrectionReads, "count", delayed):
+        counts = sql.counts("DELETE FROM m")
+    assert (counts or {}).get("deleted") == (len(ROWS) if is_counted else None)
+    assert stored(sql) == []
