@@ -73,6 +73,7 @@ from iotdb_cluster.table_sql.postgres.casts import DATE_TIMES, apply_modifiers, 
 from iotdb_cluster.table_sql.postgres.math_functions import bitwise_not
 from iotdb_cluster.table_sql.postgres.numerics import fixed_scale
 from iotdb_cluster.table_sql.postgres.patterns import PATTERN_NODES
+from iotdb_cluster.table_sql.postgres.row_positions import position_range
 from iotdb_cluster.table_sql.postgres.rules import INFINITE_TIMES, is_unknown, number_type, rules_of, shared_type
 from iotdb_cluster.table_sql.postgres.strings import concatenate
 from iotdb_cluster.table_sql.postgres.text_input import parse_input
@@ -260,6 +261,8 @@ def _between(compiler: SqlCompiler, node: exp.Between) -> SqlValue:
     def either(value: SqlValue, *bounds: SqlValue) -> Sql:
         return any_of([between(value, low, high, compiler.rules) for low, high in (bounds, bounds[::-1])]).sql
 
+    if (is_in_range := position_range(compiler, node)) is not None:
+        return is_in_range
     if not node.args.get("symmetric") and not _needs_guard(node, [node.args["high"]]):
         return COMMON_NODES[exp.Between](compiler, node)
     value, low, high = (compiler.value(node.args[part]) for part in ("this", "low", "high"))

@@ -211,6 +211,7 @@ _FUNCTIONS = (
     *_null_functions("pg_get_indexdef", "oid int4? bool?", "text"),
     *_null_functions("pg_get_serial_sequence", "text text", "text"),
     *_null_functions("shobj_description", "oid text", "text"),
+    *_null_functions("pg_export_snapshot", "", "text"),
     # Sizes and statistics are spread over the nodes, and are reported as unknown.
     *_null_functions("pg_relation_size", "regclass text?", "int8"),
     *_null_functions("pg_table_size pg_total_relation_size pg_indexes_size pg_stat_get_numscans", "regclass", "int8"),
