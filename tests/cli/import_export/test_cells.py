@@ -9,7 +9,9 @@ from typing import Any
 import openpyxl
 import pytest
 
+from iotdb_cluster.cli.import_export.files.options import DataFileError
 from iotdb_cluster.cli.main import main
+from iotdb_cluster.common.value_types import ClientType
 
 Load = Callable[..., Any]
 Run = Callable[..., str]
@@ -171,3 +173,20 @@ def test_shell_csv_output_round_trips_through_table_import(iotdb: Run, tmp_path:
         iotdb("import", "--database", "cells", "--table", table, "--tag", "k", file)
         assert rows_of(iotdb, f"SELECT k, s, code, x FROM {table} ORDER BY time") == expected
     assert sql("SELECT * FROM declared ORDER BY time") == sql("SELECT * FROM original ORDER BY time")
+
+
+@pytest.mark.parametrize(
+    "content", ["time,region,v\n1,NA,0.5\n2,,1.5\n", '"time","region","v"\n"1","NA","0.5"\n"2","","1.5"\n']
+)
+def test_a_new_column_of_only_na_needs_an_option(load: Load, content: str) -> None:
+    numbers = {"root.f.v": {1: 0.5, 2: 1.5}}
+    with pytest.raises(DataFileError, match=r"region of .* has only NA.*--type region=TEXT .*--null NA"):
+        load(content)
+    assert load(content, types={"region": ClientType.TEXT}).points == numbers | {"root.f.region": {1: "NA"}}
+    assert load(content, nulls=("NA",)).points == numbers
+    assert load(content, "time,region\n3,EU\n").points["root.f.region"] == {1: "NA", 3: "EU"}
+
+
+@pytest.mark.parametrize("rows", ["1,NA,NA\n2,NA,1.5\n", '1,NA,"on"\n2,NA,"off"\n', "1,n/a,1.5\n2,NULL,2.5\n"])
+def test_a_column_without_values_needs_no_option_if_its_mark_is_certain(load: Load, rows: str) -> None:
+    assert load(f"time,spare,v\n{rows}").points.keys() == {"root.f.v"}

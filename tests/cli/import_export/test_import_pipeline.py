@@ -286,7 +286,7 @@ def test_a_device_does_not_depend_on_the_order_of_its_tags(db: ImportDatabase) -
     [
         ("Date,Time,v", "2025-03-14,08:00,1.5", {"v": 1.5}),
         ("timestamp,time,v", "2025-03-14 08:00,,1.5", {"v": 1.5}),
-        ("time,e,,E,e_2", f"{T0},1,2,3,4", {"e": 1, "column_3": 2, "e_3": 3, "e_2": 4}),
+        ("time,e,,e,e_2", f"{T0},1,2,3,4", {"e": 1, "column_3": 2, "e_3": 3, "e_2": 4}),
         ("time,v,time", f"{T0},1,2", {"v": 1, "time_2": 2}),
     ],
 )
@@ -434,19 +434,22 @@ def test_tree_tsfile_import_into_table_rejects_only_mismatched_column(db: Import
 
 
 def test_headers_that_differ_in_case_keep_their_columns_across_files(db: ImportDatabase) -> None:
-    db.load_table(
-        write_lines("a.csv", "time,T,t,V", f"{T0},1,2,3"), write_lines("b.csv", "time,t,T,v", f"{T0 + 1},20,10,30")
-    )
+    files = write_lines("a.csv", "time,T,t,V", f"{T0},1,2,3"), write_lines("b.csv", "time,t,T,v", f"{T0 + 1},20,10,30")
+    assert "as with --rename t=t_2" in db.load_table(*files, code=1)
+    assert "as with --rename t=t" in db.load_table(*files, "--rename", "T=", code=1)
+    assert not db.exists()
+    db.load_table(files[0], "--rename", "t=t_2")
+    assert "t and T differ only in case" in db.load_table(files[1], code=1)
+    db.load_table(files[1], "--rename", "t=t_2")
     assert db.select("t, t_2, v") == [(1, 2, 3), (10, 20, 30)]
 
 
 @pytest.mark.parametrize("keys", [("Pp", "p", "P"), ("P", "p", "pP")])
-def test_keys_differing_in_case_keep_their_columns_when_a_file_lacks_one(
-    db: ImportDatabase, keys: tuple[str, ...]
-) -> None:
+def test_keys_differing_in_case_are_refused_even_if_a_file_lacks_one(db: ImportDatabase, keys: tuple[str, ...]) -> None:
     rows = [{"time": T0 + index, **{key: ord(key) for key in names}} for index, names in enumerate(keys)]
-    db.load_table(*(write_lines(f"{index}.jsonl", json.dumps(row)) for index, row in enumerate(rows)))
-    assert db.select("time, p, p_2") == [(row["time"], row.get("P"), row.get("p")) for row in rows]
+    files = (write_lines(f"{index}.jsonl", json.dumps(row)) for index, row in enumerate(rows))
+    assert "differ only in case" in db.load_table(*files, code=1)
+    assert not db.exists()
 
 
 @pytest.mark.parametrize("is_tree", [False, True])

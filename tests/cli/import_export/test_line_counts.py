@@ -182,6 +182,7 @@ def test_blocks_of_several_devices_are_refused_with_advice_that_keeps_all(db: Im
     message = db.load_table("f.csv", *options, code=1)
     assert "line 7 starts another block" in message
     assert "--last-wins" not in message
+    assert message.rstrip().endswith("otherwise split the file")  # E-Day differs too, but is a reading
     advice = shlex.split(re.findall("as in (--block-tag '.*')", message)[0])
     assert summary(db.load_table("f.csv", *advice), "lines") == {"read": 16, "stored": 9, "skipped": 7}
     assert db.select("inverter, pac") == [(f"INV{unit}", unit + 0.5) for unit in (1, 2, 3) for _ in range(3)]

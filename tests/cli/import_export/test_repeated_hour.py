@@ -45,3 +45,16 @@ def test_a_date_alone_starts_its_day_where_midnight_occurs_twice(load):
     loaded = load("date,kwh\n2023-11-06,6\n2023-11-05,5\n2023-11-04,4\n", zone=zone)
     days = {int(datetime(2023, 11, day, tzinfo=zone).timestamp()) * 1000: day for day in (4, 5, 6)}
     assert loaded.points == {"root.f.kwh": days}
+
+
+@pytest.mark.parametrize("block_bytes", [60, 1 << 20])
+def test_a_time_without_an_offset_among_times_with_one_needs_an_option(load, monkeypatch, block_bytes):
+    monkeypatch.setattr(records, "BLOCK_BYTES", block_bytes)
+    content = "time,kw\n2023-11-05 00:50-05:00,1\n2023-11-05 01:10-05:00,2\n2023-11-05 01:10-06:00,3\n"
+    exact = {at("00:50"): 1, at("01:10"): 2, at("01:10", 1): 3}
+    assert load(content + "2023-11-05 02:30,4\n", zone=CHICAGO).points == {"root.f.kw": exact | {at("02:30"): 4}}
+    content += "2023-11-05 01:30,4\n"
+    with pytest.raises(DataFileError, match="01:30 occurs twice"):
+        load(content, zone=CHICAGO)
+    for fold, choice in enumerate(["first", "second"]):
+        assert load(content, zone=CHICAGO, repeated_hour=choice).points == {"root.f.kw": exact | {at("01:30", fold): 4}}

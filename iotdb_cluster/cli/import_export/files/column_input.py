@@ -21,6 +21,7 @@ from iotdb_cluster.cli.import_export.files.plan import (
     ImportPlan,
     SeriesLookup,
     TargetTable,
+    check_na_columns,
     check_rounding,
     check_units,
     overlapping_in_tree,
@@ -101,6 +102,7 @@ def column_inputs(
     plans = [_with_time_fields(plan, sources, screen, series_lookup) for plan in plans]
     check_rounding(plans, series_lookup)
     check_units(plans, series_lookup)
+    check_na_columns(plans, series_lookup)
     overlapping = overlapping_in_tree(plans, series_lookup) if existing is None else overlapping_in_table(plans)
     if search is not None and not search.has_equal_times:
         overlapping = set()
@@ -262,7 +264,7 @@ class _ColumnInput(PlannedInput):
     def label_of(self, cell: InputCell, target: int) -> str:
         return self._plan.targets[target].header if may_name_device(self._plan, cell.batch, target) else ""
 
-    def conflict_cause(self, first: InputCell, second: InputCell) -> str:
+    def conflict_cause(self, first: InputCell, second: InputCell, in_blocks: bool) -> str:
         cells = self._text_cells(first)
         other_cells = cells if second.batch is first.batch else self._text_cells(second)
-        return likely_cause(self._plan, (cells, first.row), (other_cells, second.row))
+        return likely_cause(self._plan, (cells, first.row), (other_cells, second.row), in_blocks)

@@ -59,8 +59,9 @@ def explain_conflict(conflict: ValueConflict, count: int, options: Options) -> s
     last_wins = ", or use --last-wins if each later value corrects the earlier one, which is then discarded"
     if second.input is first.input:
         location = f"{first.input.title}, lines {line} and {other_line},"
-        cause = first.input.conflict_cause(first, second)
-        if options.block_tag is None and (start := first.input.block_start_between(line, other_line)):
+        start = options.block_tag is None and first.input.block_start_between(line, other_line)
+        cause = first.input.conflict_cause(first, second, bool(start))
+        if start:
             blocks = (
                 f"line {start} starts another block of rows. If the line above each header names its device, use "
                 "--block-tag NAME=REGEX, as in --block-tag 'inverter=^#(INV\\d+)'; otherwise "
@@ -181,8 +182,11 @@ def series_name(tablet: Tablet, column: int) -> str:
     return destination_name(tablet, column) + (f" ({', '.join(tags)})" if tags else "")
 
 
-def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[PartCells, int]) -> str:
-    """Return why two rows of one file, each given with the cells of its part, have the same series and time."""
+def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[PartCells, int], in_blocks: bool) -> str:
+    """Return why two rows of one file, each given with the cells of its part, have the same series and time.
+
+    If they are `in_blocks`, those explain it better than a column of numbers that happens to differ.
+    """
     times = [plain_strings(plan.time_reader.columns.strings(cells))[row].as_py() for cells, row in (first, second)]
     if times[0] != times[1]:
         precision = plan.time_reader.rule.precision
@@ -193,7 +197,7 @@ def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[P
                 "use a cluster with a finer timestamp_precision"
             )
         return f"{times[0]} and {times[1]} are the same instant at this precision ({precision}): check --zone"
-    cause = _missing_tags(plan, [first[0]] if first[0] is second[0] else [first[0], second[0]])
+    cause = _missing_tags(plan, [first[0]] if first[0] is second[0] else [first[0], second[0]], only_labels=in_blocks)
     if plan.time_reader.is_repeated_elsewhere(*first):
         zone = plan.time_reader.rule.zone
         return (
@@ -203,9 +207,9 @@ def likely_cause(plan: ImportPlan, first: tuple[PartCells, int], second: tuple[P
     return cause
 
 
-def _missing_tags(plan: ImportPlan, parts: Sequence[PartCells]) -> str:
+def _missing_tags(plan: ImportPlan, parts: Sequence[PartCells], *, only_labels: bool) -> str:
     """Return which columns would distinguish the conflicting rows of these parts as tags, and the remedy."""
-    indexes, remaining = _distinguishing_columns(plan, parts)
+    indexes, remaining = _distinguishing_columns(plan, parts, only_labels=only_labels)
     if not indexes:
         return _NO_COLUMN
     names = [plan.layout.names[index] for index in indexes]
@@ -216,7 +220,9 @@ def _missing_tags(plan: ImportPlan, parts: Sequence[PartCells]) -> str:
     return f"{subject} the rows: use {advice}"
 
 
-def _distinguishing_columns(plan: ImportPlan, parts: Sequence[PartCells]) -> tuple[tuple[int, ...], int]:
+def _distinguishing_columns(
+    plan: ImportPlan, parts: Sequence[PartCells], *, only_labels: bool
+) -> tuple[tuple[int, ...], int]:
     """Return the value columns that, as tags, resolve most conflicts of these parts, and the number that remain."""
     columns = {
         index: pa.concat_arrays([tag_strings(cells.columns[index]) for cells in parts])
@@ -254,7 +260,9 @@ def _distinguishing_columns(plan: ImportPlan, parts: Sequence[PartCells]) -> tup
         or count_matches(index, r"\pL")
         or (is_identifier_name(plan.layout.names[index]) and sizes[index] < rows)
     }
-    candidates.sort(key=lambda index: (index not in labels, sizes[index]))
+    candidates = sorted(
+        labels if only_labels else candidates, key=lambda index: (index not in labels, sizes[index], index)
+    )
     choices = [indexes for size in (1, 2) for indexes in combinations(candidates[:CANDIDATES_MAX], size)]
     resolved = {}
     for indexes in sorted(choices, key=lambda indexes: not labels.issuperset(indexes)):

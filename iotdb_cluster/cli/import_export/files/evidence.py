@@ -109,6 +109,7 @@ class ColumnEvidence:
     compass: CompassEvidence = field(default_factory=CompassEvidence)
     non_numeric: int = 0
     non_numeric_examples: dict[str, int] = field(default_factory=dict)  # each with the row of its first occurrence
+    has_na: bool = False  # the cell NA, which is also the code of a country and of a continent
     has_words: bool = False  # such as "error", which is an empty value only among numbers
     forms: tuple[ValueClass, ...] = tuple(_EXPORTED_FORMS)  # the export forms that every cell matches
 
@@ -140,6 +141,8 @@ class ColumnEvidence:
                 )
                 self.needless_quotes += int(pc.sum(pc.invert(needs_quotes)).as_py())
         cleaned = clean_numeric_cells(column, cell_format)
+        if not self.has_na and cleaned.null_count > column.null_count and "NA" not in cell_format.nulls:
+            self.has_na = bool(pc.any(pc.equal(trim_cells(column), "NA")).as_py())
         if cleaned.null_count == len(cleaned):
             words = replace_with_null(trim_cells(column), (*NO_VALUE, *cell_format.nulls))
             self.has_words = self.has_words or bool(pc.any(pc.match_substring_regex(words, r"\pL")).as_py())

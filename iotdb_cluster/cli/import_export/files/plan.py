@@ -116,6 +116,7 @@ class ImportPlan:
     schema_types: tuple[ClientType, ...] = ()  # by column, if the format has a schema
     tag_question: str = ""  # the error to report unless a search finds the missing tag of the new table
     parsed: ParsedParts | None = None
+    doubtful_na: frozenset[int] = frozenset()  # the columns with only NA, which may be text or no value
     time_fields: Mapping[int, TimeField] = field(default_factory=dict)  # by column; see `time_field_survey`
 
     @property
@@ -266,6 +267,21 @@ def check_units(plans: Sequence[ImportPlan], series_lookup: SeriesLookup) -> Non
                     f"--type {assignment(target.header or target.column_index + 1, 'TEXT')} to keep the units in a "
                     "new series or column"
                 )
+
+
+def check_na_columns(plans: Sequence[ImportPlan], series_lookup: SeriesLookup) -> None:
+    """Raise `DataFileError` if a column of NA would be skipped, as no file and no stored series shows its type."""
+    for plan in plans:
+        doubtful = {index for index, target in enumerate(plan.targets) if target.column_index in plan.doubtful_na}
+        for key in plan.keys if doubtful else ():
+            doubtful -= {destination.target for destination in plan.destinations(key, series_lookup) or ()}
+        if doubtful:
+            target = plan.targets[min(doubtful)]
+            column = target.header or target.column_index + 1
+            raise DataFileError(
+                f"the column {column} of {plan.source.title} has only NA, which may be text: "
+                f"use --type {assignment(column, 'TEXT')} to store it, or --null NA if it means no value"
+            )
 
 
 def reconcile_tree_plans(plans: Sequence[ImportPlan]) -> list[ImportPlan]:

@@ -123,7 +123,7 @@ class PlannedInput(ABC):
         """Return the header of a value column if its values in a cell's batch may name a device; else ""."""
         return ""
 
-    def conflict_cause(self, _first: InputCell, _second: InputCell, /) -> str:
+    def conflict_cause(self, _first: InputCell, _second: InputCell, _in_blocks: bool, /) -> str:
         """Return the likely reason why two values of this input have the same series and time, and the remedy."""
         return "correct the times or the tags"
 

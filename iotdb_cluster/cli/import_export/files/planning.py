@@ -344,6 +344,7 @@ class _Planner:
             self.formulas,
             schema_types=tuple(series_type([data_type], WHOLE_COLUMN_RULES) for data_type in self.table.schema_classes),
             parsed=survey.parsed,
+            doubtful_na=self._doubtful_na(survey),
         )
         if self.columns is None:
             return reconcile_tree_plans([plan])[0]
@@ -458,7 +459,8 @@ class _Planner:
         lone_hours = frozenset(
             survey.repeated_hours.lone_hours() if is_same_rule and self.options.repeated_hour else ()
         )
-        return TimeReader(self.time, rule, is_local, self.options, counted_days, choice, lone_hours)
+        is_mixed = not is_local and bool(evidence.without_zone)
+        return TimeReader(self.time, rule, is_local, self.options, counted_days, choice, lone_hours, is_mixed)
 
     def _tag_question(self, survey: FileSurvey) -> str:
         """Return the error message for the first column that may be a tag and varies within a device, or ""."""
@@ -508,6 +510,21 @@ class _Planner:
         if evidence.needless_quotes and evidence.in_quotes >= evidence.cells:
             return NO_VALUE
         return (*NULL_MARKS, "null") if self.is_export else NULL_MARKS
+
+    def _doubtful_na(self, survey: FileSurvey) -> frozenset[int]:
+        """Return the columns that have only NA, unless the file shows that NA is its mark for no value.
+
+        It does if NA occurs among numbers, or lacks the quotes of the file's strings.
+        """
+        columns = survey.columns.values()
+        if any(item.has_na and item.numbers for item in columns):
+            return frozenset()
+        has_quotes = survey.time_in_quotes or any(item.needless_quotes for item in columns)
+        return frozenset(
+            index
+            for index, item in survey.columns.items()
+            if item.has_na and not item.cells and (item.in_quotes or not has_quotes)
+        )
 
     def _infer_type(self, survey: FileSurvey, column_index: int, quotes_mark_strings: bool) -> ClientType | None:
         evidence, name = survey.columns[column_index], self.layout.names[column_index]

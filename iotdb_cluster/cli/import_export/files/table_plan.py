@@ -14,7 +14,7 @@ from iotdb_cluster.cli.import_export.files.column_roles import CellShape, classi
 from iotdb_cluster.cli.import_export.files.headers import declared_categories, parse_header
 from iotdb_cluster.cli.import_export.files.input_table import InputTable
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
-from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
+from iotdb_cluster.cli.import_export.files.options import DataFileError, Options, assignment
 from iotdb_cluster.cli.import_export.files.plan import NUMBER_TYPES, TEXT_SUFFIX, FoundTag, ImportPlan, TargetTable
 from iotdb_cluster.cli.import_export.files.rounding import is_identifier_name
 from iotdb_cluster.cli.import_export.files.table_tags import detect_tags
@@ -61,16 +61,15 @@ def _header_names(layout: FileLayout, renamed: Mapping[int, str]) -> list[str]:
 class ColumnNames:
     """Assigns table columns to headers, so that a header gets the same column in all files of an import.
 
-    Spellings that differ only in case share a column, unless some file contains more than one of them. `earlier` has
-    the present name for each earlier name of the table's tags and attributes, and `spelled` the stored name for each
-    spelling that got a suffix, such as `battery__2` for `Battery`.
+    Spellings that differ only in case share a column. `earlier` has the present name for each earlier name of the
+    table's tags and attributes, and `spelled` the stored name for each spelling that got a suffix, such as `battery__2`
+    for `Battery`.
     """
 
     def __init__(self, earlier: Mapping[str, str], spelled: Mapping[str, str]) -> None:
         self.earlier = earlier
         self.spelled = spelled
-        self._columns: dict[tuple[str, int], str] = {}  # by spelling and occurrence within a file
-        self._case_sensitive: set[str] = set()
+        self._columns: dict[tuple[str, int], str] = {}  # by name and occurrence within a file
         self._is_tag: dict[str, bool] = {}
         self.has_changed = False  # a later file has changed the columns of an earlier one
         self.found_tag: FoundTag | None = None  # see `tag_search`
@@ -82,17 +81,11 @@ class ColumnNames:
     def assign(self, names: Sequence[str], time: str) -> list[str]:
         """Return the columns for the headers of one file. `time` is the name of the table's time column."""
         counts, headers = Counter[str](), []
-        for name in names:
+        for name in map(str.lower, names):
             counts[name] += 1
             headers.append((name, counts[name]))
-        self._case_sensitive |= {name for name, count in Counter(map(str.lower, counts)).items() if count > 1}
-        keys = {
-            (name, count): (name if name.lower() in self._case_sensitive else name.lower(), count)
-            for name, count in (*self._columns, *headers)
-        }
-        distinct = list(dict.fromkeys(keys.values()))
-        numbered = dict(zip(distinct, numbered_names([name for name, _ in distinct], [time]), strict=True))
-        columns = {header: numbered[key] for header, key in keys.items()}
+        distinct = list(dict.fromkeys((*self._columns, *headers)))
+        columns = dict(zip(distinct, numbered_names([name for name, _ in distinct], [time]), strict=True))
         self.has_changed |= not self._columns.items() <= columns.items()
         self._columns = columns
         return [columns[header] for header in headers]
@@ -109,6 +102,20 @@ class ColumnNames:
         return [index for index, name in names.items() if self._is_tag[name] or name == found]
 
 
+def _check_case(layout: FileLayout, spellings: Mapping[int, str], renamed: Mapping[int, str]) -> None:
+    """Raise `DataFileError` for headers that differ only in case: numbered, they would swap with their positions."""
+    first_indexes: dict[str, int] = {}
+    for index, name in spellings.items():
+        first = index if renamed.get(index) else first_indexes.setdefault(name.lower(), index)
+        if spellings[first] != name and not (first in renamed and index in renamed):
+            kept = first if index in renamed else index
+            new_name = name.lower() + "_2" * (kept == index)
+            raise DataFileError(
+                f"the headers {spellings[first]} and {name} differ only in case, which the names of a table's columns "
+                f"ignore: give one a name, as with --rename {assignment(column_reference(layout, kept), new_name)}"
+            )
+
+
 def column_names(
     layout: FileLayout, renamed: Mapping[int, str], time: Sequence[int], existing: ColumnsByName, shared: ColumnNames
 ) -> dict[int, str]:
@@ -117,7 +124,9 @@ def column_names(
     # A name from --rename has priority. An excluded column keeps its number, so the other names do not shift.
     indexes = sorted(names, key=lambda index: not renamed.get(index))
     reserved = time_name(existing) if existing else declared_time_name(layout)
-    assigned = shared.assign([shared.spelled.get(names[index], names[index]) for index in indexes], reserved)
+    spellings = {index: shared.spelled.get(names[index], names[index]) for index in indexes}
+    _check_case(layout, spellings, renamed)
+    assigned = shared.assign(list(spellings.values()), reserved)
     columns = {index: shared.present_name(name) for index, name in zip(indexes, assigned, strict=True)}
     stored = Counter(name for index, name in columns.items() if renamed.get(index) != "")
     for index, name in zip(indexes, assigned, strict=True):

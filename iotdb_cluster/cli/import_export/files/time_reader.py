@@ -23,6 +23,7 @@ from iotdb_cluster.cli.import_export.files.repeated_hour import (
     RepeatedHourPosition,
     RepeatedHourPositions,
     RepeatedHourRun,
+    repeat_shifts,
     resolve_repeated_hour,
 )
 from iotdb_cluster.cli.import_export.files.tags import RowsByTags, TagKey
@@ -152,6 +153,7 @@ class TimeReader:
     counted_days: Mapping[str, int] = field(default_factory=dict)  # see `DayHourEvidence.counted_days`
     order_choice: OrderChoice | None = field(default=None, compare=False)  # if the order was inferred
     lone_hours: frozenset[DeviceHour] = frozenset()  # the hours to which --repeated-hour applies
+    is_mixed: bool = False  # only some times have their own UTC offset
 
     @property
     def latest_time(self) -> int:
@@ -200,9 +202,10 @@ class TimeReader:
         strings, times, valid, zones = parsed
         positions, per_second = dict(previous_positions), PER_SECOND[self.rule.precision]
         for zone, rows in zones:
-            if not self.is_local or zone.utcoffset(None) is not None:
+            if not (self.is_local or self.is_mixed) or zone.utcoffset(None) is not None:
                 continue
-            runs, positions = resolve_repeated_hour(times, rows, groups, zone, per_second, positions)
+            local_rows = self._without_exact_repeats(parsed, rows, zone) if self.is_mixed else rows
+            runs, positions = resolve_repeated_hour(times, local_rows, groups, zone, per_second, positions)
             for run in runs:
                 text = plain_strings(strings.take(run.rows[:1]))[0].as_py()
                 if len(run.rows) == 1 and _is_date(text, run.first_times // per_second, zone):
@@ -212,6 +215,15 @@ class TimeReader:
                 is_second = self.options.repeated_hour == "second" if run.hour in self.lone_hours else run.is_second
                 times[run.rows] += run.shift * is_second
         return RowTimes(times, valid, positions)
+
+    def _without_exact_repeats(self, parsed: ParsedTimes, rows: BoolArray, zone: tzinfo) -> BoolArray:
+        """Return the rows without those in a repeated hour whose own offset has already placed them."""
+        indexes = np.flatnonzero(rows)
+        indexes = indexes[repeat_shifts(parsed.times[indexes] // PER_SECOND[self.rule.precision], zone) > 0]
+        remaining = rows.copy()
+        if len(indexes):
+            remaining[indexes] = ~have_offsets(parsed.strings.take(indexes), self.rule)
+        return remaining
 
     def _count_hours(self, cells: PartCells, times: Int64Array) -> BoolArray:
         if not self.counted_days:
