@@ -86,11 +86,13 @@ def _list_database(
     source: MigrationSession, database: str, selection: PathSelection, state: MigrationStateFile
 ) -> None:
     has_series = False
+    lossy_count = 0
     for row in source.rows(f"SHOW TIMESERIES {source.subtree_pattern(database)}"):
         path = row["timeseries"]
         if not selection.covers(path):
             continue
         has_series = True
+        lossy_count += bool(row.get("deadband"))
         if row.get("viewtype") == "VIEW":
             state.note(f"view {path}: views are not supported")
         elif row["datatype"] not in ClientType.__members__:
@@ -99,6 +101,8 @@ def _list_database(
             "INSERT OR IGNORE INTO series VALUES (?,?,?,?,?,?,?,?,?,?)", _series_record(row)
         ).rowcount:
             state.error(f"series {path}: another series has the same name except for quotes")
+    if lossy_count:
+        state.note(f"property LOSS of {lossy_count:,} series of {database}: the target stores every point")
     if has_series and source.dialect.aligned_series:
         for pattern in (source.quote_path(database), source.subtree_pattern(database)):
             rows = (row for row in source.rows(f"SHOW DEVICES {pattern}") if str(row["isaligned"]).lower() == "true")

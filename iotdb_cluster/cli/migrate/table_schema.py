@@ -124,6 +124,9 @@ def _list_tables(
             continue
         if row.get("comment"):
             state.note(f"comment on table {database}.{name}")
+        described = source.fetch_all(f"DESC {quote_name(database)}.{quote_name(name)} DETAILS")
+        if commented := [first_cell(column) for column in described if column.get("comment")]:
+            state.note(f"comments on columns of {database}.{name}: {', '.join(commented)}")
         table = _describe(source, database, name, parse_ttl(row["ttl(ms)"]))
         for column, kind, _ in table.columns:
             if kind not in ClientType.__members__:

@@ -226,10 +226,11 @@ def test_migrate_lists_comments_and_devices_without_rows(tables: Any) -> None:
     old, _, run = tables
     assert "Not copied" not in run()
     execute(old, "INSERT INTO t(ts, k, a, v) VALUES (4, 'idle', 'q', 4)", "DELETE FROM t WHERE ts = 4")
-    execute(old, "COMMENT ON TABLE t IS 'pumps'")
+    execute(old, "COMMENT ON TABLE t IS 'pumps'", "COMMENT ON COLUMN t.v IS 'volts'", "COMMENT ON COLUMN t.k IS 'key'")
     output = run()
     assert "Not copied: attributes of 1 device of db.t" in output
     assert "Not copied: comment on table db.t" in output
+    assert "Not copied: comments on columns of db.t: k, v" in output
 
 
 def test_migrate_updates_attributes_without_copying_rows(tables: Any) -> None:
@@ -296,6 +297,13 @@ def test_migrate_applies_filters_and_reports_type_and_ttl_conflicts(
     assert "root.part.d2.a: it is DOUBLE, but BOOLEAN on the target" in output
     assert "would also expire series that only the target has" in output
     assert rows(target, "SELECT ** FROM root.part") == [(1, None, None, None, 1.0), (now, 2.0, None, 2.0, None)]
+
+
+def test_migrate_lists_lossy_compression(source: ServerConnection, migrate: Migrate) -> None:
+    execute(source, "CREATE TIMESERIES root.lossy.d.exact DOUBLE")
+    assert "LOSS" not in migrate("--path", "root.lossy")[1]
+    execute(source, "CREATE TIMESERIES root.lossy.d.v WITH DATATYPE=DOUBLE, 'LOSS'='SDT', 'COMPDEV'='2'")
+    assert "Not copied: property LOSS of 1 series of root.lossy" in migrate("--path", "root.lossy")[1]
 
 
 def test_migrate_reports_checksum_mismatch(
