@@ -94,13 +94,17 @@ class LinkOutcome(PeerMessage, frozen=True):
 
 
 class SiteContact(PeerMessage, frozen=True):
-    """The last request of a site that one node has received, and the totals since the node started."""
+    """The last request of a site that one node has received, and the totals since the node started.
+
+    `contact_ms` is 0 without such a request. `has_waiting_edge` is set while another edge tries to connect as the site.
+    """
 
     site: str
     contact_ms: int
     report: SiteReport
     received_rows: int
     received_bytes: int
+    has_waiting_edge: bool = False
 
 
 class ExpiryDelay(PeerMessage, frozen=True):

@@ -45,6 +45,7 @@ logger = logging.getLogger(__name__)
 
 CONTACT_RECORD_MS = 60_000  # between the records of a site's contacts in the meta group
 PROBLEMS_RECORD_MS = 5_000  # the same if its problems have changed
+WAITING_EDGE_MS = 300_000  # a refused edge is shown for this long; it tries again every minute
 INLINE_REQUEST_BYTES_MAX = MIB
 BUNDLE_MS = 2_000  # after this, the remaining requests of a bundle have to be sent again
 _UNKNOWN_EDGE = (
@@ -70,6 +71,13 @@ class _Traffic:
     report_ms: int = 0
     rows: int = 0
     bytes: int = 0
+    refused_identity: str = ""  # of the last edge that was refused for lacking approval
+    refused_ms: int = 0
+
+    def has_waiting_edge(self, site: Site, now_ms: int) -> bool:
+        """Return whether the refused edge is still trying to connect, and would be refused again."""
+        is_recent = self.refused_identity != "" and now_ms - self.refused_ms < WAITING_EDGE_MS
+        return is_recent and site.awaits_approval(self.refused_identity, None)
 
     def latest_report(self, site: Site) -> SiteReport:
         """Return this node's report, unless another node has recorded a later one."""
@@ -197,6 +205,9 @@ class SiteReceiver:
         command = commands.AcceptConnection(site.name, hello.identity, hello.previous, hello.token)
         if not await node.meta.propose(command, node.write_deadline()):
             if node.meta.state.sites.named(site.name).awaits_approval(hello.identity, hello.previous):
+                traffic = self._traffic_of(site)
+                traffic.refused_identity = hello.identity
+                traffic.refused_ms = node.world.clock.wall_ms()
                 return Refusal(Reason.INCOMPATIBLE, _new_edge_text(site))
             logger.warning("site %s: refused a connection of a rolled back, copied or replaced edge", site.name)
             return Refusal(Reason.UNKNOWN_EDGE, _UNKNOWN_EDGE)
@@ -237,8 +248,16 @@ class SiteReceiver:
 
     def contacts(self) -> list[SiteContact]:
         """Return the last contact of each site that has sent requests to this node."""
+        now_ms = self._node.world.clock.wall_ms()
         return [
-            SiteContact(site.name, traffic.contact_ms, traffic.latest_report(site), traffic.rows, traffic.bytes)
+            SiteContact(
+                site.name,
+                traffic.contact_ms,
+                traffic.latest_report(site),
+                traffic.rows,
+                traffic.bytes,
+                traffic.has_waiting_edge(site, now_ms),
+            )
             for site in self._node.meta.state.sites.all()
             if (traffic := self._traffic.get(site.name)) is not None and traffic.created_ms == site.created_ms
         ]

@@ -129,11 +129,24 @@ def _held_deletes(site: Site) -> list[Finding]:
     return [Finding.problem(f"its edge has deleted {shown}, which exceeds deletes_per_day", advice)]
 
 
+def _waiting_edge(site: Site, contacts: list[SiteContact]) -> list[Finding]:
+    if not any(contact.has_waiting_edge for contact in contacts):
+        return []
+    advice = (
+        f"if it replaces the earlier one, run ALTER SITE {sql_name(site.name)} ACCEPT NEW EDGE; otherwise give it its "
+        "own user and site"
+    )
+    return [Finding.problem("another edge or link logs in with its user, and is refused", advice)]
+
+
 def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> SiteStatus:
     """Return the state and the problems of a site, according to its latest contact with any node."""
     # The meta group records only some contacts, and an edge may send to any node, so a node may know a later one.
     contact_ms = site.contact_ms
     report = site.report
+    waiting = _waiting_edge(site, contacts)
+    # An earlier contact was with a dropped site of the same name.
+    contacts = [contact for contact in contacts if contact.contact_ms >= site.created_ms]
     for contact in contacts:
         if contact_ms is None or contact.contact_ms >= contact_ms:
             contact_ms = contact.contact_ms
@@ -148,6 +161,7 @@ def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> 
     held = _held_deletes(site)
     problems = [
         *failures,
+        *waiting,
         *held,
         *(Finding.problem(f"its edge reports {text!r}", _AT_EDGE) for text in report.problems),
     ]
@@ -172,7 +186,7 @@ def _site_status(node: NodeContext, site: Site, contacts: list[SiteContact]) -> 
     rows = sum(contact.received_rows for contact in contacts)
     size = sum(contact.received_bytes for contact in contacts)
     times = contact_ms, complete_until_ms, report.interval_ms
-    return SiteStatus(site, state, *times, rows, size, problems, len(failures) + len(report.problems))
+    return SiteStatus(site, state, *times, rows, size, problems, len(failures) + len(waiting) + len(report.problems))
 
 
 def site_statuses(node: NodeContext, contacts: Iterable[SiteContact]) -> list[SiteStatus]:
@@ -180,11 +194,7 @@ def site_statuses(node: NodeContext, contacts: Iterable[SiteContact]) -> list[Si
     by_site: dict[str, list[SiteContact]] = {}
     for contact in contacts:
         by_site.setdefault(contact.site, []).append(contact)
-    return [
-        # An earlier contact was with a dropped site of the same name.
-        _site_status(node, site, [item for item in by_site.get(site.name, ()) if item.contact_ms >= site.created_ms])
-        for site in node.meta.state.sites.all()
-    ]
+    return [_site_status(node, site, by_site.get(site.name, [])) for site in node.meta.state.sites.all()]
 
 
 async def collect_sites(node: NodeContext) -> list[SiteStatus]:

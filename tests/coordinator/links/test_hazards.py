@@ -451,6 +451,27 @@ def test_an_edge_with_the_account_of_another_sends_nothing(pair: LinkedClusters,
     assert_equal(pair, 20)
 
 
+@pytest.mark.parametrize("is_accepted", [False, True])
+def test_the_center_shows_a_refused_edge_until_it_is_accepted_or_gives_up(
+    pair: LinkedClusters, is_accepted: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    south = pair.add_edge(11)
+    create_meters(south)
+    pair.link(edge=south)
+    with pytest.raises(CallerError, match="ACCEPT NEW EDGE"):
+        south("FLUSH LINK center")
+    (site,) = pair.center.records("SHOW SITES")
+    assert site["state"] == "FAILING"
+    assert "another edge or link logs in with its user, and is refused" in site["error"]
+    if is_accepted:
+        pair.accept_new_edge()
+    else:
+        south("DROP LINK center")
+        monkeypatch.setattr("iotdb_cluster.coordinator.links.receiver.WAITING_EDGE_MS", 2_000)
+        pair.run(asyncio.sleep(2))
+    assert [(site["state"], site["error"]) for site in pair.center.records("SHOW SITES")] == [("CURRENT", None)]
+
+
 def test_the_approval_of_a_new_edge_lapses_if_the_present_one_connects(pair: LinkedClusters) -> None:
     pair.edge("ALTER LINK center PAUSE")
     pair.wait(1_000)
