@@ -73,12 +73,14 @@ class MatchSeries:
     and matches everything below it. Its last node may be a series' alias, if it has no wildcard and the lengths are
     equal. A first node other than `root` matches nothing. `limit` keeps the lowest paths of each pattern.
 
-    With `exact`, the patterns are `schema.Glob`s, and series that the user may not read are left out.
+    With `exact`, the patterns are `schema.Glob`s, and series that the user may not read are left out. With
+    `are_targets`, they are paths, and the request fails unless the user may write all of them.
     """
 
     patterns: tuple[str, ...]
     limit: int | None = None
     exact: bool = False
+    are_targets: bool = False
 
 
 class MeasurementInfo(msgspec.Struct, frozen=True, array_like=True):

@@ -57,6 +57,7 @@ class ActiveQuery:
     account: MemoryAccount | None = None
     indexes: ReadIndexes | None = None  # of the next attempt, if the query only reads points
     is_restartable: bool = True  # true until the query returns or writes rows
+    has_written: bool = False  # SELECT INTO has stored some rows
     needed_bytes: int = 0  # memory to queue for, estimated from earlier attempts
     preemptions: int = 0
     arrived_ms: float = 0.0  # when its client began to wait for the first rows

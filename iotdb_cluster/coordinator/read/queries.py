@@ -331,6 +331,9 @@ class QueryExecutor:
                 entry.rows_read = None  # the text may be malformed, so that its literals cannot be told from names
             outcome = "cancelled" if isinstance(error, asyncio.CancelledError) else f"failed ({error})"
             self.unregister(call.query_id, None if isinstance(error, Deferred) else outcome)
+            if entry.has_written and type(error) is CallerError:
+                text = f"{error.message} (SELECT INTO has already written some rows, which remain)"
+                raise CallerError(error.code, text, error.parts, detailed_code=error.detailed_code) from error
             raise
         else:
             entry.close_result = partial(self.close_later, result)
@@ -562,6 +565,7 @@ class QueryStepRunner:
             try:
                 response = await self._send(request)
                 if isinstance(request, Write):
+                    self.query.has_written = True
                     await self._record_write(request)
             except CallerError as error:
                 throw = partial(self.account.run, _throw, steps, error)

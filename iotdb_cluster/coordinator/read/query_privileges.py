@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from iotdb_cluster.auth import AuthState
+from iotdb_cluster.auth.grouped_privileges import no_grouped_permission
 from iotdb_cluster.auth.privileges import no_permission
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.dialects import Dialect
@@ -22,6 +23,7 @@ from iotdb_cluster.query.requests import (
     Request,
     SeriesInfo,
 )
+from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import ROOT, SeriesFilter, split_path
 from iotdb_cluster.sql.ast.queries import Explain, Query
@@ -74,6 +76,10 @@ class QueryPrivileges:
         """Run a request. Listings leave out what the user may not read."""
         if isinstance(request, ListQueries | ListStatements) and not self._auth.permits(self._user, "SHOW_NODES"):
             return []
+        if self._restricted and isinstance(request, MatchSeries) and request.are_targets:
+            async for path in paced(request.patterns):
+                if not self._auth.permits(self._user, "INSERT", path):
+                    raise no_grouped_permission("INSERT", path)
         if self._readable_schema is not None:
             return await VisibleSchema(reads, self._readable_schema).execute(request)
         return await reads.execute(request)

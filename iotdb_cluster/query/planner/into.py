@@ -164,11 +164,11 @@ def _columns(header: PlanHeader) -> list[tuple[str, int, ClientType]]:
 def _check_routes(routes: Sequence[_Route], stored: bool) -> Steps[None]:
     """Check the target series, and adopt the types of those that exist.
 
-    Raises CallerError for duplicate targets and incompatible types.
+    Raises CallerError for duplicate targets, incompatible types and missing privileges.
     """
     if len({route.path for route in routes}) < len(routes):
         raise invalid_query("select into: target paths in into clause should be different.")
-    matches = yield MatchSeries(tuple(route.path for route in routes), exact=True)
+    matches = yield MatchSeries(tuple(route.path for route in routes), exact=True, are_targets=not stored)
     for route, existing in zip(routes, matches, strict=True):
         for series in existing[:1]:
             kind = ClientType[series.declared_type]
