@@ -29,7 +29,7 @@ from iotdb_cluster.backup.repository.history import check_own_history, cluster_i
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.locks import locked
 from iotdb_cluster.backup.repository.pruning import Pruning
-from iotdb_cluster.backup.repository.reader import SnapshotArchive, choose_snapshot, find_snapshot
+from iotdb_cluster.backup.repository.reader import SnapshotArchive, choose_snapshot, find_snapshot, last_state_after
 from iotdb_cluster.backup.repository.stores import RetryPolicy, parse_location, redact_location
 from iotdb_cluster.backup.repository.uploads import Uploader
 from iotdb_cluster.backup.repository.verification import RepositoryVerification
@@ -40,6 +40,7 @@ from iotdb_cluster.backup.restore.full import restore_cluster
 from iotdb_cluster.backup.restore.installation import RestoreServices
 from iotdb_cluster.backup.restore.merging import MergingRestore
 from iotdb_cluster.backup.restore.metadata import INCOMPLETE
+from iotdb_cluster.backup.restore.revocations import apply_revocations
 from iotdb_cluster.backup.restore.scratch import remove_scratch, scratch_directory
 from iotdb_cluster.backup.restore.selective import RestoreSelection, SelectiveRestore, abort_restores
 from iotdb_cluster.backup.schedule.commands import ScheduleCommands
@@ -176,6 +177,7 @@ class BackupCommands:
         await node.meta.barrier(node.deadline(BARRIER_MS))
         options = RestoreOptions(request.salvage, request.without_ttl, request.insert_rows)
         archive: Archive
+        repository = None
         async with AsyncExitStack() as held:
             await self._remove_scratch()
             held.push_async_callback(self._remove_scratch)
@@ -191,10 +193,23 @@ class BackupCommands:
             elif selection.database:
                 result = await SelectiveRestore(node, data, selection).run()
             else:
+                revoked = await self._apply_revocations(archive, repository)
                 result = await restore_cluster(node, data)
+                if revoked:
+                    result = structs.replace(result, warnings=[*(result.warnings or ()), *revoked])
         if request.repository is UNSET:
             return result
         return structs.replace(result, snapshot=archive.fingerprint, warnings=warnings + (result.warnings or []))
+
+    async def _apply_revocations(self, archive: Archive, repository: Repository | None) -> list[WarningText]:
+        """Take the revocations since a backup from its cluster if that is this one, or else from its last snapshot."""
+        later: MetaState | None = self._node.meta.state
+        is_own = cluster_id_of(archive.meta) == cluster_id_of(self._node.meta.state)
+        if not is_own:
+            later = repository and await blocking(self._world, last_state_after, repository, archive.fingerprint)
+        if later is None:
+            return []
+        return await apply_revocations(archive.meta.auth, later.auth, keeps_new_secrets=is_own)
 
     async def _open_snapshot(
         self, repository: Repository, request: nodetool.Restore, selection: RestoreSelection

@@ -184,5 +184,5 @@ class OutcomeUnknown(CallerError):
 
 
 def incomplete_restore_error() -> CallerError:
-    """Return the retryable error for a change during a full restore. The meta state stores its text."""
+    """Return the retryable error for a change or a query during a full restore. The meta state stores its text."""
     return CallerError(Status.STORAGE_GROUP_NOT_READY, "a restore is incomplete: try again when it is done")

@@ -70,6 +70,33 @@ def test_no_statement_changes_data_until_the_restore_is_complete(backup: Files) 
         assert sql("SELECT kw FROM m ORDER BY time") == [(1.5,), (2.5,)]
 
 
+@pytest.mark.parametrize("step", ["create_database", "finish"])
+def test_no_query_returns_a_part_of_the_backup(backup: Files, step: str) -> None:
+    of_tables = {
+        "SELECT kw FROM plant.m": [(1.5,)],
+        "SELECT count(*) FROM plant.m WHERE meter = 'a'": [(1,)],
+        "SELECT last(kw) FROM plant.m GROUP BY meter": [(1.5,)],
+        "COUNT DEVICES FROM plant.m": [(1,)],
+    }
+    of_tree = (
+        *("SELECT v FROM root.a.d", "SELECT count(*) FROM root.**", "SELECT LAST v FROM root.a.d"),
+        *("SHOW TIMESERIES", "COUNT TIMESERIES root.**", "SHOW DEVICES", "SHOW CHILD PATHS root.a"),
+    )
+    with target_with(backup) as trial:
+        sql = SqlSession(trial)
+        execute(trial, of_tree[0])  # its empty result may be cached
+        interrupt_restore(trial, step)
+        for query in (*of_tables, *of_tree):
+            with pytest.raises(CallerError, match="restore is incomplete"):
+                sql(query) if query in of_tables else execute(trial, query)
+        assert ("m",) in [row[:1] for row in sql("SHOW TABLES FROM plant")]
+        execute(trial, "SHOW DATABASES")  # the way to abandon the restore needs their names
+        assert run_job(trial, "restore")["result"]["equal"]
+        assert {query: sql(query) for query in of_tables} == of_tables
+        for query in of_tree:
+            execute(trial, query)
+
+
 @pytest.mark.parametrize(("user", "statement"), [("gateway", INSERT), ("gateway", "USE plant"), ("root", "USE plant")])
 def test_a_writer_is_not_rejected_because_its_table_and_grant_are_still_missing(
     backup: Files, user: str, statement: str

@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import random
 from collections.abc import Iterator
+from contextlib import nullcontext
 from typing import Any
 from unittest.mock import Mock
 
@@ -208,6 +209,29 @@ def test_secrets_survive_a_restart_and_a_restore() -> None:
         assert not run_job(target, "restore").get("error")
         assert [is_accepted(target, "d1", secret) for secret in (old, new, replaced[0])] == [False, True, False]
         assert not is_accepted(target, "d2", replaced[1])
+
+
+@pytest.mark.parametrize("is_same_cluster", [False, True])
+def test_a_restore_revives_no_credential_that_is_known_to_be_revoked(trial: Trial, is_same_cluster: bool) -> None:
+    sql = SqlSession(trial)
+    for user in ("stolen", "switched", "person"):
+        sql(f"CREATE USER {user} 'chosen'")
+    old = {user: new_secret(trial, "first", user) for user in ("d1", "d2", "stolen")}
+    snapshot = run_job(trial, "backup", repository="/repo")["result"]["snapshot"]
+    rotated = new_secret(trial, "second")
+    sql("DROP SECRET first FOR USER d1")
+    sql("DROP USER stolen")
+    sql("DROP PASSWORD FOR USER switched")
+    if not is_same_cluster:
+        assert not run_job(trial, "backup", repository="/repo")["failure"]
+    with nullcontext(trial) if is_same_cluster else target_with(dict(files_below(trial.disk(1), "/repo"))) as target:
+        for _ in range(2):  # the second restore starts from the accounts of the first
+            result = run_job(target, "restore", repository="/repo", snapshot=snapshot)["result"]
+            assert result["equal"]
+            assert ("(stolen, switched)" if is_same_cluster else "(d1, stolen, switched)") in str(result["warnings"])
+            assert [user for user, secret in old.items() if is_accepted(target, user, secret)] == ["d2"]
+            assert [is_accepted(target, user, "chosen") for user in ("stolen", "switched", "person")] == [0, 0, 1]
+            assert is_accepted(target, "d1", rotated) == is_same_cluster
 
 
 def test_people_do_not_wait_behind_devices_with_passwords(trial: Trial, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Sequence
+from itertools import dropwhile
 
 from iotdb_cluster.backup.archive import ArchiveDamage, ArchivedFile, ArchiveIndex, unreadable_metadata
 from iotdb_cluster.backup.jobs import Job
@@ -93,13 +94,25 @@ def find_snapshot(
 ) -> BackupSnapshot | None:
     """Return the newest snapshot whose meta state matches, preferring those of the cluster `cluster_id`. Blocks."""
     newest_first = reversed(repository.snapshots()[0])
-    for snapshot in sorted(newest_first, key=lambda old: old.cluster_id != cluster_id):
+    ordered = sorted(newest_first, key=lambda old: old.cluster_id != cluster_id)
+    return next((snapshot for snapshot, meta in _readable_states(repository, ordered) if matches(meta)), None)
+
+
+def last_state_after(repository: Repository, snapshot_id: str) -> MetaState | None:
+    """Return the meta state of the newest readable snapshot that the same cluster took after this one. Blocks."""
+    snapshots = list(dropwhile(lambda old: old.id != snapshot_id, repository.snapshots()[0]))
+    later = [snapshot for snapshot in reversed(snapshots[1:]) if snapshot.cluster_id == snapshots[0].cluster_id]
+    return next((meta for _, meta in _readable_states(repository, later)), None)
+
+
+def _readable_states(
+    repository: Repository, snapshots: Sequence[BackupSnapshot]
+) -> Iterator[tuple[BackupSnapshot, MetaState]]:
+    for snapshot in snapshots:
         try:
-            if matches(MetaState.load(repository.get_compressed(snapshot.meta))):
-                return snapshot
+            yield snapshot, MetaState.load(repository.get_compressed(snapshot.meta))
         except CorruptData as error:
             logger.warning("cannot read snapshot %s: %s", snapshot.id, error)
-    return None
 
 
 def _possible_shards(meta: MetaState, section_number: int) -> list[ShardId]:

@@ -1,7 +1,7 @@
 """Restores a whole backup into a new cluster of any size.
 
 Accounts and tables come first, then the data, and TTLs last so that no point is rejected because of its age. The meta
-state records that the restore is incomplete, which suspends the writes of clients, expiry and continuous queries.
+state records that the restore is incomplete, which suspends clients' reads and writes, expiry and continuous queries.
 Every step is idempotent.
 """
 

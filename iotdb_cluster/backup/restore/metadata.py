@@ -29,7 +29,7 @@ from iotdb_cluster.tables.catalog import Table
 COMMAND_MS = 60_000
 BATCH_BYTES = 256 * KIB  # a log entry is closed once its items reach this size
 INCOMPLETE = Finding.problem(
-    "a restore is running or was interrupted, so writes may be refused, queries may miss data, "
+    "a restore is running or was interrupted, so writes and queries may be refused, "
     "expired points are not deleted and continuous queries are paused",
     "to resume it, run the restore again; to abandon it, drop all databases",
 )

@@ -93,8 +93,13 @@ class RoutingContext:
     def compute(self, work: Callable[[], T], *, cost: float, pool: Pool = Pool.LONG) -> Awaitable[T]:
         return run_by_cost(self.transport.workers, cost, work, pool=pool)
 
+    def require_complete_data(self) -> None:
+        """Raise a retryable CallerError during a full restore, when a search for series or devices would miss some."""
+        self.node.meta.state.check_admits_writers()
+
     async def read_schemas(self, read: SchemaRead[T]) -> list[tuple[DatabaseRef, T]]:
         """Run a read in each database in which its patterns can match. The results are sorted by database."""
+        self.require_complete_data()
         patterns, by_path = read.scope, dict[str, DatabaseRef]()
         for start in range(0, len(patterns), PATTERNS_INLINE_MAX):
             if start:

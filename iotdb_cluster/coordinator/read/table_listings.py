@@ -66,6 +66,7 @@ def _merge_pages(pages: Sequence[DevicePage]) -> tuple[list[str], bool]:
 
 
 async def list_table_devices(routing: RoutingContext, cache: TableListings, request: ListTableDevices) -> TableListing:
+    routing.require_complete_data()
     database = routing.catalog.table_storage(request.storage_path)
     key = database.id, request.prefixes, request.after, request.nodes
     is_cacheable = not (request.named or request.is_sample)
