@@ -206,7 +206,9 @@ class BackupCommands:
         later: MetaState | None = self._node.meta.state
         is_own = cluster_id_of(archive.meta) == cluster_id_of(self._node.meta.state)
         if not is_own:
-            later = repository and await blocking(self._world, last_state_after, repository, archive.fingerprint)
+            if repository is None:
+                return []
+            later = await blocking(self._world, last_state_after, repository, archive.fingerprint)
         if later is None:
             return []
         return await apply_revocations(archive.meta.auth, later.auth, keeps_new_secrets=is_own)

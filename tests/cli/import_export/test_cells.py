@@ -184,7 +184,6 @@ def test_a_new_column_of_only_na_needs_an_option(load: Load, content: str) -> No
         load(content)
     assert load(content, types={"region": ClientType.TEXT}).points == numbers | {"root.f.region": {1: "NA"}}
     assert load(content, nulls=("NA",)).points == numbers
-    assert load(content, "time,region\n3,EU\n").points["root.f.region"] == {1: "NA", 3: "EU"}
 
 
 @pytest.mark.parametrize("rows", ["1,NA,NA\n2,NA,1.5\n", '1,NA,"on"\n2,NA,"off"\n', "1,n/a,1.5\n2,NULL,2.5\n"])

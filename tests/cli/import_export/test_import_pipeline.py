@@ -433,6 +433,17 @@ def test_tree_tsfile_import_into_table_rejects_only_mismatched_column(db: Import
     assert db.select("device, v, v_2, ok") == [("root.a.d", 1.5, 2.5, None)]
 
 
+def test_a_column_of_only_na_is_text_if_another_file_or_the_table_shows_that(db: ImportDatabase) -> None:
+    first, second, third = (
+        write_lines(f"{index}.csv", "time,remark,v", f"{T0 + index},{remark},1.5")
+        for index, remark in enumerate(["NA", "fine", "NA"])
+    )
+    assert "has only NA" in db.load_table(first, code=1)
+    db.load_table(first, second)
+    db.load_table(third)
+    assert db.select("remark") == [("NA",), ("fine",), ("NA",)]
+
+
 def test_headers_that_differ_in_case_keep_their_columns_across_files(db: ImportDatabase) -> None:
     files = write_lines("a.csv", "time,T,t,V", f"{T0},1,2,3"), write_lines("b.csv", "time,t,T,v", f"{T0 + 1},20,10,30")
     assert "as with --rename t=t_2" in db.load_table(*files, code=1)

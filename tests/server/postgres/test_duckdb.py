@@ -26,7 +26,11 @@ def run_in_duckdb(postgres: PostgresNode, *statements: str) -> list[Any]:
     """Return the rows of each statement, in a new process that has attached the database as `plant`."""
     directory = Path(os.environ["DUCKDB_CLIENT"])
     (extension,) = directory.rglob("postgres_scanner.duckdb_extension")
-    setup = [f"LOAD '{extension}'", f"ATTACH '{postgres.url()}' AS plant (TYPE postgres)"]
+    setup = [
+        "SET enable_progress_bar = false",
+        f"LOAD '{extension}'",
+        f"ATTACH '{postgres.url()}' AS plant (TYPE postgres)",
+    ]
     run = subprocess.run(
         [sys.executable, "-c", PROGRAM],
         input=json.dumps([*setup, *statements]),

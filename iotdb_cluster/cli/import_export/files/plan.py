@@ -270,7 +270,7 @@ def check_units(plans: Sequence[ImportPlan], series_lookup: SeriesLookup) -> Non
 
 
 def check_na_columns(plans: Sequence[ImportPlan], series_lookup: SeriesLookup) -> None:
-    """Raise `DataFileError` if a column of NA would be skipped, as no file and no stored series shows its type."""
+    """Raise `DataFileError` if a column of NA would be skipped, because its series or column has no type yet."""
     for plan in plans:
         doubtful = {index for index, target in enumerate(plan.targets) if target.column_index in plan.doubtful_na}
         for key in plan.keys if doubtful else ():
