@@ -161,18 +161,20 @@ def _columns(header: PlanHeader) -> list[tuple[str, int, ClientType]]:
     return list(zip(header.columns, header.physical, types, strict=True))
 
 
-def _check_routes(routes: Sequence[_Route], stored: bool) -> Steps[None]:
+def _check_routes(routes: Sequence[_Route], query: Query) -> Steps[None]:
     """Check the target series, and adopt the types of those that exist.
 
     Raises CallerError for duplicate targets, incompatible types and missing privileges.
     """
     if len({route.path for route in routes}) < len(routes):
         raise invalid_query("select into: target paths in into clause should be different.")
-    matches = yield MatchSeries(tuple(route.path for route in routes), exact=True, are_targets=not stored)
+    # A continuous query waits for missing privileges, so neither its runs nor its trial with LIMIT 0 require them here.
+    are_targets = not query.stored and query.limit != 0
+    matches = yield MatchSeries(tuple(route.path for route in routes), exact=True, are_targets=are_targets)
     for route, existing in zip(routes, matches, strict=True):
         for series in existing[:1]:
             kind = ClientType[series.declared_type]
-            tolerated = stored and (route.target_type, kind) == (ClientType.INT64, ClientType.FLOAT)
+            tolerated = query.stored and (route.target_type, kind) == (ClientType.INT64, ClientType.FLOAT)
             tolerated |= becomes_text(route.source_type, kind)
             if not tolerated and not accepts_type(kind, route.target_type, CURRENT_DIALECT):
                 raise invalid_query(
@@ -242,7 +244,7 @@ def _copy_by_time(query: Query, plan: QueryPlan, context: QueryContext, sink: _S
         else:
             path = f"{target.device}.{measurement}"
         routes.append(_Route("", name, position, path, target.aligned, kind, kind))
-    yield from _check_routes(routes, query.stored)
+    yield from _check_routes(routes, query)
     while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
         yield from sink.write(rows, routes)
     return routes
@@ -268,7 +270,7 @@ def _copy_by_device(query: Query, plan: QueryPlan, context: QueryContext, sink: 
             node = node_of(name) if name.startswith("`") else _name_to_node(name)
             path = _target_path(target, measurement, split_path(device), node if named or measurement == COPY else None)
             routes[label].append(_Route(device, name, position, path, target.aligned, kind, kind))
-    yield from _check_routes([route for device_routes in routes.values() for route in device_routes], query.stored)
+    yield from _check_routes([route for device_routes in routes.values() for route in device_routes], query)
     seen: dict[str, None] = {}  # devices without rows are not reported
     while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
         by_label: dict[bytes, list[int]] = {}

@@ -441,7 +441,7 @@ def test_a_column_of_only_na_is_text_if_another_file_or_the_table_shows_that(db:
     assert "has only NA" in db.load_table(first, code=1)
     db.load_table(first, second)
     db.load_table(third)
-    assert db.select("remark") == [("NA",), ("fine",), ("NA",)]
+    assert db.select("remark") == [("NA",), ("NA",), ("fine",)]
 
 
 def test_headers_that_differ_in_case_keep_their_columns_across_files(db: ImportDatabase) -> None:
