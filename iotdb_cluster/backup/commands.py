@@ -33,6 +33,7 @@ from iotdb_cluster.backup.repository.reader import SnapshotArchive, choose_snaps
 from iotdb_cluster.backup.repository.stores import RetryPolicy, parse_location, redact_location
 from iotdb_cluster.backup.repository.uploads import Uploader
 from iotdb_cluster.backup.repository.verification import RepositoryVerification
+from iotdb_cluster.backup.restore.available_undo import check_restore
 from iotdb_cluster.backup.restore.checksums import StoredChecksums
 from iotdb_cluster.backup.restore.data import DataRestore, RestoreOptions
 from iotdb_cluster.backup.restore.delivery import ShardDelivery
@@ -188,8 +189,10 @@ class BackupCommands:
             else:
                 archive = await blocking(world, FullCopy, world, request.directory, options.is_salvage)
             data = DataRestore(node, self._restore_services, archive, options, job)
+            if not request.merge and not request.ignore_undo:
+                check_restore(node.meta.state, archive.meta, selection)
             if request.merge:
-                result = await MergingRestore(self._undo_services, data, selection).run()
+                result = await MergingRestore(self._undo_services, data, selection, request.ignore_undo).run()
             elif selection.database:
                 result = await SelectiveRestore(node, data, selection).run()
             else:

@@ -821,6 +821,7 @@ class RestoreResult(Struct, kw_only=True):
     broken_views: list[str] | UnsetType = UNSET  # saved queries that lack a source or their owner
     snapshot: str | UnsetType = UNSET
     warnings: list[WarningText] | UnsetType = UNSET
+    undo: str | UnsetType = UNSET  # how a merge can be undone
 
 
 class AbortedRestores(Struct):
@@ -916,6 +917,7 @@ class Restore(JobRequest, tag="restore"):
     insert_rows: bool = False
     before_ms: _Count = 0
     merge: bool = False
+    ignore_undo: bool = False
 
 
 class Verify(JobRequest, tag="verify"):

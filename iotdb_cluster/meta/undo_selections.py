@@ -24,6 +24,7 @@ class Effect(IntEnum):
     SETS_FIELDS = 4
     SETS_ATTRIBUTES = 5
     OTHER = 6  # anything else, such as a delete of the rows with some values
+    MERGES = 7  # fills empty cells with the values of a backup
 
     @property
     def deletes_all(self) -> bool:

@@ -79,7 +79,8 @@ class Plant(Trial):
         return {(time, site): value for time, site, value in self.sql(f"SELECT time, site, v FROM {table}")}
 
     def start(self, command: str, node: int = 1, **arguments: Any) -> None:
-        self.send_command(node, command, repository=REPOSITORY, **arguments)
+        defaults = {"ignore_undo": True} if command == "restore" else {}
+        self.send_command(node, command, repository=REPOSITORY, **defaults | arguments)
 
     def job(self, command: str, node: int = 1, **arguments: Any) -> dict[str, Any]:
         job = run_job(self, command, node, repository=REPOSITORY, **arguments)

@@ -111,7 +111,7 @@ def test_a_backup_is_restored_into_clusters_of_other_sizes(
                 again = TranscriptSession("127.0.0.1", other.ports[0], {})
                 assert again.run_sql("DELETE STORAGE GROUP root.*") == ["ok"]
                 again.close()
-                assert tool(other, "restore", str(directory))["equal"]
+                assert tool(other, "restore", str(directory), "--ignore-undo")["equal"]
             assert tool(other, "content") == content
             assert query_results(other) == before
 

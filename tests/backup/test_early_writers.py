@@ -148,6 +148,7 @@ def test_every_interface_asks_for_a_retry(target: Target, tmp_path: Path) -> Non
         assert target.cluster.nodetool("backup", repository).returncode == 0
         table_interfaces.run(target, 'DROP MQTT RULE "plant.t"', "DROP DATABASE plant")
         target.run("DROP DATABASE root.a")
+        table_interfaces.run(target, "PURGE UNDO")
 
         # The restore stops at the points, before it has installed the MQTT rule.
         points_object = max(tmp_path.glob("objects/*/*"), key=lambda path: path.stat().st_size)

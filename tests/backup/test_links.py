@@ -85,7 +85,7 @@ def restore_table(pair: LinkedClusters, cluster: ScriptedCluster, backup: DiskIm
     name = cluster.members[0]
     put_back(pair.simulation.nodes[name].disk, backup, BACKUP)
     send = partial(send_nodetool_command, pair.simulation.world("admin"), name)
-    job = pair.run(send("restore", directory=BACKUP, database=cluster.database, table=table))
+    job = pair.run(send("restore", directory=BACKUP, database=cluster.database, table=table, ignore_undo=True))
     while not job.get("ended"):
         pair.wait(200)
         job = pair.run(send("job"))

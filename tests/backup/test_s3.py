@@ -221,7 +221,8 @@ def test_snapshots_in_s3_are_listed_pruned_restored_and_verified(
         assert tool(cluster, "prune", *REPOSITORY, "--keep-last", "1") == planned
         assert peer.run_sql("DELETE STORAGE GROUP root.plant") == ["ok"]
         peer.close()
-        assert tool(cluster, "restore", *REPOSITORY, "--database", "root.plant")["snapshot"] == second["snapshot"]
+        restored = tool(cluster, "restore", *REPOSITORY, "--database", "root.plant", "--ignore-undo")
+        assert restored["snapshot"] == second["snapshot"]
         assert query_results(cluster) == expected
 
         assert tool(cluster, "verify", *REPOSITORY)["ok"]

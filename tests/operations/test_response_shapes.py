@@ -73,7 +73,7 @@ def status_and_backups() -> Iterator[Exchange]:
         for statement in ("DELETE DATABASE root.t", "DROP USER writer"):
             plant.tree(statement)
         plant.until(lambda: not plant.state().databases(hidden=True, dropping=True))
-        yield job(plant, "restore", directory="/backup")
+        yield job(plant, "restore", directory="/backup", ignore_undo=True)
         yield exchange(plant, "set-schedule", repository="/scheduled", interval_ms=3_600_000)
         plant.until(lambda: plant.state().backup_schedule.snapshot)
         for command in ("schedule", "resume-schedule", "end-schedule"):

@@ -198,7 +198,7 @@ def test_content_digests_and_backups_do_not_depend_on_the_shard_count(monkeypatc
         cluster.job("backup", directory="/backup")
         cluster.execute("DELETE STORAGE GROUP root.f")
         cluster.join()
-        cluster.job("restore", directory="/backup", insert_rows=True)
+        cluster.job("restore", directory="/backup", insert_rows=True, ignore_undo=True)
         assert {key_bucket(key) for keys in cluster.shards().values() for key in keys} == {0, 1, 2}
         assert cluster.nodetool("content") == content
         cluster.check()

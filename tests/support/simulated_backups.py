@@ -14,7 +14,9 @@ Files = dict[str, bytes]
 
 
 def run_job(trial: Trial, name: str, node: int = 1, **arguments: Any) -> dict[str, Any]:
-    trial.send_command(node, name, **(arguments or {"directory": "/backup"}))
+    """Run a job to its end. A restore ignores any undo of its target, unless the arguments say otherwise."""
+    defaults = {"ignore_undo": True} if name == "restore" else {}
+    trial.send_command(node, name, **defaults | (arguments or {"directory": "/backup"}))
     return wait_for_job(trial, node)
 
 

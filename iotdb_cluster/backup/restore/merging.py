@@ -1,12 +1,14 @@
-"""Merges the rows of a backup into tables or a tree database that exist. It only adds values, as an undo does."""
+"""Merges the rows of a backup into tables or a tree database that exist. It only adds values, and can be undone."""
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from msgspec import UNSET, structs
 
+from iotdb_cluster.backup.restore.available_undo import check_merge
 from iotdb_cluster.backup.restore.data import DataRestore
 from iotdb_cluster.backup.restore.metadata import COMMAND_MS
 from iotdb_cluster.backup.restore.selective import RestoreSelection
@@ -15,6 +17,7 @@ from iotdb_cluster.common.blocks import Devices, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.nodetool import RestoreResult
 from iotdb_cluster.common.warning_text import WarningText
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.schema.catalog import database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
@@ -23,7 +26,9 @@ from iotdb_cluster.coordinator.undo.rows import RowRestorer
 from iotdb_cluster.coordinator.undo.series import SeriesRestorer
 from iotdb_cluster.coordinator.undo.table_rows import TableRowWriter
 from iotdb_cluster.meta import DatabaseRecord
+from iotdb_cluster.meta.undo_selections import Effect, Selection
 from iotdb_cluster.meta.undo_tables import counterpart, spare_name
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.schema.series_declaration import DeclaredSeries
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
@@ -35,7 +40,9 @@ SPARE_SUFFIX = "_restored"
 class MergingRestore:
     """One run of `restore --merge`. It can be repeated, and an interrupted one leaves what it has written."""
 
-    def __init__(self, services: UndoServices, data: DataRestore, selection: RestoreSelection) -> None:
+    def __init__(
+        self, services: UndoServices, data: DataRestore, selection: RestoreSelection, ignores_undo: bool
+    ) -> None:
         self._services = services
         self._node = services.node
         self._data = data
@@ -43,6 +50,11 @@ class MergingRestore:
         self._backup = data.archive.meta
         self._progress = Progress(services, self._require_writable, SPARE_SUFFIX)
         self._points = 0
+        self._ignores_undo = ignores_undo
+        session = Session(0, self._node.meta.state.auth.administrator, "Z", "nodetool")
+        names = zip(("--database", "--table", "--as"), selection, strict=True)
+        words = ["restore", "--merge", *(word for option in names if option[1] for word in option)]
+        self._statement = UndoableStatement(self._node, session, shlex.join(words))
 
     def _require_writable(self) -> None:
         if self._node.meta.state.read_only or self._node.meta.state.restoring:
@@ -52,13 +64,28 @@ class MergingRestore:
         self._require_writable()
         tree = self._backup.registry.by_path(self._selection.database)
         merged = await (self._merge_tables() if tree is None or self._selection.table else self._merge_tree(tree))
+        await self._statement.finish()
         problems, notes = self._progress.problems, self._progress.notes
         if problems.count:
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"the merge is incomplete. {problems} {notes}".rstrip())
         warnings = [WarningText(str(notes))] if notes.count else UNSET
-        return RestoreResult(
-            storage_groups=len(merged), series=0, points=self._points, equal=True, merged=merged, warnings=warnings
-        )
+        result = RestoreResult(storage_groups=len(merged), series=0, points=self._points, equal=True, merged=merged)
+        return structs.replace(result, warnings=warnings, undo=self._statement.note or UNSET)
+
+    def _check_undo(self, database: str, tables: Sequence[Table], targets: Sequence[DatabaseRef]) -> None:
+        if not self._ignores_undo:
+            check_merge(self._node.meta.state, database, tables, [target.id for target in targets])
+
+    async def _record(self, target: DatabaseRef) -> int:
+        """Add a database to the merge's record. Return the id with which to mark its writes, or 0."""
+        if not self._node.meta.state.features.exact_undo:
+            return 0
+        self._statement.select([Selection(target.id, Effect.MERGES)])
+        return await self._statement.before_change(target.id, self._node.deadline(COMMAND_MS))
+
+    def _series_restorer(self, target: DatabaseRef) -> SeriesRestorer:
+        statement = self._statement if self._statement.is_recorded else None
+        return SeriesRestorer(self._progress, target, self._keep_types, statement)
 
     async def _copy(
         self,
@@ -96,6 +123,10 @@ class MergingRestore:
             if not pairs:
                 raise _invalid(f"there is no table {absent[0]} to merge into: restore it without --merge")
             self._progress.notes.add(f"These tables no longer exist, and were left out: {', '.join(absent)}.")
+        lives = [live for _, live in pairs]
+        self._check_undo(
+            lives[0].database, lives, [self._services.catalog.table_storage(live.storage_path) for live in lives]
+        )
         storages = [self._backup.table_storage(table.storage_path) for table, _ in pairs]
         await self._data.prepare(list(filter(None, storages)))
         for (table, live), storage in zip(pairs, storages, strict=True):
@@ -104,9 +135,14 @@ class MergingRestore:
         return [live.full_name for _, live in pairs]
 
     def _is_original(self, table: Table, live: Table) -> bool:
-        """Return whether the backup was taken of this very table, so that ids identify it and its columns."""
-        cluster_id = self._node.meta.state.cluster.id
-        return bool(cluster_id) and cluster_id == self._backup.cluster.id and live.id == table.id
+        """Return whether the backup was taken of this very table, so that ids identify it and its columns.
+
+        A restore of the cluster starts another history, which reuses those ids, but not that of the table's storage.
+        """
+        state = self._node.meta.state
+        old, new = self._backup.table_storage(table.storage_path), state.table_storage(live.storage_path)
+        is_same_storage = old is not None and new is not None and old.id == new.id
+        return bool(state.cluster.id) and state.cluster.id == self._backup.cluster.id and is_same_storage
 
     def _live_table(self, table: Table) -> Table | None:
         catalog, database = self._node.meta.state.tables, self._selection.new_database.lower() or table.database
@@ -138,8 +174,8 @@ class MergingRestore:
             names = ", ".join(column.name for column in added)
             self._progress.notes.add(f"These columns were added to {live.full_name}: {names}.")
         target = self._services.catalog.table_storage(live.storage_path)
-        writer = TableRowWriter(self._progress, table, target, ids)
-        restorer = SeriesRestorer(self._progress, target, self._keep_types)
+        writer = TableRowWriter(self._progress, table, target, ids, await self._record(target))
+        restorer = self._series_restorer(target)
         await self._copy(
             storage,
             lambda series: restorer.restore(writer.mapping().devices(series)),
@@ -153,10 +189,11 @@ class MergingRestore:
         path = self._selection.new_database or source.path
         if (live := self._node.meta.state.live_database_of(path)) is None:
             raise _invalid(f"there is no database {path} to merge into: restore it without --merge")
-        await self._data.prepare([source])
         target = database_ref(live)
-        series_restorer = SeriesRestorer(self._progress, target, self._keep_types)
-        row_restorer = RowRestorer(self._progress, target)
+        self._check_undo(path, (), [target])
+        await self._data.prepare([source])
+        row_restorer = RowRestorer(self._progress, target, await self._record(target))
+        series_restorer = self._series_restorer(target)
 
         def moved(devices: Sequence[str]) -> list[str]:
             return [path + device[len(source.path) :] for device in devices]

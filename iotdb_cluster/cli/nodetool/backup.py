@@ -139,6 +139,7 @@ def _prune_report(result: nodetool.PruneResult, request: nodetool.Prune) -> list
 @click.option("--salvage", is_flag=True, help="Restore the intact data of a damaged backup, and list what is missing.")
 @click.option("--insert-rows", is_flag=True, help="Insert all rows, which is slow but divides them for this cluster.")
 @click.option("--merge", is_flag=True, help="Add the values that an existing table or database lacks.")
+@click.option("--ignore-undo", is_flag=True, help="Restore although UNDO can still revert a change of this data.")
 @click.option("--abort", is_flag=True, help="Discard an incomplete restore of the database or table.")
 @click.pass_obj
 def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
@@ -173,6 +174,7 @@ def restore_report(result: nodetool.RestoreResult, request: nodetool.Restore) ->
         lines.append(f"it was chosen as the last one before {format_utc(request.before_ms)}")
     if result.merged:
         lines.append(f"merged {result.points} points into {', '.join(result.merged)}, except where it had a value")
+        lines += [result.undo] if result.undo else []
         return lines + _warning_lines(result.warnings or ())
     if result.installed_points:
         lines.append(f"installed {result.installed_points} points as files, verified by checksum")

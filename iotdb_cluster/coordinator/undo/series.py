@@ -11,6 +11,7 @@ from typing import TypeVar
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.table_paths import is_table_path
+from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.schema.changes import PATTERNS_PER_DELETE
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef, SchemaLookup
 from iotdb_cluster.coordinator.schema.series_creation import create_declared
@@ -62,6 +63,7 @@ class SeriesRestorer:
     _progress: Progress
     _database: DatabaseRef
     _replace_series: Callable[[DatabaseRef, Sequence[SeriesSpec]], Awaitable[None]]
+    _statement: UndoableStatement | None = None  # whose undo reverts the changes of attributes
 
     async def restore(self, series: DeclaredSeries) -> None:
         if is_table_path(self._database.path):
@@ -92,7 +94,7 @@ class SeriesRestorer:
         async def plan() -> AsyncIterator[Iterable[StatementStep]]:
             yield listed
 
-        await progress.patiently(lambda _: progress.services.queue.execute(self._database, plan))
+        await progress.patiently(lambda _: progress.services.queue.execute(self._database, plan, undo=self._statement))
 
     def _without_unset_templates(self, series: DeclaredSeries) -> DeclaredSeries:
         templates = self._progress.services.node.meta.state.templates.paths.values()

@@ -31,6 +31,7 @@ class TableRowWriter:
     _source: Table
     _target: DatabaseRef
     _column_ids: Mapping[int, int]
+    _undo: int = 0  # as in `WriteOptions`
 
     def mapping(self) -> MergeMapping:
         """Return the mapping to the table's present columns. Raises CallerError if it has been dropped."""
@@ -43,7 +44,7 @@ class TableRowWriter:
 
     async def write(self, tablet: Tablet, *, overwrites: bool) -> None:
         """Write rows, either over the values that their cells have, or only where these have none."""
-        restorer = RowRestorer(self._progress, self._target)
+        restorer = RowRestorer(self._progress, self._target, self._undo)
         rows, misfits = await self._progress.services.node.world.workers.run(self.mapping().rows, tablet)
         await restorer.write(rows, overwrites=overwrites)
         for field, values in misfits:

@@ -49,8 +49,8 @@ class _FirstRows(JsonColumnEncoder):
         return [*super().outline(truncated)[:-1], self._warnings_member() + more]
 
 
-# POST routes, relative to the console's path. They return the first rows instead of failing at the row limit.
-CONSOLE_CALLS = {
+# POST routes, relative to the console's path. Queries return the first rows instead of failing at the row limit.
+CONSOLE_CALLS: dict[str, RestCall | QueryCall] = {
     "query": QueryCall(lambda data: replace(read_query(RestVersion.V2, data), truncates=True), _FirstRows),
     "table-query": QueryCall(lambda data: replace(read_table_query(data), truncates=True), _FirstRows),
     "update": RestCall(lambda data: read_statement(RestVersion.V2, data), update, success),  # it names the undo

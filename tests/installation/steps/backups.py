@@ -60,7 +60,7 @@ async def restore_latest(sessions: Sessions, rng: Random, repeated: str, **selec
     # A real restore outlasts the pauses of devices and the start of other steps. One of so few rows needs a slow disk.
     with cluster.machines.slowed(cluster.members[0]) if cluster.machines else nullcontext():
         result = await sessions.job(
-            "restore", repeated=repeated, snapshot=snapshot, insert_rows=insert_rows, **selection
+            "restore", repeated=repeated, snapshot=snapshot, insert_rows=insert_rows, ignore_undo=True, **selection
         )
 
     # A backup lacks the layout of a partition that began after its schema was pinned, and of no other.
