@@ -11,7 +11,7 @@ from msgspec import UNSET
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.meta import commands, tag_grants, undo_accounts, undo_grants, undo_order, undo_tables
+from iotdb_cluster.meta import commands, tag_grants, undo_accounts, undo_grants, undo_heirs, undo_order, undo_tables
 from iotdb_cluster.meta.grace import ExpiryGrace
 from iotdb_cluster.meta.grant_changes import GrantChange
 from iotdb_cluster.meta.links import Links
@@ -272,9 +272,11 @@ def _advance(state: _State, index: int, command: commands.AdvanceUndo) -> None:
         case commands.UndoEvent.FAILED:
             state.undo.change(record, state=UndoState.INCOMPLETE, detail=command.detail)
         case commands.UndoEvent.COMPLETED:
-            state.registry.drop_set_aside(record.set_aside_ids, index)
-            changes = {"merges": (), "holds_writers": False, "has_replaced_series": False}
+            if state.features.exact_undo:
+                undo_heirs.redirect_records(state.undo, record)
+            changes = {"heirs": (), "merges": (), "holds_writers": False, "has_replaced_series": False}
             state.undo.change(record, state=UndoState.UNDONE, detail=command.detail, **changes)
+            _drop_set_aside(state, index, [record])
             if not state.features.exact_undo:
                 _reopen_earlier(state, record)
 
@@ -298,14 +300,20 @@ def end_records(
     """Make statements final. The nodes remove their copies when they find that the records are gone."""
     has_tables = False
     for record in records:
-        state.registry.drop_set_aside(record.set_aside_ids, index)
         state.undo.remove(record)
         has_tables |= isinstance(record.subject, DroppedTables)
+    _drop_set_aside(state, index, records)
     if records and state.features.exact_undo:
         state.undo.endings.add(records, reason, time_ms)
         state.undo.forget_selections()
     if has_tables:
         _forget_ended_tables(state)
+
+
+def _drop_set_aside(state: UndoableState, index: int, records: Sequence[UndoRecord]) -> None:
+    if database_ids := [database_id for record in records for database_id in record.set_aside_ids]:
+        needed = state.undo.needed_ledgers()
+        state.registry.drop_set_aside([item for item in database_ids if item not in needed], index)
 
 
 def _forget_ended_tables(state: UndoableState) -> None:

@@ -106,6 +106,10 @@ class UndoLog:
         first_ids = {database_id: self.first_dependent(database_id) for database_id in database_ids}
         self.endings.shorten(lambda item: first_ids[item.selection.database_id] < item.undo)
 
+    def needed_ledgers(self) -> set[int]:
+        """Return the merged databases that stay set aside for the undo of earlier statements."""
+        return {heir.source_id for record in self._by_id.values() for heir in record.heirs}
+
     def dropped_table_ids(self) -> set[int]:
         return {table.id for _, dropped in self.with_subject(DroppedTables) for table in dropped.tables}
 

@@ -166,7 +166,8 @@ class UndoRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     * While the record `holds_writers`, no client writes to the targets of its table merges.
     * `has_replaced_series` is set once points that were written after the statement may exist only in its copies.
     * Since level 12, it has the names of its `databases`, the number of its `rows` if that is known, and the
-      `selections` of a change of rows. `restored` encloses what the latest attempt brings back.
+      `selections` of a change of rows. `restored` encloses what the latest attempt brings back. `heirs` has the
+      databases that were merged since, and stay set aside for their ledgers.
     """
 
     id: int
@@ -183,6 +184,7 @@ class UndoRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     rows: int | None = None
     selections: tuple[Selection, ...] = ()
     restored: tuple[Selection, ...] = ()
+    heirs: tuple[TreeMerge, ...] = ()
 
     @property
     def table_merges(self) -> list[TableMerge]:
@@ -201,7 +203,7 @@ class UndoRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def set_aside_ids(self) -> list[int]:
         """The databases that exist only for the sake of this record."""
-        database_ids = [merge.source_id for merge in self.merges if merge.source_id != merge.target_id]
+        database_ids = [merge.source_id for merge in (*self.merges, *self.heirs) if merge.source_id != merge.target_id]
         if isinstance(self.subject, DroppedTables):
             return [*database_ids, *self.subject.storage_ids.values()]
         return [*database_ids, *self.subject.database_ids] if type(self.subject) is DroppedDatabases else database_ids

@@ -31,6 +31,11 @@ class Effect(IntEnum):
         """Whether the selection alone says which points the statement removes."""
         return self in (Effect.DELETES_POINTS, Effect.DELETES_SERIES)
 
+    @property
+    def writes_rows(self) -> bool:
+        """Whether the statement can add rows."""
+        return self in (Effect.LOADS, Effect.MERGES)
+
 
 class Selection(msgspec.Struct, frozen=True, array_like=True):
     """The points from `low` to `high` of the series that match one of the `globs`, or without any of all series.

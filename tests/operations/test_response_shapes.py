@@ -70,10 +70,10 @@ def status_and_backups() -> Iterator[Exchange]:
         yield job(plant, "verify", repository=REPOSITORY)
         for statement in ("DROP DATABASE plant", "DROP DATABASE copy"):
             plant.sql(statement)
-        for statement in ("DELETE DATABASE root.t", "DROP USER writer"):
+        for statement in ("DELETE DATABASE root.t", "DROP USER writer", "PURGE UNDO"):
             plant.tree(statement)
         plant.until(lambda: not plant.state().databases(hidden=True, dropping=True))
-        yield job(plant, "restore", directory="/backup", ignore_undo=True)
+        yield job(plant, "restore", directory="/backup")
         yield exchange(plant, "set-schedule", repository="/scheduled", interval_ms=3_600_000)
         plant.until(lambda: plant.state().backup_schedule.snapshot)
         for command in ("schedule", "resume-schedule", "end-schedule"):

@@ -12,6 +12,7 @@ from iotdb_cluster.cluster.transport.undo_messages import SETTLE_COPIES, SourceP
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition
+from iotdb_cluster.coordinator.schema.catalog import database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.undo.deleted_rows import without_deleted
 from iotdb_cluster.coordinator.undo.progress import Progress
@@ -56,11 +57,16 @@ class LedgerUndo:
         self._listings: dict[DatabaseRef, UndoListing] = {}
         self._watched: dict[DatabaseRef, list[WatchedShard]] = {}
         self._holders = CopyHolders(progress, {}, ())
+        self._heirs: dict[DatabaseRef, DatabaseRef] = {}  # the database that has the rows of a merged one
         self._has_new_steps = False  # since the last listing
 
     async def list_steps(self, databases: Collection[DatabaseRef]) -> None:
         """Wait for the statement's end in these databases, and find its steps and their copies."""
-        for database in databases:
+        state, live = self._node.meta.state, {database.id: database for database in databases}
+        for heir in record.heirs if (record := state.undo.by_id(self._undo)) else ():
+            if heir.target_id in live and (merged := state.database(heir.source_id)) is not None:
+                self._heirs[database_ref(merged)] = live[heir.target_id]
+        for database in dict.fromkeys([*databases, *self._heirs]):
             wait = partial(self._progress.services.changes.wait_until_retired, database, OPEN_DELETES)
             await self._progress.patiently(wait)
             listing = await list_steps(self._progress, database, self._undo)
@@ -75,10 +81,11 @@ class LedgerUndo:
                 for shard_key in (*[None] * step.kind.changes_schema, *step.shard_keys):
                     key = CopyKey(self._undo, database.id, step.number, step.step, shard_key)
                     async for page in self._holders.pages(key):
-                        yield database, page
+                        yield self._heirs.get(database, database), page
 
     async def _pages_to_restore(self, key: CopyKey) -> AsyncIterator[SourcePage]:
-        deletes = [delete for delete in self._deletes if delete.database_id == key.database_id]
+        database_ids = {key.database_id, *(heir.id for old, heir in self._heirs.items() if old.id == key.database_id)}
+        deletes = [delete for delete in self._deletes if delete.database_id in database_ids]
         async for page in self._holders.pages(key):
             if not deletes:
                 yield page
@@ -99,7 +106,7 @@ class LedgerUndo:
 
     async def restore_schemas(self) -> None:
         for database, listing in self._listings.items():
-            restorer = self.series_restorer(database)
+            restorer = self.series_restorer(self._heirs.get(database, database))
             for step in (step for step in reversed(listing.steps) if step.kind.changes_schema):
                 try:
                     async for page in self._pages_to_restore(
@@ -153,7 +160,7 @@ class LedgerUndo:
 
     async def _restore_points(self, kinds: Collection[StepKind]) -> None:
         for database, listing in self._listings.items():
-            restorer = RowRestorer(self._progress, database, RESTORED)
+            restorer = RowRestorer(self._progress, self._heirs.get(database, database), RESTORED)
             missing: dict[int, str] = {}  # the reason, by time partition
             # Only empty cells are filled, so of two values the one that is written first stays.
             for step in (step for step in reversed(listing.steps) if step.kind in kinds):

@@ -144,6 +144,23 @@ def test_deletes_in_the_tree_are_respected_series_by_series(trial):
     assert tree("SELECT a.amps, a.volts, b.volts FROM root.grid") == [(1, 2, 2), (3, None, None)]
 
 
+def test_deletes_stay_undoable_when_their_database_is_merged_into_a_new_one(trial):
+    tree = tree_session(trial)
+    tree("INSERT INTO root.grid.a(time, amps, volts) VALUES (1, 1, 2), (2, 3, 4), (3, 5, 6)")
+    points, series = slip(tree, "DELETE FROM root.grid.a.amps"), slip(tree, "DELETE TIMESERIES root.grid.a.volts")
+    tree(f"PURGE UNDO {slip(tree, 'DELETE FROM root.grid.a.* WHERE time = 2')}")
+    for time in (4, 5):
+        dropped = slip(tree, "DELETE DATABASE root.grid")
+        tree(f"INSERT INTO root.grid.a(time, amps) VALUES ({time}, 9)")
+        refuses(tree, f"UNDO {points}", f"first run UNDO {dropped}")
+        tree(f"UNDO {dropped}")
+        trial.restart_all()
+    tree(f"UNDO {points}")
+    tree(f"UNDO {series}")
+    assert tree("SELECT amps, volts FROM root.grid.a") == [(1, 2), (5, 6), (9, None), (9, None)]
+    trial.poll(lambda: not trial.state().registry.all_set_aside())
+
+
 def test_a_statement_cannot_overtake_a_running_undo(trial, sql, monkeypatch):
     monkeypatch.setattr("iotdb_cluster.coordinator.undo.runner.RUNNING_MAX", 0)
     wrong = slip(sql, "DELETE FROM meters WHERE meter = 'a'")
