@@ -19,6 +19,7 @@ from iotdb_cluster.simulation.world import Simulation
 
 GRACE_S = 90  # of a shortened TTL or a step of the clocks; longer than any mistake lasts
 DISK_RESERVE_BYTES = 16 * MIB
+SPACE_NEWS_S = 5  # until all nodes know that a disk has room again
 SLOW_WORK_MS = (5.0, 25.0)  # for each job of a worker
 
 

@@ -17,6 +17,7 @@ _NOT_CREATED = r"^(803|403|400|507): .*(CREATE|ALTER)"  # by a sender that may n
 _EARLIER_TAG = r"^(803|403): .*a row with .*x IS NULL"  # only the table knows the earlier names of its tags
 NO_TABLE = rf"^(500|550|42P01): |{_NOT_CREATED}|{_EARLIER_TAG}"
 NO_COLUMN = rf"^(616|42703): |{_NOT_CREATED}"
+NO_SPACE_FOR_UNDO = "this could not be undone, because"
 LOST_CLUSTER = (NO_LOGIN, NO_TABLE, "No such user", "the link 'up' does not exist")
 
 

@@ -7,7 +7,8 @@ from random import Random
 
 from iotdb_cluster.simulation.file_loss import Damage, possible_losses, put_back, take_image
 from tests.installation.installation import Installation
-from tests.installation.machines import DISK_RESERVE_BYTES
+from tests.installation.machines import DISK_RESERVE_BYTES, SPACE_NEWS_S
+from tests.installation.refusals import NO_SPACE_FOR_UNDO
 from tests.installation.sessions import until
 from tests.installation.steps.faults import STATEMENT_S
 from tests.installation.steps.registry import step
@@ -102,6 +103,9 @@ async def fill_disk(installation: Installation, rng: Random) -> None:
     installation.note(f"the disk of node {node} is nearly full")
     disk = edge.cluster.machines.disk(node)
     disk.capacity = disk.used_bytes + DISK_RESERVE_BYTES // 2
-    await edge.until_reported("disk space is free")
-    await asyncio.sleep(rng.uniform(1, 6))
-    disk.capacity = None
+    installation.counts["shortages"] += 1
+    with edge.refusals.predicting(NO_SPACE_FOR_UNDO):  # of a load that overwrites
+        await edge.until_reported("disk space is free")
+        await asyncio.sleep(rng.uniform(1, 6))
+        disk.capacity = None
+        await asyncio.sleep(SPACE_NEWS_S)

@@ -3,20 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from random import Random
 
-from iotdb_cluster.cluster.maintenance import undo_eviction as eviction
 from tests.installation.firmware import Firmware
 from tests.installation.installation import REPEATED_CORRECTION, Installation
 from tests.installation.interfaces import INTERFACES
-from tests.installation.machines import DISK_RESERVE_BYTES
+from tests.installation.machines import DISK_RESERVE_BYTES, SPACE_NEWS_S
 from tests.installation.model import DOORS, FIELDS, TEMPS, Slip, Violation
 from tests.installation.queries import Condition, draw_condition, draw_range, draw_value_test, of_unit
-from tests.installation.refusals import NO_COLUMN, NO_LOGIN, NO_PRIVILEGE, NO_TABLE
+from tests.installation.refusals import NO_COLUMN, NO_LOGIN, NO_PRIVILEGE, NO_SPACE_FOR_UNDO, NO_TABLE
 from tests.installation.screens import share_screen
-from tests.installation.sessions import retry
+from tests.installation.sessions import retry, until
 from tests.installation.side_tables import UNITS, device_path, pick_side_table
 from tests.installation.steps.registry import step
 from tests.installation.steps.side_tables import BOTH_ENDS
@@ -25,9 +25,12 @@ from tests.installation.times import DAY
 from tests.installation.wire import RequestFailed
 
 REACTION_S_MAX = 8.0
-REPORT_S = 5.0
-WRONG_VALUES = {"temp": -7_777, "door": "oops"}  # no device sends these, so an undo can tell them from later writes
+WRONG_VALUES = {"temp": -7_777, "door": "oops"}  # no device sends these
 STEADY = Subject.TABLE | Subject.CLUSTER | Subject.TTL | Subject.SPACE  # the last two can end an undo
+ROW_BYTES = 60_000
+LARGE_TABLE_ROWS = DISK_RESERVE_BYTES // 14 // ROW_BYTES  # a node keeps a sixteenth of its reserve in any case
+READERS = Subject.CUSTOMER | Subject.ACCOUNTS  # an undo is refused if someone could read more than at the mistake
+LATER_STATEMENT = "nothing was changed: the later statement"
 
 
 async def _listed(installation: Installation) -> dict[int, str]:
@@ -36,18 +39,26 @@ async def _listed(installation: Installation) -> dict[int, str]:
 
 
 async def _undo(installation: Installation, number: int) -> None:
-    """Repeat an UNDO until it is complete. It is not while the only node with a copy is away."""
+    """Repeat an UNDO until it is complete. It is not while the only node with a copy is away.
+
+    Later statements on the same rows are those of devices and other steps, which must stay. That takes FORCE.
+    """
+    statement = f"UNDO {number}"
 
     async def attempt() -> None:
+        nonlocal statement
         try:
-            await installation.edge.execute_once(f"UNDO {number}")
+            await installation.edge.execute_once(statement)
         except RequestFailed as error:
-            installation.note(f"UNDO {number} fails with {error}")
-            if error.is_final and "UNDO can be repeated" not in str(error):
+            installation.note(f"{statement} fails with {error}")
+            if LATER_STATEMENT in str(error) and not statement.endswith("FORCE"):
+                statement += " FORCE"
+                installation.counts["forced_undos"] += 1
+            elif error.is_final and "UNDO can be repeated" not in str(error):
                 raise Violation("an UNDO is refused", error) from None
             raise
 
-    installation.note(f"root: UNDO {number}")
+    installation.note(f"root: {statement}")
     await retry("UNDO", attempt)
     installation.counts["undone"] += 1
 
@@ -105,7 +116,7 @@ async def _overwrite(installation: Installation, rng: Random, unit: str, user: s
 @step(
     3,
     changes=Subject.UNDO | Subject.OVERWRITES | Subject.ATTRIBUTES,
-    needs=STEADY | Subject.COLUMNS | Subject.FROZEN,
+    needs=STEADY | READERS | Subject.COLUMNS | Subject.FROZEN,
     needs_upgrade=True,
 )
 async def undo_correction(installation: Installation, rng: Random) -> None:
@@ -122,7 +133,7 @@ async def undo_correction(installation: Installation, rng: Random) -> None:
 @step(
     3,
     changes=Subject.UNDO | Subject.TABLE | Subject.COLUMNS | Subject.VIEWS | Subject.SIDE_TABLES,
-    needs=STEADY | Subject.ACCOUNTS | Subject.LINK | Subject.CENTER,
+    needs=STEADY | READERS | Subject.LINK | Subject.CENTER,
     needs_upgrade=True,
 )
 async def undo_drop(installation: Installation, rng: Random) -> None:
@@ -157,7 +168,7 @@ async def undo_account(installation: Installation, rng: Random) -> None:
     await share_screen(installation, rng)  # a step of its own would need more seeds for all pairs
 
 
-@step(2, changes=Subject.UNDO | Subject.SIDE_TABLES, needs=STEADY | BOTH_ENDS, needs_upgrade=True)
+@step(2, changes=Subject.UNDO | Subject.SIDE_TABLES, needs=STEADY | READERS | BOTH_ENDS, needs_upgrade=True)
 async def undo_in_tree(installation: Installation, rng: Random) -> None:
     """Delete points, series or the database of the tree, and write rows that create them again with other types."""
     table = await pick_side_table(installation, rng, "grid")
@@ -180,18 +191,33 @@ async def undo_in_tree(installation: Installation, rng: Random) -> None:
     is_simulated=True,
 )
 async def lose_undo_for_space(installation: Installation, rng: Random) -> None:
-    """Fill a disk to just above its reserve. A drop that keeps little must stay, while the devices keep writing."""
+    """Fill the disks to just above their reserve. A large drop must become final, but not a small one."""
     edge = installation.edge
     await edge.execute("CREATE DATABASE IF NOT EXISTS scratch")
-    await edge.execute("CREATE TABLE IF NOT EXISTS scratch.notes (v INT32)")
+    numbers = {}
+    for table, row_count in (("small", 1), ("large", LARGE_TABLE_ROWS)):
+        await edge.execute(f"CREATE TABLE IF NOT EXISTS scratch.{table} (content TEXT)")
+        for time in range(installation.start_ms, installation.start_ms + row_count):
+            content = base64.b64encode(rng.randbytes(ROW_BYTES)).decode()
+            await edge.execute(f"INSERT INTO scratch.{table} (time, content) VALUES ({time}, '{content}')")
+        await edge.execute("FLUSH")
+        await edge.execute(drop := f"DROP TABLE IF EXISTS scratch.{table}")
+        numbers[table] = max(number for number, text in (await _listed(installation)).items() if text == drop)
+
+    async def has_large_drop_ended() -> bool:
+        for disk in disks:  # other steps free and use space
+            disk.capacity = disk.used_bytes + 11 * DISK_RESERVE_BYTES // 10
+        return numbers["large"] not in await _listed(installation)
+
+    disks = [edge.cluster.machines.disk(node) for node in edge.cluster.members]
+    installation.counts["shortages"] += 1
+    with edge.refusals.predicting(NO_SPACE_FOR_UNDO):
+        await until("the eviction of what was kept", has_large_drop_ended)
+        for disk in disks:
+            disk.capacity = None
+        await asyncio.sleep(SPACE_NEWS_S)
+    await _undo(installation, numbers["small"])
     await edge.execute("DROP DATABASE IF EXISTS scratch")
-    disk = edge.cluster.machines.disk(rng.choice(edge.cluster.members))
-    disk.capacity = disk.used_bytes + 5 * DISK_RESERVE_BYTES // 4
-    await asyncio.sleep((eviction.PATIENCE_MS + 2 * eviction.ROUND_MS) / 1000)
-    disk.capacity = None
-    if not any("scratch" in text for text in (await _listed(installation)).values()):
-        raise Violation("a shortage of space has ended an undo that costs nothing", await _listed(installation))
-    await asyncio.sleep(REPORT_S)  # until the other nodes know that there is room again
 
 
 @step(needs=Subject.UNDO, needs_upgrade=True)
