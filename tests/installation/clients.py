@@ -72,9 +72,11 @@ def thrift_session(login: Login, *, tables: bool = True, version: str | None = N
         client.disconnect()
 
 
-async def execute_in(client: SimulatedClient, statement: str) -> None:
+async def execute_in(client: SimulatedClient, statement: str) -> str:
+    """Execute a statement, and return the message of its response."""
     status = await client.status_of(statement)
     check_status(status.code, status.message)
+    return status.message or ""
 
 
 async def execute_in_session(login: Login, statement: str) -> None:

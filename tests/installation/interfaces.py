@@ -150,10 +150,10 @@ def _temporary_file(name: str, content: str) -> Iterator[Path]:
         yield path
 
 
-async def _import_file(login: Login, batch: Batch, name: str, content: str, *options: str) -> None:
-    target = ("--database=cold", f"--table={batch.table}", "--replace", "--retry-seconds=0")
+async def import_file(login: Login, name: str, content: str, *options: str) -> None:
+    options = (*options, "--replace", "--retry-seconds=0")
     with _temporary_file(name, content) as path:
-        exit_code, output = await run_command(login, import_command, str(path), *target, *options)
+        exit_code, output = await run_command(login, import_command, str(path), *options)
     if exit_code:
         output = output.replace(str(path.parent), "")
         check_printed_status(output)
@@ -162,12 +162,14 @@ async def _import_file(login: Login, batch: Batch, name: str, content: str, *opt
 
 async def import_csv(login: Login, batch: Batch) -> None:
     content = ";".join(["time", *batch.columns]) + "\n" + batch.delimited(";", "")
-    await _import_file(login, batch, "rooms.csv", content, *(f"--tag={tag}" for tag in batch.columns[:2]))
+    tags = (f"--tag={tag}" for tag in batch.columns[:2])
+    await import_file(login, "rooms.csv", content, "--database=cold", f"--table={batch.table}", *tags)
 
 
 async def import_json(login: Login, batch: Batch) -> None:
     records = (dict(zip(["time", *batch.columns], row, strict=True)) for row in batch.rows)
-    await _import_file(login, batch, "rooms.jsonl", "".join(json.dumps(record) + "\n" for record in records))
+    content = "".join(json.dumps(record) + "\n" for record in records)
+    await import_file(login, "rooms.jsonl", content, "--database=cold", f"--table={batch.table}")
 
 
 class Interface(NamedTuple):

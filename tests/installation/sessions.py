@@ -27,7 +27,7 @@ from tests.installation.clients import (
 from tests.installation.cluster import Cluster, Port
 from tests.installation.model import Violation
 from tests.installation.queries import Result
-from tests.installation.refusals import Refusals
+from tests.installation.refusals import NO_SPACE_FOR_UNDO, Refusals
 from tests.installation.wire import TIMEOUT_S, Login, RequestFailed
 
 T = TypeVar("T")
@@ -43,6 +43,10 @@ CLIENTS = {
 }
 TIMESTAMP_MIN = 10**12
 JOB_BUGS = re.compile(r"internal error|differs from the backup")  # repeating the job would hide these
+
+
+class JobRefused(Exception):
+    """A job has failed in a way that its caller expects, and is not repeated."""
 
 
 def password_of(user: str) -> str:
@@ -120,7 +124,7 @@ class Sessions:
                 await execute(login, statement)
             except RequestFailed as error:
                 # The model follows such renames and grants. The previous release neither needs nor accepts the word.
-                if "end the statement with FORCE" not in str(error):
+                if "end the statement with FORCE" not in str(error) or statement.startswith("UNDO"):
                     raise
                 await execute(login, f"{statement} FORCE")
             return
@@ -135,7 +139,7 @@ class Sessions:
                 await self.execute_once(template, user, tables=tables, client=client)
                 return
             except RequestFailed as error:
-                if not waits_left or "this could not be undone, because" not in str(error):
+                if not waits_left or NO_SPACE_FOR_UNDO not in str(error):
                     raise
             await asyncio.sleep(1)
 
@@ -223,14 +227,17 @@ class Sessions:
 
         return await retry(f"nodetool {command}", attempt)
 
-    async def job(self, command: str, *, repeated: str = "", **fields: Any) -> dict[str, Any]:
-        """Run a job on the repository, and return its result, which is empty if that of an earlier attempt was lost."""
+    async def job(self, command: str, *, repeated: str = "", refusal: str = "", **fields: Any) -> dict[str, Any]:
+        """Run a job on the repository, and return its result, which is empty if that of an earlier attempt was lost.
+
+        Raises JobRefused if its error matches the pattern `refusal`.
+        """
         node = self.cluster.members[0]
         errors: list[str] = []
 
         async def attempt() -> dict[str, Any]:
             try:
-                progress = await self.send(command, node, repository=self.cluster.repository, **fields)
+                progress = await self.send(command, node, **({"repository": self.cluster.repository} | fields))
                 for _ in range(int(PATIENCE_S / POLL_S)):
                     if progress["ended"]:
                         break
@@ -243,6 +250,8 @@ class Sessions:
             except RequestFailed as error:
                 if errors and repeated and repeated in str(error):
                     return {}
+                if refusal and re.search(refusal, str(error)):
+                    raise JobRefused(str(error)) from None
                 if str(error) not in errors:
                     self._note(f"nodetool {command} fails with {error}")
                 errors.append(str(error))

@@ -174,7 +174,7 @@ def _thresholds(plan: Plan) -> dict[str, float]:
     return drawn | (preset("small_groups") if plan.choice("has_small_groups") else {})
 
 
-def _failing_on_logged_bugs(simulation: Simulation) -> AbstractContextManager[object]:
+def failing_on_logged_bugs(simulation: Simulation) -> AbstractContextManager[object]:
     """Fail the run if a background job, such as the sender of a link, only logs an unexpected exception."""
 
     def report(_: logging.Logger, message: str, *_args: object) -> None:
@@ -235,7 +235,7 @@ def simulate(plan: Plan) -> Outcome:
         patch.multiple(channel, **MESSAGE_GAPS_MS),
         use_thresholds(_thresholds(plan)),
         Simulation(plan.seed) as simulation,
-        _failing_on_logged_bugs(simulation),
+        failing_on_logged_bugs(simulation),
         _failing_on_ignored_damage(simulation),
     ):
         center_settings = plan.center_settings | {"partition_interval_ms": CENTER_PARTITION_MS}
