@@ -17,6 +17,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.undo_endings import EndReason
+from iotdb_cluster.meta.undo_order import check_no_running_undo
 from iotdb_cluster.meta.undo_records import UndoOrigin, UndoState
 from iotdb_cluster.meta.undo_selections import Effect, Selection, within_limit
 from iotdb_cluster.rpc.clients.replies import EXECUTED
@@ -76,11 +77,16 @@ class UndoableStatement:
         return bool(self._id)
 
     def select(self, selections: Iterable[Selection]) -> None:
-        """Declare rows that the statement concerns, before it changes them. By default, it concerns all."""
+        """Declare rows that the statement concerns, before it reads or changes them. By default, it concerns all.
+
+        Raises a retryable CallerError while an undo is bringing back such rows.
+        """
+        log = self._node.meta.state.undo
+        known = record.selections if (record := log.by_id(self._id)) else ()
+        added = [new for new in selections if not any(old.includes(new) for old in known)]
+        check_no_running_undo(log, added)
         self._has_selections = True
-        record = self._node.meta.state.undo.by_id(self._id)
-        known = record.selections if record else ()
-        self._new_selections += (new for new in selections if not any(old.includes(new) for old in known))
+        self._new_selections += added
 
     def count_rows(self, rows: int | None) -> None:
         """Add to the number of rows that the statement changes. None stands for an unknown number."""

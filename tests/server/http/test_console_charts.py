@@ -352,7 +352,7 @@ def test_rejected_mqtt_message_leads_to_a_rule_and_a_chart(page: Any, mqtt_port:
     assert page.get_by_label("Part to keep").input_value() == "ENERGY"
     page.get_by_role("button", name="Replace rule").click()
     page.get_by_text("Waiting for a message").wait_for()
-    page.get_by_role("button", name="Drop").click()
+    page.get_by_role("button", name="Drop").dblclick()
     page.screenshot(path=tmp_path / "rules.png")
     page.get_by_role("button", name="Confirm drop").click()
     page.get_by_text("None. A rule stores").wait_for()
@@ -374,7 +374,7 @@ def test_waiting_mqtt_messages_are_replayed_or_discarded(page: Any, port: int, m
     page.get_by_role("button", name="Replay all").click()
     page.get_by_text("1 replayed, 1 waiting").wait_for()
     page.get_by_text("kept/a").wait_for(state="hidden")
-    page.get_by_role("button", name="Discard").click()
+    page.get_by_role("button", name="Discard").dblclick()
     page.get_by_role("button", name="Confirm discard").click()
     page.get_by_text("Waiting for a replay").wait_for(state="hidden")
     execute("DROP DATABASE kept")

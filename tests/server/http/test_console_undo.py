@@ -15,6 +15,7 @@ from tests.support.processes import Processes
 pytestmark = [pytest.mark.slow, NEEDS_CHROMIUM]
 
 MISTAKE = "DELETE FROM probes WHERE probe <> '<b>m7</b>'"
+LATER = "UPDATE probes SET temp = 0"
 
 
 def test_a_statement_is_undone_after_a_second_click(new_cluster: Callable[..., Processes]) -> None:
@@ -36,7 +37,23 @@ def test_a_statement_is_undone_after_a_second_click(new_cluster: Callable[..., P
             confirmation = page.get_by_role("button", name="Confirm undo")
             confirmation.wait_for()
             assert sql("query", "SELECT temp FROM probes")["values"] == []
+            sql("nonQuery", LATER)
+            expect_texts(page.locator("#view td code"), [LATER, MISTAKE])
+            expect_texts(page.locator("#view td:nth-child(2)"), ["cold0 rows", "cold1 row"])
+            page.keyboard.press("Enter")  # the focus has stayed with its statement
+            advice = page.locator("#view td .wrong", has_text="first run UNDO 2")
+            advice.wait_for()
+            page.get_by_role("button", name="Undo", exact=True).first.click()
             confirmation.click()
-            page.get_by_text("Statement 1 is undone").wait_for()
-            expect_texts(page.locator("#view td .good"), ["undone"])
+            page.get_by_text("Statement 2 is undone").wait_for()
+            assert advice.is_visible()
+
+            page.get_by_role("button", name="Undo", exact=True).click()
+            confirmation.click()
+            page.get_by_text("Statement 1 is undone. It had changed 1 row in cold.").wait_for()
+            expect_texts(page.locator("#view td .good"), ["undone", "undone"])
             assert sql("query", "SELECT temp FROM probes")["values"] == [[20]]
+
+            caller.call("POST", "/rest/v2/nonQuery", json.dumps({"sql": "INSERT INTO root.a.d(time, v) VALUES (1, 1)"}))
+            response = page.evaluate("async () => (await import('./server.js')).executeUpdate('DELETE FROM root.a.**')")
+            assert response["undo"].startswith("UNDO 3 reverts this")

@@ -1,7 +1,7 @@
 // The Undo view: the statements that can still be reverted, each with a button.
 
 import { showCard } from "./cluster/data.js";
-import { button, empty, fill, make } from "./dom.js";
+import { confirmingButton, empty, fill, make } from "./dom.js";
 import { bytes, formatSecond, number as formatNumber } from "./formats.js";
 import { keepAdminViewCurrent } from "./freshness.js";
 import { SYSTEM_DATABASE } from "./schema/tables.js";
@@ -28,8 +28,7 @@ export function showUndo(view) {
 
   const timeOf = (time) => formatSecond(toMs(time, unitsPerMs));
 
-  async function undo(statement, event) {
-    if (event.detail > 1) return; // the second half of a double click must not confirm
+  async function undo(statement) {
     const isConfirmed = confirming === statement.Number;
     confirming = isConfirmed ? null : statement.Number;
     if (isConfirmed) statement.State = "RUNNING";
@@ -50,8 +49,7 @@ export function showUndo(view) {
     const [outcome, hasFailed] = outcomes.get(number) ?? [];
     return [
       state !== "AVAILABLE" && make("div", { class: STYLES[state] }, state.toLowerCase()),
-      ["AVAILABLE", "INCOMPLETE"].includes(state) &&
-        button(label, (event) => undo(statement, event), { data: { key: number } }),
+      ["AVAILABLE", "INCOMPLETE"].includes(state) && confirmingButton(label, number, () => undo(statement)),
       outcome && make("small", { class: hasFailed ? "wrong" : undefined, role: "status" }, outcome),
       detail && !outcome?.includes(detail) && small(detail),
     ];

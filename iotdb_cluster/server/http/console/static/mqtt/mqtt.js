@@ -2,7 +2,7 @@
 
 import { linkTo } from "../address.js";
 import { showCard } from "../cluster/data.js";
-import { button, fill, make, note } from "../dom.js";
+import { button, confirmingButton, fill, make, note } from "../dom.js";
 import { age, countOf, number } from "../formats.js";
 import { keepAdminViewCurrent } from "../freshness.js";
 import { SYSTEM_DATABASE, quoteName, quoteString } from "../schema/tables.js";
@@ -90,7 +90,7 @@ export function showMqtt(view) {
         " ",
         button("Replay", () => resolve("REPLAY", topic)),
         " ",
-        button(discarding === topic ? "Confirm discard" : "Discard", () => discard(topic)),
+        confirmingButton(discarding === topic ? "Confirm discard" : "Discard", topic, () => discard(topic)),
         dropped > 0 && make("small", { class: "bad" }, `${countOf(dropped, "other message")} rejected`),
       ],
     ];
@@ -128,7 +128,7 @@ export function showMqtt(view) {
       [
         button("Edit", () => edit(rule, sample)),
         " ",
-        button(dropping === rule.name ? "Confirm drop" : "Drop", () => drop(rule)),
+        confirmingButton(dropping === rule.name ? "Confirm drop" : "Drop", rule.name, () => drop(rule)),
       ],
     ];
   }
