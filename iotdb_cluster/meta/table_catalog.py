@@ -493,6 +493,8 @@ class TableCatalog:
                 return structs.replace(table, comment=comment)
             case changes.DropColumn() | changes.RenameColumn() | changes.SetComment():
                 return _with_changed_column(table, change)
+            case changes.ReplaceComments(comments=comments):
+                return _with_replaced_comments(table, comments)
             case changes.SetColumnType(column=name, new_type=kind):
                 return with_column_type(table, name, kind)
             case changes.MarkTruncatedTimes():
@@ -725,6 +727,12 @@ def _with_line_source(table: Table, change: changes.RecordLineSource) -> Table:
     columns = (structs.replace(old, spelling=old.spelling or spellings.get(old.name)) for old in table.columns)
     is_truncated = table.has_truncated_times or change.has_truncated_times
     return structs.replace(table, columns=tuple(columns), spelling=change.measurement, has_truncated_times=is_truncated)
+
+
+def _with_replaced_comments(table: Table, comments: Iterable[tuple[str, str | None, str]]) -> Table:
+    new = {(name, expected): comment for name, expected, comment in comments}
+    columns = (structs.replace(old, comment=new.get((old.name, old.comment), old.comment)) for old in table.columns)
+    return structs.replace(table, columns=tuple(columns))
 
 
 def _with_changed_column(table: Table, change: changes.DropColumn | changes.RenameColumn | changes.SetComment) -> Table:

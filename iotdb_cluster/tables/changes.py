@@ -121,6 +121,12 @@ class SetComment(TableChange, frozen=True, kw_only=True):
     comment: str | None
 
 
+class ReplaceComments(TableChange, frozen=True, kw_only=True):
+    """Change the comments that are still as expected, each given as (column, expected, new). Since level 12."""
+
+    comments: tuple[tuple[str, str | None, str], ...]
+
+
 class RecordLineSource(TableChange, frozen=True, kw_only=True):
     """Record how line protocol spells the table and some columns, unless an earlier spelling is recorded."""
 
@@ -328,6 +334,7 @@ AnyChange: TypeAlias = (
     | RenameColumn
     | SetColumnType
     | SetComment
+    | ReplaceComments
     | RecordLineSource
     | MarkTruncatedTimes
     | CreateKeptTable

@@ -13,6 +13,7 @@ from tests.installation.sessions import Sessions
 from tests.installation.state import FIRST_NAMES, Definitions
 
 LATER_NAME = re.compile(r"\b(rooms|site|unit|temp|door)x+\b")
+FIRST_KEY = re.compile(r""" COMMENT 'written by MQTT \(first key "(temp|door)x*"\)'""")  # only in place of no comment
 
 
 def expect_listed(subject: str, actual: object, expected: object) -> None:
@@ -44,7 +45,7 @@ async def check_table_definition(edge: Sessions, database: str, defined: Definit
     name = names["table"].partition(".")[2]
     expected = f'CREATE TABLE "{name}" ({columns}){comment("table")} WITH (ttl={defined.ttl_ms or repr("INF")})'
 
-    actual = await _definition(edge, f"TABLE {names['table']}")
+    actual = FIRST_KEY.sub("", await _definition(edge, f"TABLE {names['table']}"))
     for column in defined.trial_columns:
         actual = re.sub(f',"{column}"[^,)]*', "", actual)
     expect_listed("the table", actual, expected)

@@ -145,6 +145,9 @@ class RuleWriter:
             converted = await self._convert(access, scope, messages)
             if converted.lacks_columns:
                 converted = await self._add_columns(access, scope, messages, deadline)
+            if converted.new_comments and self._node.meta.state.features.first_keys:
+                await self._record_first_keys(scope, converted, deadline)
+                continue
             if converted.too_narrow and await self._widen(access, scope, converted):
                 continue
             if converted.table is None or not converted.rows:
@@ -194,6 +197,19 @@ class RuleWriter:
                     return converted
                 await self._declare(scope, converted, deadline)
         raise _keeps_changing(scope)
+
+    async def _record_first_keys(self, scope: ObjectName, converted: MessageRows, deadline: Deadline) -> None:
+        self._privileges.require_writable()
+        node = self._node
+        async with self._creating:
+            table = node.meta.state.tables.get(*scope)
+            current = {} if table is None else table.by_name
+            new = converted.new_comments.items()
+            comments = tuple((old.name, old.comment, text) for old, text in new if current.get(old.name) == old)
+            if comments:  # otherwise a concurrent write has recorded them
+                change = changes.ReplaceComments(scope.database, table=scope.table, if_exists=True, comments=comments)
+                await change_catalog(node, change, deadline)
+                await node.meta.barrier(deadline)
 
     async def _widen(self, access: TableAccess, scope: ObjectName, converted: MessageRows) -> bool:
         """Try to widen the fields that a line of this sender would widen. Return whether there are any."""

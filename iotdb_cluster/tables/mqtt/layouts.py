@@ -22,6 +22,8 @@ from iotdb_cluster.tables.column_origins import (
     FROM_TEXT,
     MISFITS_ONLY,
     TEXT_ONLY,
+    comment_with_first_key,
+    had_first_key_in_other_case,
     has_key,
     has_key_in_other_case,
     has_note,
@@ -71,7 +73,8 @@ class RowLayout:
     Positions refer to a list of the record's values, followed by the levels of its topic and by None. `missing` are
     the columns that the table lacks. `error` is set if a key cannot have a column, and `diversion` describes a value
     that goes to a column with the suffix of a type. `positions` are the values to store, of which the `unplaced` ones
-    lack a column. The keys of the `unnamed` positions cause `error`, and `fields` misses the `misspelled` ones.
+    lack a column. The keys of the `unnamed` positions cause `error`, and the `misspelled` ones
+    differ in case from a path of `fields` or from their column's first key. `new_comments` record such first keys.
     """
 
     def __init__(
@@ -98,6 +101,7 @@ class RowLayout:
         self.positions: set[int] = set()
         self.unplaced: set[int] = set()
         self.unnamed: set[int] = set()
+        self.new_comments: dict[TableColumn, str] = {}
         self.diversion = ""
         self.missing: list[TableColumn] = []
         self.error: CallerError | None = None
@@ -229,7 +233,12 @@ class RowLayout:
             if self._only is not None and position not in self._only:
                 del self.missing[missing_count:]
                 continue
+            if had_first_key_in_other_case(column, name):
+                self.misspelled[position] = _other_case(column, name)
+                continue
             self.positions.add(position)
+            if column.name in self._existing and (comment := comment_with_first_key(column, name)) is not None:
+                self.new_comments[column] = comment
             if column.category is Category.ATTRIBUTE:
                 self.attributes.append((column, position))
             elif column.name not in self._existing:
@@ -318,6 +327,14 @@ class RowLayout:
             may_fit = may_convert and kind in _CONVERTED_KINDS.get(column.type, ()) and not has_note(column, FROM_TEXT)
             is_converted = may_fit and (typed is None or has_note(typed, MISFITS_ONLY))
         return name if is_converted else typed_name
+
+
+def _other_case(column: TableColumn, key: str) -> str:
+    return (
+        f"the column '{column.name}' has taken the key '{key}' in another case. If both are one signal, set a comment "
+        f"of your own on it; otherwise add the column '{add_suffix(column.name, 2)}' "
+        f"with the comment 'MQTT{key_note(key)}'"
+    )
 
 
 def _has_first_type(column: TableColumn) -> bool:

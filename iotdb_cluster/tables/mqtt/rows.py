@@ -107,6 +107,7 @@ class MessageRows:
     rejects the values that need a new column. `without_values` says why a message has nothing to store, by its
     number, and `size_bytes` estimates the memory of the rows with their messages. `counts` has the values of each
     message by record. `too_narrow` has the integer fields that line protocol created, and that a fraction has missed.
+    The caller also sets the `new_comments` and converts again, so that each column takes only one spelling of its key.
 
     `unstored` has the repairable values by message and record. `mismatches` has the errors of the records that only
     another rule could store, among them the `collisions` with other rows. `faults` has each message's first error for
@@ -132,6 +133,7 @@ class MessageRows:
         self.counts: list[dict[int, ValueCounts]] = [{} for _ in messages]
         self.too_narrow: set[TableColumn] = set()
         self.new_columns: dict[str, TableColumn] = {}
+        self.new_comments: dict[TableColumn, str] = {}
         self.without_values: dict[int, str] = {}
         self.unstored: dict[tuple[int, int], UnstoredPart] = {}
         self.mismatches: dict[int, dict[int, CallerError]] = {}
@@ -277,10 +279,10 @@ class MessageRows:
             row.time_ns = kept.time * self._context.unit_ns + kept.remainder
         elif layout.time_position is not None:
             row.time_ns = self._time_ns(values[layout.time_position], rule, zone)
-        for position, reason in layout.misspelled.items():
-            self._leave_out(row, [position], semantic_error(reason))
 
         while True:
+            for position, reason in layout.misspelled.items():
+                self._leave_out(row, [position], semantic_error(reason))
             try:
                 row.cells = layout.cells(values)
                 return row
@@ -315,6 +317,8 @@ class MessageRows:
             self._drop(row.message, layout.error)
         if layout.missing:
             self._request_columns(row)
+        if layout.new_comments:
+            self.new_comments = layout.new_comments | self.new_comments
         if layout.is_storable:
             self.rows.append(row)
             self.size_bytes += _ROW_BYTES + _VALUE_BYTES * len(row.values) + len(row.device)

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import re
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from tests.coordinator.mqtt.fleet import T0, Fleet
 from tests.support.simulated_cluster import Trial
 
@@ -43,6 +48,39 @@ def test_keys_that_differ_in_case_keep_their_own_columns(trial: Trial, first: st
     fleet.sql(f'ALTER TABLE {fleet.table} DROP COLUMN "{name}"')
     publish_each(fleet, {second: 6})
     assert fleet.rows(f'"{name}__2"')[0] == (6,)
+
+
+@pytest.mark.parametrize("comment", ["", "COMMENT 'added by MQTT site=north (from text)'"], ids=["user", "0.9.0"])
+@pytest.mark.parametrize("are_signals", [True, False])
+def test_another_case_of_an_existing_column_s_key_waits(trial: Trial, comment: str, are_signals: bool) -> None:
+    fleet = Fleet(trial, "rule")
+    fleet.add_field("mv", f"DOUBLE {comment}")
+    assert fleet.publish({"mV": 1}, {"t": 1, "MV": 2, "a": 0.5}) == ["stored", "kept"]
+    assert fleet.publish({"t": 2, "MV": 3}, {"t": 3, "mV": 4}) == ["kept", "stored"]
+    assert fleet.replay() == (0, 2, 0)
+    assert fleet.rows("mv, a") == [(1, None), (None, 0.5), (4, None)]
+    if are_signals:
+        advice = re.search(r"add the column '(.*)' with the comment ('.*')", fleet.waiting()[0][1])
+        assert advice
+        fleet.add_field(advice[1], f"DOUBLE COMMENT {advice[2]}")
+    else:
+        fleet.sql(f"COMMENT ON COLUMN {fleet.table}.mv IS 'any case'")
+    assert fleet.replay() == (2, 0, 0)
+    assert fleet.rows("mv") == [(1,), *([(None,)] * 2 if are_signals else [(2,), (3,)]), (4,)]
+    assert not are_signals or fleet.rows("mv__2") == [(None,), (2,), (3,), (None,)]
+
+
+def test_nodes_agree_on_the_first_key_once_all_are_upgraded() -> None:
+    with Trial(1, nodes=2, replication=2) as trial:
+        fleet = Fleet(trial, "rule")
+        with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
+            assert fleet.publish({"a": 1}, {"t": 1, "A": 2}) == ["stored"] * 2
+
+        async def publish() -> list[list[str]]:
+            messages = enumerate((fleet.message({"t": 2, "a": 3}), fleet.message({"t": 3, "A": 4})), 1)
+            return await asyncio.gather(*(fleet.deliver(message, node=node) for node, message in messages))
+
+        assert sorted(trial.run(publish())) == [["kept"], ["stored"]]
 
 
 def test_topics_that_differ_in_case_keep_their_own_columns(trial: Trial) -> None:

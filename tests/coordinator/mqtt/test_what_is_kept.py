@@ -113,6 +113,8 @@ def test_a_field_in_another_case_waits_beside_the_others(trial: Trial) -> None:
     assert fleet.publish({"a": 1.5, "b": 2.5}, {"t": 1, "a": 3.5, "b": 0.5, "B": 4.5}) == ["kept", "stored"]
     assert fleet.replay() == (0, 1, 0)
     set_rule(fleet, "time='ts', fields='a, b'")
+    assert fleet.replay() == (0, 1, 0)  # the column has taken `B`
+    fleet.sql(f"COMMENT ON COLUMN {fleet.table}.b IS 'any case'")
     assert fleet.replay() == (1, 0, 0)
     assert fleet.rows() == [(1.5, 2.5), (3.5, 4.5)]
 

@@ -138,6 +138,21 @@ async def send_new_field(installation: Installation, rng: Random) -> None:
         await asyncio.sleep(rng.uniform(0, REACTION_S_MAX))
 
 
+async def _share_a_topic(installation: Installation) -> None:
+    """Let two devices publish with one topic and time to any nodes. The second must not replace the first."""
+    edge = installation.edge
+
+    async def send(mill: str, rpm: float) -> None:
+        payload = json.dumps({"t": installation.start_ms, "mill": mill, "rpm": rpm})
+        await publish(edge.login("mqtt", "root"), "pulses/of/mills", [payload])
+
+    await edge.execute("CREATE OR REPLACE MQTT RULE mills TOPIC 'pulses/of/mills' INTO meters.mills WITH (time='t')")
+    for reading in ("east", 1.5), ("west", 2.5):
+        await retry("a mill's reading", partial(send, *reading))
+    await Reader("the mills", edge).expect("SELECT mill, rpm FROM meters.mills", [("east", 1.5)])
+    await edge.execute("DROP MQTT RULE IF EXISTS mills")
+
+
 @step(0.5, changes=Subject.ACCOUNTS, needs=Subject.CLUSTER, needs_upgrade=True)
 async def send_pulse_and_garbage(installation: Installation, rng: Random) -> None:
     """Resend a QoS 2 message to any node, and find the payload of an unreadable one, whatever happens in between."""
@@ -166,6 +181,7 @@ async def send_pulse_and_garbage(installation: Installation, rng: Random) -> Non
         raise Violation("a pulse with QoS 2 is not counted once", f"{rows} rows after {rows_max} first attempts")
     query = f"SELECT DISTINCT sample FROM \"system/mqtt\".kept_messages WHERE topic = '{topic}'"
     await Reader("the administrator", edge).expect(query, [(garbage,)])
+    await _share_a_topic(installation)
     await edge.execute("DISCARD MQTT MESSAGES TOPIC 'pulses/#'")
     await edge.execute("DROP MQTT RULE IF EXISTS pulses")
     await edge.execute("DROP DATABASE IF EXISTS meters")
