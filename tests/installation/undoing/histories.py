@@ -92,7 +92,7 @@ async def _set_up(operator: Operator, rng: Random) -> None:
         await operator.execute(statement, lambda state: setattr(state, "view", View(*source)))
     if rng.random() < 0.3:
         await mistakes.change_grant(operator, rng)
-    if rng.random() < 0.3:
+    if rng.random() < 0.5:
         await writes.back_up(operator, rng)
 
 

@@ -178,7 +178,7 @@ def _is_mergeable(saved: Table, table: Table) -> bool:
 
 
 async def restore(operator: Operator, rng: Random) -> None:
-    """Restore a table of the backup, or merge it if its name exists. Give up if that names an undo."""
+    """Restore a table of the backup, or merge it if its name exists. Mostly insist if that names an undo."""
     if not operator.backup:
         return
     saved = rng.choice(list(operator.backup.values()))
@@ -194,7 +194,10 @@ async def restore(operator: Operator, rng: Random) -> None:
     except JobRefused as refusal:
         operator.note(f"  {refusal}")
         await operator.check("a refused restore changes something")
-        return
+        if rng.random() < 0.2:
+            return
+        await run(repeated="exists", ignore_undo=True)
+    operator.counts["merges" if table else "restores"] += 1
 
     target = table.named if table else operator.new(saved.name)
     columns = dict(zip(saved.columns, operator.columns_of(table, list(saved.columns.values())), strict=True))
