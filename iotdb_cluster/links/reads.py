@@ -35,6 +35,7 @@ from iotdb_cluster.tables.scans.devices import DevicePages, table_devices, view_
 from iotdb_cluster.tables.scans.interface import AggregateScan, DeviceFilter, DeviceList, LatestScan, RowScan
 from iotdb_cluster.tables.scans.row_scans import ScannedRows, TableRowFetcher, merge_series, source_keys
 from iotdb_cluster.tables.scans.state_scans import AggregateCursor, LatestCursor
+from iotdb_cluster.tables.scans.view_types import require_readable
 
 PIECES_PER_LIMIT = 2  # the pieces of an extent leave room for rows that are distributed unevenly
 COPIES = 2  # of the rows, while their pieces are joined
@@ -88,7 +89,7 @@ def _devices_with_rows(mapping: TableMapping, piece: Slice) -> Steps[DeviceList]
         site = {} if mapping.site_tag is None else {mapping.site_tag[0]: [mapping.site_tag[1]]}
         wanted = DeviceFilter(site, [tag.name for tag in table.tags], *local_range(mapping, piece.low, piece.high))
         return _linked(mapping, (yield from table_devices(table, wanted, INT64_MIN)), piece)
-    devices = yield from view_devices(table, table.view, {}, INT64_MIN)
+    devices = yield from view_devices(table, table.view, {}, INT64_MIN, with_other_types=True)
     sets = [structs.replace(members, visible_from=INT64_MIN) for members in devices.selection.sets]
     return _linked(mapping, replace(devices, selection=replace(devices.selection, sets=sets)), piece)
 
@@ -229,6 +230,7 @@ def read_slice(mapping: TableMapping, piece: Slice, bytes_max: int) -> Steps[Lin
     if low > high:
         return LinkRows()
     devices = yield from _devices_with_rows(mapping, piece)
+    require_readable(RowScan(devices, tuple(field.name for field in mapping.fields.values()), low, high))
     collected = _CollectedRows(mapping)
     is_wide = len(collected.wanted) > NARROW_SERIES_MAX
     fetcher = TableRowFetcher(RowScan(devices, (), low, high), collected.wanted, bytes_max if is_wide else 0)

@@ -9,6 +9,7 @@ from typing import TypeAlias
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.warning_text import WarningText
+from iotdb_cluster.table_sql.bind.hidden_rows import guard_hidden_rows
 from iotdb_cluster.table_sql.bind.queries import BoundQuery, TableName, bind_query
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.bind.warnings.counter_ranges import check_counter_ranges
@@ -89,6 +90,7 @@ def late_translation(
         query = bind_query(workspace, parse(workspace.statement), lookup)
         check_readings(workspace, query.plan)
         plan, labels, tables = query if extension is None else extension(workspace, query)
+        guard_hidden_rows(workspace, plan)
         check_counter_ranges(workspace, plan)
         plan.fallbacks = fallbacks
         for rule in rules if workspace.pushdown else ():

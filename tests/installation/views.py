@@ -77,7 +77,7 @@ class CounterForm(NamedTuple):
 
         options = f", tolerance => {TOLERANCE}, rollover => {len(TEMPS)}" * self.is_tolerant
         # The growth is NaN at an impossible reading. As null, it lets copies of the view be compared for equality.
-        return Aggregate(f"nullif(sum(counter_diff({{temp}}{options})), 'NaN')", total)
+        return Aggregate(f"nullif(sum(counter_diff({{temp}}{options}, strict => false)), 'NaN')", total)
 
     def counts(self, row: Row | Reading) -> bool:
         return row.temp is not None and (row.temp > 0 or not self.is_tolerant)

@@ -30,7 +30,7 @@ PINNED = {
 }
 
 # Their SQL has changed, and they now fail for the pinned rows. Each release still runs the fragments of the other.
-CHANGED = {"counter": "a counter has a reading below 0"}
+CHANGED = {"counter": "has a reading below 0"}
 
 
 @pytest.mark.parametrize("name", [name for name in TABLE_QUERIES | POSTGRES_QUERIES if name not in CHANGED])

@@ -15,7 +15,7 @@ from tests.support.postgres_port import PostgresNode
 pytestmark = pytest.mark.slow
 
 DAILY = "SELECT date_trunc('day', time) AS time, count(kwh) / count(*) AS kwh FROM dipping GROUP BY 1"
-TOTAL = "SELECT sum(counter_diff(kwh)) AS kwh FROM dipping"
+TOTAL = "SELECT sum(counter_diff(kwh)) AS kwh FROM dipping WHERE time <> '1970-01-01T00:00:00.002Z'"
 
 
 @pytest.fixture(scope="module")
@@ -35,8 +35,8 @@ def test_the_shell_prints_warnings_to_standard_error(node: PostgresNode) -> None
     options = "--tables", "--zone", "UTC", "--format", "csv", "--port", str(node.cluster.ports[0])
     command = [sys.executable, "-m", "iotdb_cluster", "sql", *options]
     run = subprocess.run(command, input=script, capture_output=True, text=True, timeout=120, check=False)
-    assert (run.returncode, run.stdout.split()) == (0, ["kwh", "104.0", "n", "3", "n", "0", "n", "3"]), run.stderr
-    for line, advice in zip(run.stderr.splitlines(), ("tolerance", "1.0 *", "1.0 *", "1.0 *", "isodow"), strict=True):
+    assert (run.returncode, run.stdout.split()) == (0, ["kwh", "4.0", "n", "3", "n", "0", "n", "3"]), run.stderr
+    for line, advice in zip(run.stderr.splitlines(), ("FILTER", "1.0 *", "1.0 *", "1.0 *", "isodow"), strict=True):
         assert line.startswith("Warning: ")
         assert advice in line
 
@@ -51,9 +51,9 @@ def test_rest_responses_have_warnings_only_if_there_are_any(node: PostgresNode) 
             return json.load(response)
 
     total = post("query", TOTAL)
-    assert total["values"] == [[104]]
-    assert "tolerance" in total["warnings"][0]
-    assert "warnings" not in post("query", TOTAL.replace("(kwh)", "(kwh, tolerance => 5)"))
+    assert total["values"] == [[4]]
+    assert "FILTER" in total["warnings"][0]
+    assert "warnings" not in post("query", TOTAL.replace("<>", ">="))
     written = post("nonQuery", f"INSERT INTO means {DAILY}")
     assert (written["code"], written["message"], len(written["warnings"])) == (200, "SUCCESS_STATUS", 1)
 
@@ -68,5 +68,5 @@ def test_postgres_clients_get_a_notice_for_each_execution(node: PostgresNode) ->
             assert notices == [("WARNING", "01000")] * count
         assert connection.execute(f"INSERT INTO means {DAILY}").rowcount == 1
         connection.execute("SET client_min_messages = error")
-        assert connection.execute(TOTAL).fetchall() == [(104,)]
+        assert connection.execute(TOTAL).fetchall() == [(4,)]
         assert len(notices) == 3

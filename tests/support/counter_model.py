@@ -6,7 +6,10 @@ from collections.abc import Iterable, Iterator
 
 
 def plain_step(previous: float, reading: float) -> float:
-    """Return the step between two readings: a loss of under 1 % is a dip, and no reset ends below 0."""
+    """Return the step between two readings: a loss of under 1 % is a dip, and no reset ends below 0.
+
+    This is the rule of `strict => false`, and of the default unless the counter returns to its level at once.
+    """
     if 100 * (previous - reading) < abs(previous) or reading >= previous:
         return reading - previous
     return reading if reading >= 0 else math.nan
@@ -15,7 +18,7 @@ def plain_step(previous: float, reading: float) -> float:
 def tolerant_steps(
     readings: Iterable[float | None], tolerance: float, rollover: float = math.inf
 ) -> Iterator[float | None]:
-    """Yield the step of each reading by the rules of docs/counters.md."""
+    """Yield the step of each reading by the rules of docs/counters.md, with `strict => false`."""
 
     def is_dip(fall: float, level: float) -> bool:
         return fall <= tolerance or (tolerance > 0 and 100 * fall < level)

@@ -181,6 +181,9 @@ class MemoryTables:
         starts = [start for start in starts if low - interval < start <= high]
         return immediate_result((min(starts), max(starts) + interval - 1) if starts else None)
 
+    def warning_about(self, _table, _low, _high):
+        return None
+
     def counters(self):
         return immediate_result(Counter())
 

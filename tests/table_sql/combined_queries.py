@@ -68,9 +68,8 @@ class CombinedQueries(Queries):
             f"ORDER BY time, site, unit) w{number}"
             for number in range(pick((1, 2)))
         ]
-        return (
-            f"SELECT * FROM (SELECT *, {', '.join(calls)}{pick(('', ', counter_diff(abs(i)) c'))} FROM m){self.where()}"
-        )
+        counter = pick(("", ", counter_diff(abs(i) / 3) c"))
+        return f"SELECT * FROM (SELECT *, {', '.join(calls)}{counter} FROM m){self.where()}"
 
     def join(self, condition: str) -> str:
         sides = self.rng.sample((f"{self.source('m')} a", f"{self.source('n')} c"), 2)

@@ -29,7 +29,7 @@ class SeriesQueries(CombinedQueries):
 
     def counter(self) -> str:
         """Return a number that seldom falls to below 0, because that fails the query."""
-        return self.rng.choice(("abs({})",) * 7 + ("{}",)).format(self.number())
+        return self.rng.choice(("abs({}) % 10",) * 6 + ("abs({})", "{}")).format(self.number())
 
     def grouping(self, calls: list[str], rows: str) -> str:
         pick = self.rng.choice
@@ -72,7 +72,7 @@ class SeriesQueries(CombinedQueries):
             f"{aggregate} OVER ({by_time}{pick(('', ' RANGE 9d PRECEDING'))})",
             f"{pick(('first_value', 'last_value'))}({number}) OVER ({window} {pick(ROW_FRAMES)})",
             pick((f"row_number() OVER ({window})", f"rank() OVER ({by_time})", f"length(lag(s) OVER ({window}))")),
-            pick((f"counter_diff(abs({number}))", f"{aggregate} OVER (PARTITION BY {', '.join(keys)})")),
+            pick((f"counter_diff(abs({number}) % 10)", f"{aggregate} OVER (PARTITION BY {', '.join(keys)})")),
         )
         return pick(calls)
 
@@ -99,7 +99,7 @@ class SeriesQueries(CombinedQueries):
         pick = self.rng.choice
         kind, symbol = pick((("", "="), ("LEFT", "="), ("FULL", "="), ("ASOF", ">"), ("ASOF LEFT", "<=")))
         condition = f"{self.same_keys('a', 'c')} AND a.time {symbol} c.time"
-        call = pick(("sum(a.d - c.d)", "count(c.i)", f"increase(abs(a.i), a.time, {INSIDE})", "median(c.f)"))
+        call = pick(("sum(a.d - c.d)", "count(c.i)", f"increase(abs(a.i) / 3, a.time, {INSIDE})", "median(c.f)"))
         rows = f"m a {kind} JOIN {pick(('m', 'moved', 'n'))} c ON {condition}{self.some_where('a', 'c')}"
         return f"SELECT {pick(('a.site', 'a.unit', 'c.unit', 'a.b'))}, {call}, count(*) FROM {rows} GROUP BY 1"
 
@@ -186,7 +186,9 @@ class SeriesQueries(CombinedQueries):
         pick = self.rng.choice
         rows = f"FROM n c WHERE {self.same_keys('c', 'a')} AND {self.test('c')}"
         latest = f"SELECT DISTINCT ON (site, unit) * FROM n{self.some_where()} ORDER BY site, unit, time DESC"
-        call = pick(("sum(a.d)", "count(*)", "avg(a.i * a.f)", "median(a.d)", f"increase(abs(a.i), a.time, {INSIDE})"))
+        call = pick(
+            ("sum(a.d)", "count(*)", "avg(a.i * a.f)", "median(a.d)", f"increase(abs(a.i) / 3, a.time, {INSIDE})")
+        )
         exists = f"{pick(('', '', 'NOT'))} EXISTS (SELECT {pick(('1', '*', 'count(*)'))} {rows})"
         return pick(
             (

@@ -113,7 +113,9 @@ def test_top_rows_are_the_first_rows_of_the_whole_result(db: MemoryTables, order
     assert db.query(f"{text} LIMIT 4 OFFSET 2")[1] == db.query(text, pushdown=False)[1][2:6] != []
 
 
-@pytest.mark.parametrize("select", ["time, site, unit, diff(i)", "time, site, unit, counter_diff(abs(i))"])
+@pytest.mark.parametrize(
+    "select", ["time, site, unit, diff(i)", "time, site, unit, counter_diff(abs(i), strict => false)"]
+)
 def test_a_shared_cte_keeps_its_row_order_and_devices(db: MemoryTables, select):
     rows = "(SELECT * FROM m ORDER BY time DESC, site, unit LIMIT 60)"
     text = f"SELECT {select} FROM {{0}} WHERE time > (SELECT min(time) FROM {{0}}) ORDER BY 1, 2, 3"

@@ -239,7 +239,7 @@ def test_groups_that_divide_a_device_are_refused(port, rows, function, advice):
     for calls in "{0}(v)", "{0}(v, within_group => false)", "{0}(v, within_group => true), {0}(v)":
         with pytest.raises(CallerError, match=advice):
             run(f"SELECT {calls.format(function)} FROM {rows}")
-    assert run(f"SELECT {function}(v, within_group => true) FROM {rows}")[1]
+    assert run(f"SELECT {function}(v / 1000, within_group => true) FROM {rows}")[1]
 
 
 def test_a_saved_query_with_a_refused_form_fails_and_can_be_replaced(monkeypatch):
@@ -250,7 +250,7 @@ def test_a_saved_query_with_a_refused_form_fails_and_can_be_replaced(monkeypatch
         db.create_view("hourly", text.format("increase(v)"))
     with pytest.raises(CallerError, match="counter_diff"):
         db.query("SELECT * FROM hourly")
-    db.create_view("hourly", text.format("sum(counter_diff(v))"))
+    db.create_view("hourly", text.format("sum(counter_diff(v / 1000))"))
     assert db.query("SELECT * FROM hourly")[1]
 
 
@@ -280,4 +280,6 @@ def test_a_meter_with_small_dips_has_grown_by_its_consumption(port, pushdown, ki
 @pytest.mark.parametrize(("reading", "step"), [(991, -9), (990, 990), (0, 0)])
 def test_a_fall_of_one_percent_is_a_reset(reading, step):
     db = MemoryTables().create("m", "n INT64", [(1, 1_000), (2, reading)])
-    assert db.query("SELECT increase(n), sum(counter_diff(n)) FROM m")[1] == [(step, step)]
+    assert db.query("SELECT increase(n, strict => false), sum(counter_diff(n, strict => false)) FROM m")[1] == [
+        (step, step)
+    ]

@@ -25,7 +25,7 @@ def meters(kind, *series):
         ("DOUBLE", [25000, 25001, 25000.999, 25004], "tolerance => 0.001", 4),
         ("FLOAT", [25000, 25001, 25000.999, 25004], "tolerance => 0.001", 4),
         ("DOUBLE", [25000, 24000, 25004], "tolerance => kwh / 10", 4),
-        ("DOUBLE", [0, 25000, 0, 0, math.nan, -9999, 25004, 0], "time, tolerance => 0", 4),
+        ("DOUBLE", [0, 25000, 0, 0, math.nan, -9999, 25004, 0], "time, tolerance => 0, strict => false", 4),
         ("DOUBLE", [25000, 25001, 0, 3], "tolerance => 1", 4),
         ("INT32", [65534, 65535, 0, 2], "rollover => 65536", 4),
         ("INT32", [65534, 1, 65535, 2], "rollover => 65536, tolerance => 2", 4),
@@ -40,7 +40,7 @@ def meters(kind, *series):
 def test_dips_zeros_rollovers_and_resets(port, kind, readings, options, total):
     db = meters(kind, readings)
     assert getattr(db, port)(f"SELECT sum(counter_diff(kwh, {options})) FROM m")[1] == [(pytest.approx(total),)]
-    assert any("below 0" in warning for warning in db.warnings) == (-9999 in readings)
+    assert not db.warnings
 
 
 @pytest.mark.parametrize("kind", ["DOUBLE", "INT32"])
@@ -51,7 +51,7 @@ def test_steps_equal_the_model_and_windows_add_up_to_the_consumption(port, pushd
     noise = [rng.choice((None, 0, 1, 2, 3, 500, 850, 891, 899, 900, 989, 998, 999, 1000)) for _ in range(400)]
     db = meters(kind, *series, noise)
     steps = [list(tolerant_steps(values, 2, 1000)) for values in (*series, noise)]
-    call = "counter_diff(kwh, tolerance => 2, rollover => 1000)"
+    call = "counter_diff(kwh, tolerance => 2, rollover => 1000, strict => false)"
 
     def run(text):
         return [row[-1] for row in getattr(db, port)(text, pushdown=pushdown)[1]]
@@ -66,21 +66,71 @@ def test_steps_equal_the_model_and_windows_add_up_to_the_consumption(port, pushd
         text = f"SELECT meter, date_trunc('{unit}', time), coalesce(sum({call}), 0) FROM m GROUP BY 1, 2 ORDER BY 1, 2"
         assert run(text) == list(expected.values())
         assert not pushdown or db.requests[-1].fragment.neighbors
-        (dips,) = db.warnings  # of the noise
-        assert "counted as a reset" in dips
+
+
+def total_or_error(db, text, port="query", **options):
+    db.now = 9 * HOUR
+    try:
+        return getattr(db, port)(text, **options)[1][0][0]
+    except CallerError as error:
+        return error.message
 
 
 @pytest.mark.parametrize("source", ["m", "HOLD(m)"])
-@pytest.mark.parametrize(
-    ("options", "total"), [("tolerance => 19", 504), ("rollover => 1000", 504), ("tolerance => 20", 4)]
-)
+@pytest.mark.parametrize("options", ["tolerance => 19", "rollover => 1000"])
 @BOTH_PORTS
-def test_a_dip_beyond_the_tolerance_gets_a_warning(port, source, options, total):
+def test_a_fall_just_beyond_the_tolerance_is_refused(port, source, options):
     db = meters("INT32", [500, 0, 480, 504])
-    db.now = 9 * HOUR
-    text = f"SELECT sum(counter_diff(kwh, {options})) FROM {source}"
-    assert getattr(db, port)(text)[1] == [(pytest.approx(total),)]
-    assert ["counted as a reset" in warning for warning in db.warnings] == [True] * (total != 4)
+    text = f"SELECT sum(counter_diff(kwh, {{}})) FROM {source}"
+    assert "back near its level" in total_or_error(db, text.format(options), port)
+    assert total_or_error(db, text.format(f"{options}, strict => false"), port) == pytest.approx(504)
+    assert total_or_error(db, text.format("tolerance => 20"), port) == pytest.approx(4)
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT sum(counter_diff(kwh{})) FROM m",
+        "SELECT sum(counter_diff(kwh{})) FROM HOLD(m, SIZE => '20 minutes')",
+        "SELECT increase(kwh{}) FROM m",
+        "SELECT rate(kwh{}) * (max(extract(epoch FROM time)) - min(extract(epoch FROM time))) FROM m",
+    ],
+)
+@pytest.mark.parametrize(("port", "pushdown"), [("query", True), ("postgres_query", False)])
+def test_a_plain_counter_that_returns_to_its_level_is_refused(port, pushdown, query):
+    for readings, with_resets, is_doubtful in (
+        ([730, 0, 736], 736, True),
+        ([42.5, 43, 0, None, 0, math.nan, 0, 43.25, 44], 44.5, True),
+        ([730, 690, 736], 736, True),
+        ([730, 0, 0, 12, 800], 800, False),
+        ([730, 600, 736], 736, False),
+        ([0, 0, 730, 736], 736, False),
+        ([730, 736, 0], 6, False),
+        ([3, 0, 5, 0, 5], 10, False),
+    ):
+        db = meters("DOUBLE", readings)
+        assert total_or_error(db, query.format(", strict => false"), port, pushdown=pushdown) == pytest.approx(
+            with_resets
+        )
+        outcome = total_or_error(db, query.format(""), port, pushdown=pushdown)
+        assert "back near its level" in outcome if is_doubtful else outcome == pytest.approx(with_resets)
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT increase(kwh) FROM m",
+        "SELECT meter, irate(kwh) FROM m GROUP BY 1",
+        "SELECT date_trunc('day', time), sum(counter_diff(kwh)) FROM m GROUP BY 1",
+        "SELECT counter_diff(kwh, rollover => 100) FROM m",
+    ],
+)
+@pytest.mark.parametrize(("port", "pushdown"), [("query", True), ("postgres_query", False)])
+def test_the_error_names_the_device_and_time_unless_a_saved_query_may_hide_them(port, pushdown, query):
+    db = meters("INT32", [1, 2, 3, 4], [5, 6, 7, -8], [9, 9, 9, 9])
+    assert "of the device (m01) at 1970-01-01T01:30:00.000Z has" in total_or_error(db, query, port, pushdown=pushdown)
+    db.create_view("saved", "SELECT * FROM m")
+    assert "a counter has" in total_or_error(db, query.replace("FROM m", "FROM saved"), port, pushdown=pushdown)
 
 
 STEP = "counter_diff(kwh, tolerance => 1, rollover => 65536)"
@@ -124,11 +174,11 @@ def test_an_impossible_reading_after_the_first_rows_is_refused(call):
 
 @pytest.mark.parametrize("source", ["m", "HOLD(m)"])
 @pytest.mark.parametrize("pushdown", [True, False])
-def test_a_negative_reading_is_skipped_without_a_rollover(source, pushdown):
+def test_a_negative_reading_is_skipped_only_on_request(source, pushdown):
     db = meters("INT32", [500, -(2**31), 504])
-    db.now = 9 * HOUR
-    assert db.query(f"SELECT sum(counter_diff(kwh, tolerance => 1)) FROM {source}", pushdown=pushdown)[1] == [(4,)]
-    assert ["skipped a reading below 0" in warning for warning in db.warnings] == [True]
+    text = f"SELECT sum(counter_diff(kwh, tolerance => 1{{}})) FROM {source}"
+    assert "below 0" in total_or_error(db, text.format(""), pushdown=pushdown)
+    assert total_or_error(db, text.format(", strict => false"), pushdown=pushdown) == 4
 
 
 @pytest.mark.parametrize("call", ["increase(kwh)", "rate(kwh)", "irate(kwh)", "sum(counter_diff(kwh))"])
@@ -162,9 +212,9 @@ def test_the_remedies_give_the_growth_in_the_data_groups(readings, value, total)
 
 
 def test_a_cached_plan_takes_each_tolerance():
-    db = meters("DOUBLE", [100, 97, 104])
+    db = meters("DOUBLE", [100, 80, 104])
     text = "SELECT sum(counter_diff(kwh, tolerance => $1)) FROM m"
-    assert [db.postgres_query(text, [(0, each)])[1] for each in "525"] == [[(4,)], [(104,)], [(4,)]]
+    assert [db.postgres_query(text, [(0, each)])[1] for each in ("25", "12", "25")] == [[(4,)], [(104,)], [(4,)]]
     with pytest.raises(CallerError, match="not negative"):
         db.postgres_query(text, [(0, "-5")])
 
@@ -177,6 +227,8 @@ def test_a_cached_plan_takes_each_tolerance():
         ("maximum => 1", "rollover => r"),
         ("tolerance => 1, tolerance => 2", "rollover => r"),
         ("tolerance => 1, time", "rollover => r"),
+        ("strict => 0", "strict => false"),
+        ("strict => true, strict => false", "at most once"),
     ],
 )
 @BOTH_PORTS

@@ -127,15 +127,6 @@ def test_a_series_of_local_times_is_reported_only_where_it_has_instants(db):
     assert not warnings_of(db, "postgres_query", text)
 
 
-@pytest.mark.parametrize("call", ["sum(counter_diff(kwh))", "increase(kwh)"])
-@pytest.mark.parametrize(("port", "pushdown"), [("query", True), ("postgres_query", False)])
-def test_a_large_dip_or_zero_that_counts_as_a_reset_is_reported(port, pushdown, call):
-    for third, total, is_doubtful in (25000.5, 4, False), (24000, 25005, True), (3, 25005, False), (0, 25005, True):
-        db = MemoryTables().create("m", "kwh DOUBLE", enumerate((25000, 25001, third, 25004)))
-        assert getattr(db, port)(f"SELECT {call} FROM m", pushdown=pushdown)[1] == [(total,)]
-        assert ["tolerance" in warning for warning in db.warnings] == [True] * is_doubtful
-
-
 @pytest.mark.parametrize(
     "text",
     [
@@ -151,12 +142,11 @@ def test_a_large_dip_or_zero_that_counts_as_a_reset_is_reported(port, pushdown, 
     ],
 )
 @pytest.mark.parametrize("call", ["sum(counter_diff(kwh))", "increase(kwh, within_group => true)"])
-def test_the_search_for_dips_changes_neither_rows_nor_scans(call, text):
-    rows = [(time, meter, kwh) for meter in "ab" for time, kwh in enumerate((100, 99, 0, 104))]
+def test_the_search_for_impossible_readings_changes_neither_rows_nor_scans(call, text):
+    rows = [(time, meter, kwh) for meter in "ab" for time, kwh in enumerate((100, 101, 0, 4))]
     outcomes = []
     for checks_resets in (False, True):
         db = MemoryTables().create("m", "meter STRING TAG, kwh DOUBLE", rows)
         result = db.query(text.format(call), checks_resets=checks_resets)
         outcomes.append((result, [(type(scan), len(scan.devices.selection.rows)) for scan in db.requests]))
-        assert any("counted as a reset" in warning for warning in db.warnings) == checks_resets
     assert outcomes[0] == outcomes[1]

@@ -81,9 +81,9 @@ def counter_steps(rows):
         for site, unit, readings in grouped([(row[1:3], (row[0], row[3])) for row in rows if row[4] is not None], list)
         for (_, previous), (time, a) in pairwise(readings)
     ]
-    source = "(SELECT time, site, unit, counter_diff(a) AS step FROM m WHERE b IS NOT NULL)"
+    source = "(SELECT time, site, unit, counter_diff(a, strict => false) AS step FROM m WHERE b IS NOT NULL)"
     return {
-        "SELECT unit, increase(a) FILTER (WHERE b IS NOT NULL) FROM m GROUP BY 1 ORDER BY 1": grouped(
+        "SELECT unit, increase(a, strict => false) FILTER (WHERE b IS NOT NULL) FROM m GROUP BY 1 ORDER BY 1": grouped(
             [((unit,), step) for _, _, unit, step in steps], sum
         ),
         f"SELECT time, sum(step), count(*), max(unit) FROM {source} WHERE step > 0 GROUP BY 1 ORDER BY 1": grouped(

@@ -11,10 +11,12 @@ from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.postgres.queries import PostgresSession
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.table_queries.system_tables import SystemTables
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.first_fill import ViewFilling
 from iotdb_cluster.coordinator.tables.view_binding import is_filling
+from iotdb_cluster.coordinator.tables.view_gaps import gap_warning
 from iotdb_cluster.query.requests import FindPartitions, ReadCounters, Steps
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables.arrays import array_of
@@ -103,6 +105,9 @@ class ClusterTableReader:
         if isinstance(request, AggregateScan):
             return AggregateCursor(request, self.partition_interval)
         return LatestCursor(request)
+
+    def warning_about(self, table: Table, low: int, high: int) -> WarningText | None:
+        return None if self.reads_unfilled_views else gap_warning(self._node, self._access, table, low, high)
 
     def counters(self) -> Steps[Counter[str]]:
         counters: Counter[str] = yield ReadCounters()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -24,8 +23,6 @@ from iotdb_cluster.tables.errors import TableStatus, table_error
 _REPLACE_ADVICE = "the view keeps its rows; CREATE OR REPLACE MATERIALIZED VIEW recomputes those that are not frozen"
 _REPLACE_ALERT_ADVICE = "undo that, or run CREATE OR REPLACE ALERT"
 WINDOW_CUTS = "window cuts"  # 0.8.0 lacked this input, so the windows in which it counted whole spans are recomputed
-COUNTER_DIPS = "counter dips"  # likewise for 0.9.0, which took a small fall for a reset
-_COUNTER_NAME = re.compile(r"\b(?:counter_diff|increase|i?rate)\b", re.IGNORECASE)  # a needless match only costs time
 
 
 class RollupStopped(CallerError):
@@ -106,8 +103,6 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
         inputs.append(("readings", readings.id))
     if rollup.lookback:
         inputs.append(WINDOW_CUTS)
-    if view.alert is None and _COUNTER_NAME.search(rollup.query):
-        inputs.append(COUNTER_DIPS)
     if has_pending_ttl := storage.id in state.grace.holds:
         view = structs.replace(view, ttl_ms=state.grace.held_policy(storage.id, state.ttl_policy(storage)).ttl_ms)
     return RollupBinding(

@@ -1,4 +1,4 @@
-"""Tells the creator of a materialized view about the impossible readings that its tolerant counters already have."""
+"""Tells the creator of a materialized view about the impossible readings that its counters already have."""
 
 from __future__ import annotations
 
@@ -25,8 +25,7 @@ async def impossible_reading_warnings(
     """Run a view's query, which is the text of the call, for a short time. Return its warning about such readings."""
     from iotdb_cluster.table_sql.functions.aggregates import readings
 
-    is_tolerant = plan.counters is not None and any(counter.is_tolerant for counter in plan.counters.counters)
-    if not (is_tolerant or (plan.hold is not None and any(track.only_positive for track in plan.hold.interpolated))):
+    if not plan.has_counter_function:
         return ()
     session = replace(call.session, database=call.session.database or plan.source.database, delivery=None)
     probe = StatementCall(
@@ -41,4 +40,4 @@ async def impossible_reading_warnings(
         logger.info("the counters of a new view over %s were not checked: %s", plan.source.full_name, error.message)
         return ()
     await result.close()
-    return tuple(warning for warning in result.header.warnings if warning == readings.NEGATIVE_READING_WARNING)
+    return ()

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs
-from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import PER_MS, from_ms
 from iotdb_cluster.common.sql_names import sql_name
-from iotdb_cluster.common.time_ranges import Intervals, intersect, unite
+from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
+from iotdb_cluster.coordinator.tables.view_gaps import frozen_gaps, stalled_windows
 from iotdb_cluster.tables.catalog import Table
 
 if TYPE_CHECKING:
@@ -68,27 +68,6 @@ def is_stuck(node: NodeContext, view: Table, windows: RollupWindows | None) -> b
     return hidden.earliest > start or not (hidden | Cutoffs.uniform(start)).covers(view.rollup.expired)
 
 
-def gaps_of(node: NodeContext, view: Table) -> Intervals:
-    """Return the time ranges in which a view lacks changes that no refresh will bring."""
-    return unite([_frozen_gaps(node, view), _stalled_windows(node, view)])
-
-
-def _unexpired(node: NodeContext, view: Table, ranges: Intervals) -> Intervals:
-    return intersect([ranges, ((node.valid_from(node.world.clock.wall_ms(), view.ttl_ms), INT64_MAX),)])
-
-
-def _frozen_gaps(node: NodeContext, view: Table) -> Intervals:
-    """Return the missed time ranges of a view that begin in a frozen window and that its own TTL has not ended."""
-    if view.rollup is None or not view.rollup.missed:
-        return ()
-    cutoff = frozen_before(node, view)
-    return _unexpired(node, view, tuple((low, high) for low, high in view.rollup.missed if low < cutoff))
-
-
-def _stalled_windows(node: NodeContext, view: Table) -> Intervals:
-    return _unexpired(node, view, view.rollup.stalled) if view.rollup and view.rollup.stalled else ()
-
-
 def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -> Defect | None:
     """Return the more severe defect of a view, if it has any."""
     precision = node.settings.timestamp_precision
@@ -100,7 +79,7 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
             f"new rows do not reach it, because the windows before {cutoff} are frozen: correct the clock or the TTL "
             f"of its source, and if it stays frozen, run {recompute}",
         )
-    if view.rollup is None or not (gaps := _frozen_gaps(node, view)):
+    if view.rollup is None or not (gaps := frozen_gaps(node, view)):
         return _stalled_defect(node, view, recompute) or _suspect_defect(node, view, recompute)
     advice = f"restore the source's rows and run {recompute}"
     if gaps[0][0] >= view.rollup.expired.latest + view.rollup.lookback:
@@ -113,7 +92,7 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
 
 
 def _stalled_defect(node: NodeContext, view: Table, recompute: str) -> Defect | None:
-    if not (stalled := _stalled_windows(node, view)):
+    if not (stalled := stalled_windows(node, view)):
         return None
     return Defect(
         INCOMPLETE,

@@ -36,8 +36,9 @@ from iotdb_cluster.coordinator.tables.view_binding import (
     current_view,
     is_filling,
 )
+from iotdb_cluster.coordinator.tables.view_gaps import gaps_of
 from iotdb_cluster.coordinator.views.gaps import Interruption
-from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, frozen_suspects, gaps_of
+from iotdb_cluster.coordinator.views.health import INCOMPLETE, STUCK, Defect, find_defect, frozen_suspects
 from iotdb_cluster.coordinator.views.nesting import NestingAudit
 from iotdb_cluster.coordinator.views.services import RefreshServices, RefreshSuperseded
 from iotdb_cluster.coordinator.views.suspects import assess_view, needs_assessment

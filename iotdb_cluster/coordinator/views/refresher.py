@@ -29,6 +29,7 @@ from iotdb_cluster.table_sql.views.scopes import GroupScope
 from iotdb_cluster.tables.layout import attribute_key
 
 CURRENT_MS = 120_000  # the windows that ended at most this long ago are refreshed first, with the current one
+COUNTER_RULES = " counter dips"  # the version of 0.9.0 lacked it, so that release's windows are recomputed
 
 
 class ViewRefresher:
@@ -48,6 +49,8 @@ class ViewRefresher:
         source, used = binding.source, dict(binding.rollup.source_columns)
         attributes = tuple(attribute_key(column) for column in source.attributes if column.name in used)
         version = binding.version + self._plan.zone_rules  # other rules can move any window
+        if self._plan.has_counter_function:
+            version += COUNTER_RULES
         self._tracked = TrackedSource(binding.databases, attributes, *self.windows.grid, version)
         self._failed: Intervals = ()  # windows that earlier refreshes could not compute
         self._missed = MissedWindows(node, binding, self.windows, self._reads)

@@ -1,4 +1,4 @@
-"""Binds the named arguments of `counter_diff`, which select its tolerant form, and that of `increase`."""
+"""Binds the named arguments of `counter_diff`, which select its tolerant form, and those of counter aggregates."""
 
 from __future__ import annotations
 
@@ -14,8 +14,21 @@ from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import assume
 from iotdb_cluster.tables.errors import semantic_error
 
-_OPTIONS = ("tolerance", "rollover")
-_USAGE = "write counter_diff(x [, time] [, tolerance => t] [, rollover => r]), with the names of the last two"
+TOLERANT_OPTIONS = ("tolerance", "rollover")
+_USAGE = "write counter_diff(x [, time] [, tolerance => t] [, rollover => r] [, strict => false]), with these names"
+
+
+def option_name(argument: exp.Expr) -> str:
+    """Return the name of an argument, or an empty string if it has none."""
+    return str(argument.this.name).lower() if isinstance(argument, exp.Kwarg) else ""
+
+
+def strict_option(arguments: Sequence[exp.Expr]) -> tuple[list[exp.Expr], bool]:
+    """Return the other arguments of a counter function, and False if it has `strict => false`. Raises CallerError."""
+    values = [argument.expression for argument in arguments if option_name(argument) == "strict"]
+    if len(values) > 1 or not all(isinstance(value, exp.Boolean) for value in values):
+        raise semantic_error("write strict => false or strict => true, at most once", "42883")
+    return [argument for argument in arguments if option_name(argument) != "strict"], not values or bool(values[0].this)
 
 
 def counter_options(
@@ -25,14 +38,14 @@ def counter_options(
     unnamed = []
     named: dict[str, SqlValue] = {}
     for argument in arguments:
-        name = argument.this.name.lower() if isinstance(argument, exp.Kwarg) else ""
-        if name in _OPTIONS and name not in named:
+        name = option_name(argument)
+        if name in TOLERANT_OPTIONS and name not in named:
             named[name] = translate(argument.expression)
         elif name or named:
             raise semantic_error(_USAGE, "42883")
         else:
             unnamed.append(argument)
-    return unnamed, [_option(workspace, name, named.get(name, NULL)) for name in _OPTIONS if named]
+    return unnamed, [_option(workspace, name, named.get(name, NULL)) for name in TOLERANT_OPTIONS if named]
 
 
 def within_group_option(function: SqlAggregateFunction, arguments: list[exp.Expr]) -> tuple[list[exp.Expr], bool]:
@@ -40,7 +53,9 @@ def within_group_option(function: SqlAggregateFunction, arguments: list[exp.Expr
     if function.grouping_error is None or not arguments or not isinstance(option := arguments[-1], exp.Kwarg):
         return arguments, False
     if option.this.name.lower() != "within_group" or not isinstance(option.expression, exp.Boolean):
-        raise semantic_error(f"the only named argument of {function.name} is within_group => true", "42883")
+        raise semantic_error(
+            f"this named argument of {function.name} is not valid: write within_group => true", "42883"
+        )
     return arguments[:-1], bool(option.expression.this)
 
 

@@ -14,12 +14,13 @@ from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.table_sql.bind.arrays.expansion import SetCall
 from iotdb_cluster.table_sql.bind.constants import literal_of, literal_value
-from iotdb_cluster.table_sql.bind.counter_options import counter_options, within_group_option
+from iotdb_cluster.table_sql.bind.counter_options import counter_options, strict_option, within_group_option
 from iotdb_cluster.table_sql.bind.dialects import SqlDialect
 from iotdb_cluster.table_sql.bind.hold.calls import aggregate_over_spans, growth_in_span, weight_of
 from iotdb_cluster.table_sql.bind.listed_types import as_operand, translate_over_views
 from iotdb_cluster.table_sql.bind.scopes import ColumnScope, CounterStep, Relation, RelationField, Workspace, only_field
 from iotdb_cluster.table_sql.bind.series import series_of
+from iotdb_cluster.table_sql.bind.warnings.notes import ReadingTest
 from iotdb_cluster.table_sql.bind.warnings.weekdays import check_weekdays
 from iotdb_cluster.table_sql.bind.windows import Over, leading_row, ordering, over_clause
 from iotdb_cluster.table_sql.errors import unsupported
@@ -64,13 +65,12 @@ from iotdb_cluster.table_sql.expressions.values import (
 )
 from iotdb_cluster.table_sql.expressions.variables import Late
 from iotdb_cluster.table_sql.functions.aggregates.readings import (
-    HAS_DOUBTFUL_RESET,
-    IS_DOUBTFUL_RESET,
+    COUNTER_AGGREGATES,
     is_impossible_step,
 )
 from iotdb_cluster.table_sql.functions.aggregates.strings import is_result_column, limit_length
 from iotdb_cluster.table_sql.functions.arrays import concatenate_arrays
-from iotdb_cluster.table_sql.functions.registry import AGGREGATES, SCALARS, VALUE_FUNCTIONS
+from iotdb_cluster.table_sql.functions.registry import SCALARS, VALUE_FUNCTIONS
 from iotdb_cluster.table_sql.parse.parser import Conversion, Operator, allow_only, operands, unsupported_node
 from iotdb_cluster.table_sql.plan.nodes import WindowColumn
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
@@ -122,9 +122,6 @@ class SelectState:
     subqueries: dict[Hashable, BoundSubquery] = field(default_factory=dict)  # so that equal subqueries get equal SQL
     row_sets: dict[Hashable, SetCall] = field(default_factory=dict)  # the set-returning calls of the select list
     numeric_keys: set[Sql] = field(default_factory=set)  # the SQL of the computed numerics in GROUP BY
-    # For each step of a counter, a function that adds the column of `IS_DOUBTFUL_RESET`.
-    doubtful_resets: dict[str, Callable[[], SqlValue]] = field(default_factory=dict)
-    reset_checks: list[Sql] = field(default_factory=list)  # aggregates that are true for a group with such a reset
     has_window: bool = False
 
 
@@ -587,16 +584,15 @@ def _aggregate_or_window(
             if visible_fields(compiler.scope.outer):
                 _check_aggregate_level(compiler, [compiler.value(node) for node in arguments if not node.is_star])
             raise semantic_error(f"the aggregate function {name} is not allowed in {compiler.clause}", "42803")
+        arguments, is_strict = strict_option(arguments) if name in COUNTER_AGGREGATES else (arguments, True)
         arguments, stays_in_group = within_group_option(function, arguments)
         call = _modified_call(compiler, compiler.rows, function, arguments, modifiers, distinct)
-        function, call = aggregate_over_spans(compiler.workspace, function, call)
+        function, call = aggregate_over_spans(compiler.workspace, function, replace(call, is_strict=is_strict))
         result = _apply_aggregate(compiler, call, None, function, *call.values)
         if function.grouping_error and not stays_in_group and (message := function.grouping_error(call)):
             compiler.workspace.whole_series_calls[result.name] = message
         if name == "sum":
             compiler.workspace.warnings.sums.update(result.sql.columns)
-        if compiler.workspace.checks_resets:
-            _add_reset_checks(compiler, function, call)
         return result
     if compiler.windows is None:
         raise semantic_error(f"the window function {name} is not allowed in {compiler.clause}", "42P20")
@@ -733,39 +729,22 @@ def _counter_diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments:
         )
     workspace = compiler.workspace
     inner = replace(compiler, windows=None, clause="counter_diff")
+    arguments, is_strict = strict_option(arguments)
     unnamed, options = counter_options(workspace, arguments, inner.row_operand)
     values = _with_time(inner, function, [inner.row_operand(argument) for argument in unnamed])
     values = function.check_arguments(compiler.rules.arguments(function, values))
     device = workspace.device_of(joined(values))
-    call = SqlCall([*values, *options], workspace.calendar, device=tuple(map(ColumnRef, device)))
+    call = SqlCall([*values, *options], workspace.calendar, device=tuple(map(ColumnRef, device)), is_strict=is_strict)
     if weight_of(workspace, values[0].sql) is not None:
-        return growth_in_span(workspace, call, compiler.select_state.doubtful_resets)
+        return growth_in_span(workspace, call)
 
-    def column_of(form: SqlScalarFunction) -> SqlValue:
-        value = form.translate(call)
-        partition = [column_value(key, STRING) for key in device]
-        column = compiler.as_column(value, "counter_diff", partition, form.neighbor_form(call, value.type))
-        workspace.device_keys[column.name] = device  # without those of a table that only supplies an option
-        return column
-
-    step = column_of(function)
+    value = function.translate(call)
+    partition = [column_value(key, STRING) for key in device]
+    step = compiler.as_column(value, "counter_diff", partition, function.neighbor_form(call, value.type))
+    workspace.device_keys[step.name] = device  # without those of a table that only supplies an option
     workspace.counter_steps[step.name] = CounterStep(values[0], is_tolerant=bool(options))
-    workspace.warnings.impossible_readings[step.name] = [is_impossible_step(step.sql)]
-    if options:
-        workspace.warnings.negative_readings[step.name] = [Sql("({} < 0)", values[0])]
-    compiler.select_state.doubtful_resets[step.name] = partial(column_of, IS_DOUBTFUL_RESET)
+    workspace.warnings.impossible_readings[step.name] = [ReadingTest(is_impossible_step(step.sql), call)]
     return step
-
-
-def _add_reset_checks(compiler: SqlCompiler, function: SqlAggregateFunction, call: SqlCall) -> None:
-    """Add the aggregates that tell whether a call has met a reset that is probably none."""
-    state = compiler.select_state
-    if function.reads_counter:
-        state.reset_checks.append(_apply_aggregate(compiler, call, None, HAS_DOUBTFUL_RESET, *call.values[:2]).sql)
-    for name in joined(call.values).columns if state.doubtful_resets else ():
-        if (add_column := state.doubtful_resets.get(name)) is not None:
-            plain = SqlCall((), call.calendar, filter=call.filter)
-            state.reset_checks.append(_apply_aggregate(compiler, plain, None, AGGREGATES["bool_or"], add_column()).sql)
 
 
 def _diff(compiler: SqlCompiler, function: SqlScalarFunction, arguments: Sequence[exp.Expr]) -> SqlValue:

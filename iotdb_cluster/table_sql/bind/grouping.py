@@ -15,16 +15,13 @@ from iotdb_cluster.table_sql.bind.hold.calls import length_of_single_span
 from iotdb_cluster.table_sql.bind.scopes import GroupedSelect, IndexedFields, Relation, RelationField, Workspace
 from iotdb_cluster.table_sql.bind.series import series_of_groups
 from iotdb_cluster.table_sql.errors import unsupported
-from iotdb_cluster.table_sql.expressions.nodes import Or
 from iotdb_cluster.table_sql.expressions.operators import all_of
 from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.table_sql.expressions.range_tests import with_operands
-from iotdb_cluster.table_sql.expressions.run_warnings import warning_if
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import TIMESTAMP
 from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value
 from iotdb_cluster.table_sql.expressions.variables import assume, derive
-from iotdb_cluster.table_sql.functions.aggregates.readings import DOUBTFUL_RESET_WARNING
 from iotdb_cluster.table_sql.plan.conditions import Condition
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, Filter, GapFill, PlanNode, WindowColumn
 from iotdb_cluster.tables.errors import semantic_error
@@ -169,8 +166,6 @@ class GroupByBinder:
                 column.name: [self._key_name(*key) for key in keys] for keys, column in state.grouping_masks.items()
             },
         )
-        if state.reset_checks:
-            node = Filter(node, [Condition(warning_if(Or(state.reset_checks), DOUBTFUL_RESET_WARNING))])
         if having:
             node = Filter(node, list(map(self._resolve_condition, having)))
         if state.gap_filled:

@@ -345,6 +345,7 @@ class _Binder:
             binder = _Binder(workspace, lambda database, name: tables[database, name], tree, enclosing)
             result = binder.query(tree, _Context(ColumnScope(()), {}), derived=True)
             result = with_reader_types(workspace, result, self._workspace.dialect)
+        self._workspace.view_roots.append(result.node)
         return replace(result, fields=view_fields(view, result.fields, qualifier))
 
     def _apply_alias(self, relation: Relation, node: exp.Expr) -> Relation:

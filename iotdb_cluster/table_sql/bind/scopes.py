@@ -311,6 +311,7 @@ class Workspace:
     query_numbers: Iterator[int] = field(default_factory=count)  # count the subqueries
     names: ColumnNames = field(default_factory=ColumnNames)
     subqueries: Subqueries = field(default_factory=Subqueries)
+    view_roots: list[PlanNode] = field(default_factory=list)  # the last node of each expanded view
     view_calendars: list[Calendar] = field(default_factory=list)  # those of the expanded views
     unlisted_types: set[Type] = field(default_factory=set)  # of the columns of views that are listed with another type
     unlisted_columns: set[str] = field(default_factory=set)  # those columns, and their copies in enclosing queries

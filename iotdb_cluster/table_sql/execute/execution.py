@@ -78,8 +78,13 @@ class Execution:
 
     @property
     def warnings(self) -> tuple[WarningText, ...]:
-        """The warnings about the query's text, and about the values that it has met so far."""
-        return *(self.query.warnings if self.query else ()), *sorted(self._connection.warnings)
+        """The warnings about the query's text, its tables, and the values that it has met so far."""
+        query = self.query
+        of_tables = (
+            (self._reader.warning_about(scan.table, scan.low, scan.high) for scan in query.scans) if query else ()
+        )
+        found = {*filter(None, of_tables), *self._connection.warnings}
+        return *(query.warnings if query else ()), *sorted(found)
 
     @property
     def may_skip_engine(self) -> bool:

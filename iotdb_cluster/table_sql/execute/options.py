@@ -35,7 +35,7 @@ class TableQueryOptions:
     rules: tuple[Rule, ...] = RULES
     extension: PlanExtension | None = None
     is_describing: bool = False  # the parameters have no values
-    checks_resets: bool = True  # counters warn about doubtful resets, and refuse impossible readings
+    checks_resets: bool = True  # counters refuse impossible readings
 
     @property
     def calendar(self) -> Calendar:

@@ -10,6 +10,7 @@ import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.common.time_ranges import Intervals, intersect
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.scans.fragments import UNCONDITIONAL
@@ -70,6 +71,9 @@ class SpanReader:
 
     def partition_span(self, devices: DeviceList, low: int, high: int) -> Steps[tuple[int, int] | None]:
         return self.reader.partition_span(devices, low, high)
+
+    def warning_about(self, table: Table, low: int, high: int) -> WarningText | None:
+        return self.reader.warning_about(table, low, high)
 
     def counters(self) -> Steps[Counter[str]]:
         return self.reader.counters()

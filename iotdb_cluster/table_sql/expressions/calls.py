@@ -111,6 +111,7 @@ class SqlCall:
     window: Callable[[GroupWindow], Sql] = GroupWindow.sql
     device: tuple[Sql, ...] = ()
     neighbors: NeighborRows | None = None  # replaces `window` if the rows are read in the stored order
+    is_strict: bool = True  # a counter's step is unknown after a fall that may be no reset
 
     @property
     def sql(self) -> list[Sql]:

@@ -14,6 +14,7 @@ def warning_if(test: Sql, text: WarningText) -> Sql:
     return Sql("(CASE WHEN {} THEN {}({}) ELSE true END)", test, ADD_WARNING, Literal(text))
 
 
-def failure_if(test: Sql, message: str) -> Sql:
-    """Return a condition that fails the query if a row passes the test, and is otherwise true."""
-    return Sql("(CASE WHEN {} THEN {}({}) ELSE true END)", test, _FAIL, Literal(f"iotdb: {message}"))
+def failure_unless_null(text: Sql, before: str, after: str) -> Sql:
+    """Return a condition that is true if a text is null, and otherwise fails the query with a message around it."""
+    template = "(CASE WHEN {text} IS NOT NULL THEN {}({} || {text} || {}) ELSE true END)"
+    return Sql(template, text, _FAIL, Literal(f"iotdb: {before}"), Literal(after))

@@ -211,7 +211,7 @@ class _Writer(ExpressionWriter):
         distinct = self.expression(_distinct_clause(list(node.outputs.values()))) if node.is_distinct else ""
         order = self.expression(order_by([key._replace(sql=names.get(key.sql, key.sql)) for key in node.order]))
         limit = "" if node.limit is None else f" LIMIT {node.limit}"
-        offset = f" OFFSET {node.offset}" if node.offset or node.is_barrier else ""
+        offset = f" OFFSET {node.offset}" if node.offset or node.is_barrier or node.guards_rows else ""
         return f"(SELECT {distinct}{self._list(outputs)} {self._clauses(node.input)}{order}{limit}{offset})"
 
     def aggregate(self, node: Aggregate) -> str:

@@ -60,7 +60,7 @@ def skip_nan_without_engine(plan: QueryPlan) -> None:
 
     The operand of these steps is a stored field:
 
-        SELECT meter, increase(kw) FROM readings GROUP BY meter
+        SELECT meter, increase(kw, strict => false) FROM readings GROUP BY meter
     """
     for scan in plan.scans():
         if (neighbors := scan.neighbors) is not None and not neighbors.filters:

@@ -70,6 +70,8 @@ def queries_for(values: Mapping[str, SqlValue], relations: Sequence[PlanNode]) -
             isinstance(node, Compute | Window) and node.columns.keys().isdisjoint(columns)
         ):
             yield from queries_for(values, [passage.input for passage in passages(node)])
+        elif isinstance(node, Select) and node.guards_rows and not all(value.name for value in values.values()):
+            return
         elif isinstance(node, Select) and not subqueries_in(expressions) and expressions.size < SUBSTITUTED_CHARS_MAX:
             outputs = {name: value.sql for name, value in node.outputs.items()}
             inner = {name: SqlValue(value.sql.with_columns(outputs), value.type) for name, value in values.items()}

@@ -281,7 +281,8 @@ class Select(UnaryNode):
     """Computes `outputs` in place of the input's columns, and applies DISTINCT, ORDER BY, OFFSET and LIMIT.
 
     DuckDB moves no condition into a node that `is_barrier`. If it `keeps_order`, its outputs include the sort keys
-    and device keys by which enclosing queries follow a series.
+    and device keys by which enclosing queries follow a series. If it `guards_rows`, no rule moves an expression that
+    can fail into it either.
     """
 
     outputs: dict[str, SqlValue]
@@ -291,6 +292,7 @@ class Select(UnaryNode):
     offset: int = 0
     is_barrier: bool = False
     keeps_order: bool = False
+    guards_rows: bool = False
 
     @property
     def skips_rows(self) -> bool:
@@ -308,6 +310,7 @@ class Select(UnaryNode):
             "sort": self.order,
             "limit": self.limit is not None,
             "offset": self.offset,
+            "barrier": self.guards_rows,
         }
         return [name for name, is_used in used.items() if is_used]
 

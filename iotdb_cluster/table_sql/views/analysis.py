@@ -17,6 +17,7 @@ from iotdb_cluster.table_sql.bind.hold.table import is_hold
 from iotdb_cluster.table_sql.bind.scopes import GroupedSelect, Workspace
 from iotdb_cluster.table_sql.execute.options import TableQueryOptions
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql
+from iotdb_cluster.table_sql.functions.aggregates.readings import COUNTER_AGGREGATES
 from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.planner import translate
 from iotdb_cluster.table_sql.views.counters import ViewCounters, view_counters, with_previous_readings
@@ -28,11 +29,8 @@ from iotdb_cluster.tables.errors import semantic_error
 _OPERATIONS_WITHIN_WINDOWS = ("aggregate", "sort", "counter_diff")
 _OPERATIONS_WITHIN_GROUPS = frozenset(("aggregate", "sort", "counter_diff"))  # they read no device of another group
 _OPERATIONS_ON_OWN_ROWS = frozenset(("aggregate", "sort"))  # they read no row of another window
+_COUNTER_FUNCTIONS = COUNTER_AGGREGATES | {"counter_diff"}
 _OPERATION_NAMES = {"window": "a window function", "gap fill": "gap filling", "diff": "diff"}
-_UNCHECKED_RESETS = WarningText(
-    "The view will count each fall of a counter by 1% or more as a reset. If a meter can dip further or "
-    "send a passing zero, use counter_diff(x, tolerance => ...); see docs/counters.md."
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +57,7 @@ class RollupPlan:
     key_columns: Mapping[int, int]
     is_window_local: bool
     hold: ViewHold | None
+    has_counter_function: bool
 
 
 def _refusal(construct: str, advice: str = "use it in queries of the view instead") -> CallerError:
@@ -102,9 +101,6 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         counters = view_counters(parse(workspace.statement), scan.table)
         # A query that cannot be extended, for example at a size limit, must be refused now.
         translate(options.workspace(workspace.statement), lookup, extension=with_previous_readings)
-    warnings = translation.warnings
-    if not all(step.is_tolerant for step in workspace.counter_steps.values()) or (hold and hold.has_plain_counter):
-        warnings = *warnings, _UNCHECKED_RESETS
     regions = translation.regions | hold.regions if hold else translation.regions
     zone_rules = rules_digest(regions) if regions else ""
     keys = {
@@ -121,10 +117,11 @@ def plan_rollup(query: str, times: ParseContext, lookup: Callable[[str | None, s
         tag_columns,
         counters,
         zone_rules,
-        warnings,
+        translation.warnings,
         key_columns,
         hold is None and _OPERATIONS_ON_OWN_ROWS.issuperset(translation.operations),
         hold,
+        any(function.name in _COUNTER_FUNCTIONS for function in workspace.functions),
     )
 
 

@@ -11,6 +11,7 @@ from sqlglot import exp
 
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.common.postgres.quoting import quote_string
+from iotdb_cluster.table_sql.bind.counter_options import TOLERANT_OPTIONS, option_name
 from iotdb_cluster.table_sql.bind.queries import BoundQuery
 from iotdb_cluster.table_sql.bind.scopes import Workspace
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlCall
@@ -90,8 +91,12 @@ class ViewCounters:
         return f"SELECT DISTINCT t FROM ({' UNION ALL '.join(firsts)}) WHERE t IS NOT NULL"
 
     def skipping(self) -> list[ViewCounter]:
-        """Return the counters whose first or last value need not be a reading."""
-        return [counter for counter in self.counters if counter.skips_values]
+        """Return the counters whose first or last value need not be a reading.
+
+        Each counts as tolerant too, because the step after a zero depends on the last reading above 0.
+        """
+        tolerant = (counter._replace(is_tolerant=True) for counter in self.counters)
+        return [counter for counter in dict.fromkeys((*self.counters, *tolerant)) if counter.skips_values]
 
     def skipped_ends(self, counter: ViewCounter, end: End) -> str:
         """Return a query for the time and tags of each device's first or last value, if the counter skips that."""
@@ -130,10 +135,10 @@ def view_counters(tree: exp.Expr, table: Table) -> ViewCounters:
         column = columns.get(argument.name.lower()) if isinstance(argument, exp.Column) else None
         if not has_only_options or column is None or column.category is not Category.FIELD:
             raise semantic_error(
-                "in a materialized view, the only argument of counter_diff must be a field, besides tolerance and "
-                "rollover: compute with its result instead, as in sum(counter_diff(wh)) / 1000"
+                "in a materialized view, the only argument of counter_diff must be a field, besides its named "
+                "options: compute with its result instead, as in sum(counter_diff(wh)) / 1000"
             )
-        counters.append(ViewCounter(column, is_tolerant=bool(options)))
+        counters.append(ViewCounter(column, any(option_name(option) in TOLERANT_OPTIONS for option in options)))
     source = structs.replace(table, columns=tuple(columns.values()))
     return ViewCounters(source, list(dict.fromkeys(counters)), bool(tree.args.get("having")))
 

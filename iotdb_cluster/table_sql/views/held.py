@@ -25,10 +25,6 @@ class ViewHold(NamedTuple):
     columns: tuple[TableColumn, ...]
     regions: frozenset[str]
 
-    @property
-    def has_plain_counter(self) -> bool:
-        return any(track.method is Method.COUNTER and not track.only_positive for track in self.interpolated)
-
 
 def view_hold(workspace: Workspace) -> ViewHold | None:
     """Return the HOLD of a bound query with one scan, if it has one. Raises CallerError if a view cannot have it."""

@@ -266,7 +266,7 @@ class TableChart:
             value = _as_number(field)
             # The unit of a counter is unknown, so the tolerance is relative. The zeros of a boolean are real.
             tolerance = f", tolerance => {value} / 10.0" if field.type in _NUMBERS else ""
-            items.append(f"sum(counter_diff({value}{tolerance})) AS {quote_name(field.name)}")
+            items.append(f"sum(counter_diff({value}{tolerance}, strict => false)) AS {quote_name(field.name)}")
         sums = self._select(items, (start, end + 1), ["1", *keys], is_in_groups(keys, request.lines.groups))
         sql = f"SELECT * FROM ({sums}){where(bars)}\nORDER BY 1" if bars else f"{sums}\nORDER BY 1"
         return self._query(sql, sql)

@@ -17,6 +17,7 @@ import pyarrow as pa
 
 from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.query.devices.sets import DeviceSelection
 from iotdb_cluster.query.requests import Needs, Steps
@@ -228,6 +229,10 @@ class TableReader(Protocol):
         ...
 
     def scan(self, request: TableScan) -> BatchCursor: ...
+
+    def warning_about(self, table: Table, low: int, high: int) -> WarningText | None:
+        """Return what a query must be told about the rows of a table in [low, high], if anything."""
+        ...
 
     def counters(self) -> Steps[Counter[str]]:
         """Return how many shards and pages the statement has read and skipped."""

@@ -7,6 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import ClientType
@@ -149,6 +150,20 @@ def test_a_view_over_the_tree_arrives_as_a_table(ends: Ends, trial: Trial) -> No
     ]
     assert ends.sql("SELECT * FROM center ORDER BY k, time") == expected
     assert isinstance(ends.read(edge, bytes_max=100), Extent)
+
+
+def test_a_view_over_the_tree_is_not_sent_without_a_series_of_another_type(ends: Ends, trial: Trial) -> None:
+    tree = SqlSession(trial, tables=False)
+    tree("CREATE DATABASE root.kiln")
+    tree("CREATE TIMESERIES root.kiln.a.t INT32")
+    ends.sql("CREATE VIEW edge (k TAG, t INT32 FIELD) AS root.kiln.**")
+    tree("INSERT INTO root.kiln.b(time, t) VALUES (1, 99.5)")
+    with pytest.raises(CallerError, match=r"root\.kiln\.b\.t has the type"):
+        ends.read(ends.mapping("edge"))
+    ends.sql("CREATE OR REPLACE VIEW edge (k TAG, t DOUBLE FIELD) AS root.kiln.**")
+    ends.sql("CREATE TABLE center (site TAG, k TAG, t DOUBLE)")
+    ends.synchronize(ends.mapping("edge"), ends.mapping("center", site="north"))
+    assert ends.sql("SELECT k, t FROM center") == [("b", 99.5)]
 
 
 def test_attributes_are_compared_for_the_devices_that_both_ends_have(ends: Ends) -> None:

@@ -21,8 +21,8 @@ from tests.support.simulated_sessions import SqlSession
 MINUTE = 60_000
 TOLERANCE, ROLLOVER = 2, 1_000
 RESULTS = (
-    f"sum(counter_diff(starts)) AS starts, sum(counter_diff(kwh, tolerance => {TOLERANCE}, rollover => {ROLLOVER})) "
-    "AS kwh, count(*) AS n"
+    "sum(counter_diff(starts, strict => false)) AS starts, "
+    f"sum(counter_diff(kwh, tolerance => {TOLERANCE}, rollover => {ROLLOVER}, strict => false)) AS kwh, count(*) AS n"
 )
 
 

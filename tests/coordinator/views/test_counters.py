@@ -59,8 +59,9 @@ def test_view_follows_late_rows_overwrites_deletes_gaps_and_resets(sql: SqlSessi
     readings: Readings = {}
     sql("CREATE TABLE counters (site TAG, meter TAG, kwh DOUBLE, starts INT64)")
     sql(
-        "CREATE MATERIALIZED VIEW hourly AS SELECT date_bin(1h, time), site, sum(counter_diff(kwh)) AS kwh, "
-        "sum(counter_diff(starts)) AS starts FROM counters GROUP BY 1, 2"
+        "CREATE MATERIALIZED VIEW hourly AS SELECT date_bin(1h, time), site, "
+        "sum(counter_diff(kwh, strict => false)) AS kwh, "
+        "sum(counter_diff(starts, strict => false)) AS starts FROM counters GROUP BY 1, 2"
     )
     for step in range(14):
         if step % 3 == 2:
@@ -104,8 +105,9 @@ def test_devices_and_counters_have_their_own_gaps_of_nan(sql: SqlSession) -> Non
     readings: Readings = {}
     sql("CREATE TABLE counters (site TAG, meter TAG, kwh DOUBLE, gas FLOAT)")
     sql(
-        "CREATE MATERIALIZED VIEW hourly AS SELECT date_bin(1h, time), site, sum(counter_diff(kwh)) AS kwh, "
-        "sum(counter_diff(gas)) AS gas FROM counters WHERE meter <> 'c' GROUP BY 1, 2"
+        "CREATE MATERIALIZED VIEW hourly AS SELECT date_bin(1h, time), site, "
+        "sum(counter_diff(kwh, strict => false)) AS kwh, "
+        "sum(counter_diff(gas, strict => false)) AS gas FROM counters WHERE meter <> 'c' GROUP BY 1, 2"
     )
     for hour in rng.sample(range(0, 70, 10), 7):
         rows = {
@@ -171,8 +173,9 @@ def test_tolerant_view_equals_its_query_and_the_model_after_late_rows_and_delete
     rng = random.Random(4)
     sql("CREATE TABLE counters (meter TAG, kwh DOUBLE, slack INT32)")
     query = (
-        "SELECT date_bin(1h, time), meter, sum(counter_diff(kwh, tolerance => slack, rollover => 1000)) AS kwh, "
-        "sum(counter_diff(kwh)) AS plain FROM counters GROUP BY 1, 2"
+        "SELECT date_bin(1h, time), meter, "
+        "sum(counter_diff(kwh, tolerance => slack, rollover => 1000, strict => false)) AS kwh, "
+        "sum(counter_diff(kwh, strict => false)) AS plain FROM counters GROUP BY 1, 2"
     )
     sql(f"CREATE MATERIALIZED VIEW hourly AS {query}")
     series = {meter: untidy_meter(rng, 48)[0] for meter in "abcdef"}
@@ -193,13 +196,14 @@ def test_tolerant_view_equals_its_query_and_the_model_after_late_rows_and_delete
         assert {(time, meter): kwh or 0 for time, meter, kwh, _ in stored} == expected
 
 
-def test_a_plain_counter_is_warned_about_but_not_a_tolerant_one() -> None:
-    tables = MemoryTables().create("meters", "meter STRING TAG, kw DOUBLE")
-    tolerant = CREATE_ENERGY.replace("(kw)", "(kw, rollover => 1000)")
-    plans = [
-        plan_rollup(text.partition(" AS ")[2], ParseContext(UTC), tables.table) for text in (CREATE_ENERGY, tolerant)
-    ]
-    assert [len(plan.warnings) for plan in plans] == [1, 0]
+@pytest.mark.parametrize(
+    ("result", "has_counter"),
+    [("sum(counter_diff(kw))", True), ("irate(kw)", True), ("avg(rate)", False), ("count('increase(kw)')", False)],
+)
+def test_the_analysis_knows_whether_a_view_has_a_counter(result: str, has_counter: bool) -> None:
+    tables = MemoryTables().create("meters", "meter STRING TAG, kw DOUBLE, rate DOUBLE")
+    query = f"SELECT date_bin(1h, time), meter, {result} AS x FROM meters GROUP BY 1, 2"
+    assert plan_rollup(query, ParseContext(UTC), tables.table).has_counter_function == has_counter
 
 
 def test_a_pattern_in_where_must_not_match_a_field(sql: SqlSession) -> None:
@@ -220,7 +224,7 @@ def test_views_of_many_forms_can_have_a_counter(sql: SqlSession) -> None:
         "time_weighted_avg(kw, within_group => true) AS w {} GROUP BY ALL",
         "date_bin(7m, time, 5), note, meter, last(kw) AS l, max(time) AS t {} GROUP BY 1, 2, 3",
         "max(note) AS n, date_bin(1h, time) AS h, min(kw) > 1 AS b {} m WHERE m.meter <> 'a' GROUP BY h",
-        "date_bin(1h, time), upper(meter) AS m {} GROUP BY 1, 2 HAVING sum(kw) > 9 ORDER BY 2",
+        "date_bin(1h, time), upper(meter) AS m {} GROUP BY 1, 2 HAVING sum(kw) > 4 ORDER BY 2",
         "date_bin(2h, time), count(DISTINCT note) AS n, sum(60 / CAST(kw AS INT32)) AS q {} GROUP BY 1",
         "date_bin(1h, time), array_agg(kw ORDER BY kw) AS a, max(time) - min(time) AS d {} GROUP BY 1",
         "date_bin(1h, time), max(CAST(note AS INT32)) AS n, max(kw) FILTER (WHERE kw > 4) AS top {} GROUP BY 1",
@@ -230,7 +234,7 @@ def test_views_of_many_forms_can_have_a_counter(sql: SqlSession) -> None:
         sql(f"CREATE MATERIALIZED VIEW v{number} AS {query}")
     rng = random.Random(2)
     for start in (5 * WEEK, 0, WEEK):
-        rows = [(start + i * HOUR // 2, "abA"[i % 3], "M", rng.randrange(1, 20), str(i % 2)) for i in range(9)]
+        rows = [(start + i * HOUR // 2, "abA"[i % 3], "M", rng.randrange(1, 10), str(i % 2)) for i in range(9)]
         sql(f"INSERT INTO meters (time, meter, model, kw, note) VALUES {', '.join(map(repr, rows))}")
         for number, query in enumerate(queries):
             assert sorted(refreshed(sql, f"v{number}"), key=repr) == sorted(sql(query), key=repr) != [], query

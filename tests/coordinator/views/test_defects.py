@@ -7,6 +7,7 @@ import pytest
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
+from iotdb_cluster.coordinator.tables.view_gaps import gaps_of
 from iotdb_cluster.coordinator.views import health
 from iotdb_cluster.coordinator.views.gaps import Interruption, MissedWindows
 from iotdb_cluster.data.change_tracking import ChangeTracker, TrackerDetail
@@ -35,7 +36,7 @@ def test_missed_window_is_a_gap_from_the_moment_that_it_freezes(node, name, look
         node.freeze(START - 5 * HOUR + erased - lookback, name)
         node.set_ttl(5 * HOUR - hidden + lookback)
         defect = health.find_defect(node, node.table(name), None)
-        assert health.gaps_of(node, node.table(name)) == (hours(-5, origin=START) if erased or hidden else ())
+        assert gaps_of(node, node.table(name)) == (hours(-5, origin=START) if erased or hidden else ())
         assert (defect and "only hidden" in defect.message) == (not erased if erased or hidden else None)
 
 

@@ -17,8 +17,8 @@ QUERIES = (
     "last(note) AS z, max(time) AS t, count(*) AS c FROM t GROUP BY 1, 2, 3",
     "date_trunc('day', time, 'Asia/Kolkata'), site, sum(kw) AS s, max(n) AS h, min(time) AS t FROM t GROUP BY 1, 2",
     "date_bin(1h, time), model, meter, sum(kw * n) AS s FROM t WHERE n > 2 OR model = 'x' GROUP BY 1, 2, 3",
-    "date_bin(1h, time), meter, sum(counter_diff(n)) AS d, sum(counter_diff(kw, tolerance => 2)) AS e "
-    "FROM t GROUP BY 1, 2",
+    "date_bin(1h, time), meter, sum(counter_diff(n, strict => false)) AS d, "
+    "sum(counter_diff(kw, tolerance => 2, strict => false)) AS e FROM t GROUP BY 1, 2",
     "date_bin(1h, time), model, count(kw) AS c, min(kw) AS l FROM t GROUP BY 1, 2",
     "date_bin(2h, time), site, note, max_by(kw, n) AS b, var_pop(n) AS v FROM t GROUP BY 1, 2, 3 HAVING count(*) > 1",
     "date_bin(1h, time), sum(n) AS s FROM t WHERE meter <> 'a' GROUP BY 1",

@@ -61,7 +61,7 @@ def test_view_equals_the_model(trial: Trial, sql: SqlSession, seed: int) -> None
 
 def test_a_late_row_changes_the_windows_on_both_sides_but_not_before_the_previous_reading(sql: SqlSession) -> None:
     insert(sql, [(0, "a", 100), (2 * HOUR, "a", 102), (8 * HOUR, "a", 108)])
-    sql(create("sum(counter_diff(kw))", "SIZE => 1h, MAX_AGE => 6h"))
+    sql(create("sum(counter_diff(kw, strict => false))", "SIZE => 1h, MAX_AGE => 6h"))
     assert list(by_hour(sql).values())[:9] == [1] * 8 + [None]
     with patch.object(RollupReads, "computed_rows", autospec=True, side_effect=RollupReads.computed_rows) as slices:
         insert(sql, [(6 * HOUR, "a", 104)])

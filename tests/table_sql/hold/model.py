@@ -100,8 +100,8 @@ AGGREGATES = {
     "last(kw, time)": lambda ticks: next(reversed(_known(ticks, "end")), None),
     "max(kw)": lambda ticks: max(_known(ticks, "start") + _known(ticks, "end"), default=None),
     "last(state, time)": lambda ticks: next(reversed(_known(ticks, "state")), None),
-    "sum(counter_diff(kwh))": lambda ticks: _sum(_known(ticks, "growth")),
-    "sum(counter_diff(kwh, tolerance => 25))": lambda ticks: _sum(_known(ticks, "tolerant_growth")),
+    "sum(counter_diff(kwh, strict => false))": lambda ticks: _sum(_known(ticks, "growth")),
+    "sum(counter_diff(kwh, tolerance => 25, strict => false))": lambda ticks: _sum(_known(ticks, "tolerant_growth")),
 }
 CONDITIONS = {
     "meter <> 'x'": lambda _: True,

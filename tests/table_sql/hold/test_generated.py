@@ -75,7 +75,7 @@ def test_hours_add_up_to_their_days_and_a_narrower_range_changes_no_window(seed)
     zone, date = model.CLOCK_CHANGES[seed % 5]
     center = model.midnight(date)
     tables = tables_with(model.random_rows(rng, center, (40,)), center + 3 * DAY + 12_345)
-    sums = "sum(kw * seconds)", "sum(counter_diff(kwh))", "sum(seconds) FILTER (WHERE state = 'run')"
+    sums = "sum(kw * seconds)", "sum(counter_diff(kwh, strict => false))", "sum(seconds) FILTER (WHERE state = 'run')"
     hourly = replace(
         Case.drawn(rng, zone, center), size="1 hour", offset_hours=0, aggregates=sums, bounded="window_start"
     )

@@ -147,6 +147,7 @@ ERRORS = {
     "SELECT * FROM HOLD(fans, TIMEZONE => 'UTC')": "needs a SIZE",
     "SELECT time_weighted_avg(kw) FROM HOLD(fans)": r"use avg\(x\)",
     "SELECT sum(counter_diff(kwh + 1)) FROM HOLD(fans)": "takes a field",
+    "SELECT sum(counter_diff(kwh)) FROM HOLD(fans, MAX_AGE => '12 hours')": "more than MAX_AGE apart",
     "SELECT avg(kw) FROM (SELECT kw FROM HOLD(fans) UNION ALL SELECT 1) u": "select seconds too",
 }
 
@@ -221,7 +222,7 @@ WARNINGS = {
     f"SELECT max(kw) FROM (SELECT * FROM {LINES}) s": "x_start and x_end",
     f"SELECT max(kw_end), max(kwh) FROM (SELECT * FROM {LINES}) s": None,
     f"SELECT max(kw) FROM {LINES}": None,
-    "SELECT sum(counter_diff(kwh)) FROM HOLD(fans, MAX_AGE => '12 hours')": "more than MAX_AGE apart",
+    "SELECT sum(counter_diff(kwh, strict => false)) FROM HOLD(fans, MAX_AGE => '12 hours')": None,
     "SELECT avg(kw) FROM HOLD(fans)": "until now",
     "SELECT avg(kw) FROM HOLD(fans, MAX_AGE => '12 hours')": None,
     f"SELECT avg(kw) FROM {DAYS} WHERE extract(hour FROM window_start) < 12": "smaller SIZE",
@@ -229,7 +230,7 @@ WARNINGS = {
     f"SELECT avg(kw) FROM {LINES} WHERE extract(hour FROM window_start) = 12": None,
     f"SELECT avg(kw) FROM {DAYS} WHERE extract(isodow FROM window_start) < 6": None,
     f"SELECT sum(kw * seconds) / sum(seconds) FROM {DAYS} WHERE {SECOND_DAY}": "unknown as 0",
-    f"SELECT sum(counter_diff(kw)) FROM {DAYS}": "counted as a reset",
+    f"SELECT sum(counter_diff(kw)) FROM {DAYS}": None,
     f"SELECT sum(counter_diff(kw, tolerance => kw / 10)) FROM {DAYS}": None,
     f"SELECT sum(kw * seconds) / sum(seconds) FROM {DAYS} WHERE kw IS NOT NULL AND {SECOND_DAY}": None,
     f"SELECT stddev(kw) FROM {DAYS} WHERE time = window_start": None,

@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from enum import StrEnum
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.bind.scopes import Workspace
+from iotdb_cluster.table_sql.bind.warnings.notes import ReadingTest
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate, SqlAggregateFunction, SqlCall
 from iotdb_cluster.table_sql.expressions.tree import ColumnRef, Sql, joined
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, DOUBLE, INT16, is_numeric
 from iotdb_cluster.table_sql.expressions.values import SqlValue, column_value, computed_value
 from iotdb_cluster.table_sql.functions.aggregates.readings import (
-    counter_growth,
-    is_doubtful_reset,
     is_impossible_step,
+    plain_growth,
+    tolerant_growth,
     unless_negative,
 )
 from iotdb_cluster.table_sql.functions.aggregates.sums import WEIGHTED_MEAN
@@ -23,6 +24,11 @@ from iotdb_cluster.table_sql.plan.held_spans import HeldSpans, Method, SpanColum
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
+
+_LOST_GROWTH = (
+    "counter_diff over HOLD would leave out the growth between readings that are more than MAX_AGE apart: omit "
+    "MAX_AGE, or in a materialized view use counter_diff without HOLD. To accept that loss, add strict => false"
+)
 
 
 class Weight(StrEnum):
@@ -154,11 +160,8 @@ def _held_field(workspace: Workspace, name: str) -> tuple[ScanPlan, HeldSpans, T
     return None
 
 
-def growth_in_span(workspace: Workspace, call: SqlCall, reset_tests: dict[str, Callable[[], SqlValue]]) -> SqlValue:
-    """Return a span's share of a counter's step from one reading to the next. Raises CallerError.
-
-    The call adds its test for doubtful resets to `reset_tests`.
-    """
+def growth_in_span(workspace: Workspace, call: SqlCall) -> SqlValue:
+    """Return a span's share of a counter's step from one reading to the next. Raises CallerError."""
     counter, time, *options = call.values
     held = _held_field(workspace, counter.name)
     if held is None or not held[0].is_time(time.name):
@@ -167,9 +170,12 @@ def growth_in_span(workspace: Workspace, call: SqlCall, reset_tests: dict[str, C
             "its result instead, as in sum(counter_diff(wh)) / 1000"
         )
     scan, form, (field, *_) = held
+    if call.is_strict and form.max_age is not None:
+        raise semantic_error(_LOST_GROWTH)
+    kind = scan.table.by_name[field].type
     track = Track(field, Method.COUNTER, only_positive=bool(options))
     earlier, later = (
-        span_column(workspace, scan, form, SpanColumn(part, track), scan.table.by_name[field].type)
+        span_column(workspace, scan, form, SpanColumn(part, track), kind)
         for part in (SpanPart.EARLIER_READING, SpanPart.LATER_READING)
     )
     share = span_column(workspace, scan, form, SpanColumn(SpanPart.SHARE, track), DOUBLE)
@@ -180,12 +186,15 @@ def growth_in_span(workspace: Workspace, call: SqlCall, reset_tests: dict[str, C
     if not form.columns.keys().isdisjoint(set(joined(options).columns) - {later.name}):
         raise semantic_error("over HOLD, the options of counter_diff can read tags, attributes and the counter itself")
     call = replace(call, values=[later, time, *options])
-    reset_tests[share.name] = lambda: computed_value(is_doubtful_reset(call, later.sql, earlier.sql), BOOLEAN)
-    step = counter_growth(call, later.sql, earlier.sql)
-    growth = Sql("{} * {}", step, share)
     if options:  # the track has no negative readings
+        growth = Sql("{} * {}", tolerant_growth(call, later.sql, earlier.sql), share)
         skipped = span_column(workspace, scan, form, SpanColumn(SpanPart.AT_NEGATIVE, track), BOOLEAN)
         growth = unless_negative(call, skipped.sql, growth)
-        workspace.warnings.negative_readings[share.name] = [skipped.sql]
-    workspace.warnings.impossible_readings.setdefault(share.name, []).append(is_impossible_step(growth))
+    else:
+        last_positive = SpanColumn(SpanPart.EARLIER_READING, track._replace(only_positive=True))
+        level = span_column(workspace, scan, form, last_positive, kind).sql if call.is_strict else None
+        growth = Sql("{} * {}", plain_growth(call, later.sql, earlier.sql, level), share)
+    workspace.warnings.impossible_readings.setdefault(share.name, []).append(
+        ReadingTest(is_impossible_step(growth), call)
+    )
     return computed_value(growth, DOUBLE)

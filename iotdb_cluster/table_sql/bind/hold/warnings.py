@@ -69,10 +69,6 @@ _MEANS_AS_ENDS = WarningText(
     "Outside the SELECT that has HOLD in its FROM, min, max, first and last see only each span's mean of a LINEAR "
     f"field x. Use x_start and x_end{_SEE}"
 )
-_LOST_GROWTH = WarningText(
-    "A counter's growth is left out if two readings are more than MAX_AGE apart. To include outages, omit MAX_AGE, or "
-    f"in a materialized view use counter_diff without HOLD{_SEE}"
-)
 _UNTIL_NOW = WarningText(
     f"Each device's last value counts until now, however old it is. Give HOLD a MAX_AGE or a time range{_SEE}"
 )
@@ -132,8 +128,6 @@ class _Checks:
         yield from self._period_warnings()
         for function, call in self._readers.calls:
             yield from self._call_warnings(function, call)
-        if has_counter and form.max_age is not None:
-            yield _LOST_GROWTH
         if self._totals_until_now():
             yield _UNTIL_NOW
 

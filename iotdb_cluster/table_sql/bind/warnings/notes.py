@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from sqlglot import exp
 
 from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregateFunction, SqlCall
 from iotdb_cluster.table_sql.expressions.tree import Sql
+
+
+class ReadingTest(NamedTuple):
+    """The SQL that tests a row for an impossible reading, and the `call` of the counter, with its time and device."""
+
+    sql: Sql
+    call: SqlCall
 
 
 @dataclass(slots=True)
@@ -27,8 +35,7 @@ class WarningNotes:
     sums: set[str] = field(default_factory=set)  # the columns of the aggregates from which a `sum` is composed
     span_calls: list[tuple[SqlAggregateFunction, SqlCall]] = field(default_factory=list)  # over HOLD, as written
     # By the column with a counter's step or a span's share of it, the tests of that row for an impossible reading.
-    impossible_readings: dict[str, list[Sql]] = field(default_factory=dict)
-    negative_readings: dict[str, list[Sql]] = field(default_factory=dict)  # likewise, for one that is skipped
+    impossible_readings: dict[str, list[ReadingTest]] = field(default_factory=dict)
 
     def add(self, text: WarningText) -> None:
         if text not in self.texts:

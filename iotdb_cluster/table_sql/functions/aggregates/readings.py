@@ -22,12 +22,12 @@ from iotdb_cluster.table_sql.expressions.tree import Sql, joined
 from iotdb_cluster.table_sql.expressions.types import (
     AS_NUMBER,
     AS_TIME,
-    BOOLEAN,
     DOUBLE,
     FLOAT,
     FLOATS,
     INT64,
     MICRO_TIMESTAMP,
+    STRING,
     Type,
 )
 from iotdb_cluster.table_sql.expressions.values import SqlValue, bind, computed_value, evaluate_once, failure
@@ -35,23 +35,18 @@ from iotdb_cluster.tables.errors import semantic_error
 
 ROLLOVER_SHARE_MIN = 0.9  # a counter that falls from a smaller share of its rollover was reset
 DIP_DIVISOR = 100  # a fall by less than this part of a counter's value is a dip
-DOUBTFUL_SHARE_MIN = 0.9  # a counter that keeps more of its value may not have been reset
-DOUBTFUL_RESET_WARNING = WarningText(
-    "A counter fell by up to a tenth or to exactly 0, which counted as a reset. If it was a dip or a passing zero, "
-    "use sum(counter_diff(x, tolerance => ...)) with a tolerance above the dip; see docs/counters.md."
-)
+RETURN_SHARE = 0.9  # a counter that is back above this share of its level in one step may not have been reset
+RETURN_LEVEL_MIN = 10  # a count of rare events returns to a lower level by chance
 IMPOSSIBLE_READING_WARNING = WarningText(
-    "A counter has a reading below 0 or above its rollover, so the growth in that window is NaN. Correct the reading "
-    "with UPDATE; see docs/counters.md#impossible-readings."
-)
-NEGATIVE_READING_WARNING = WarningText(
-    "counter_diff has skipped a reading below 0 as an error code. If the counter is a register that was read as "
-    "signed, add the rollover to its negative values; see docs/counters.md#impossible-readings."
+    "A counter has a reading below 0 or above its rollover, or a fall that may be no reset, so the growth in that "
+    "window is NaN. Correct the reading with UPDATE, or give counter_diff an option; see "
+    "docs/counters.md#impossible-readings."
 )
 IMPOSSIBLE_READING_ERROR = (
-    "a counter has a reading below 0 or above its rollover: add the rollover to the negative values of a signed "
-    "register, or skip an error code, as in counter_diff(CASE WHEN x BETWEEN 0 AND 65535 THEN x END); for a value "
-    "that is no counter, use diff or delta"
+    "has a reading below 0 or above its rollover, or falls and is at once back near its level. For a meter that dips "
+    "or sends zeros, use sum(counter_diff(x, tolerance => t)) with t above the dip. If such falls are resets, or "
+    "negative readings are error codes, add strict => false. For a value that is no counter, use diff or delta. See "
+    "docs/counters.md#impossible-readings"
 )
 COUNTER_AGGREGATES = frozenset(("increase", "rate", "irate"))
 _GROUPED_INCREASE = (
@@ -113,24 +108,29 @@ def _step(call: SqlCall) -> ReadingStep:
     return ReadingStep(value, checked, Sql("CASE WHEN {} IS NOT NULL THEN {} - {} END", value, time, previous_time))
 
 
-def _growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
-    """Return SQL for a counter's step from one reading to the next, which is NaN after a fall to below 0.
+def plain_growth(call: SqlCall, value: Sql, previous: Sql, level: Sql | None) -> Sql:
+    """Return SQL for a counter's step from one reading to the next, which is NaN if the readings do not tell it.
+
+    `level` is the last earlier reading above 0, or None to take each fall of 1% or more as a reset.
 
     Integers are subtracted exactly. A dip is a negative step, which the recovery offsets. Holding the highest reading
     instead would make a step depend on any number of earlier readings.
     """
+    is_unknown = "{v} < 0" if level is None else f"{{v}} < 0 OR {_is_return('{v}', '{p}')}"
+    after_zero = "" if level is None else f" WHEN {{p}} = 0 AND {_is_return('{v}', '{q}')} THEN {_NAN}"
     template = (
-        f"CASE WHEN {_is_fall(call)} THEN CASE WHEN {{v}} < 0 THEN {_NAN} ELSE CAST({{v}} AS DOUBLE) END"
-        f" ELSE CAST(CAST({{v}} AS {_exact_type(call)}) - {{p}} AS DOUBLE) END"
+        f"CASE WHEN {_is_fall(call)} THEN CASE WHEN {is_unknown} THEN {_NAN} ELSE CAST({{v}} AS DOUBLE) END"
+        f"{after_zero} ELSE CAST(CAST({{v}} AS {_exact_type(call)}) - {{p}} AS DOUBLE) END"
     )
-    return _of_readings(template, value, previous)
+    readings = {"v": value, "p": previous} | ({} if level is None else {"q": level})
+    if all(reading.name for reading in readings.values()):
+        return Sql(template, *readings.values())
+    return bind(Sql(template, *readings), **readings)
 
 
-def _of_readings(template: str, value: Sql, previous: Sql) -> Sql:
-    """Fill a template that mentions the reading {v} before the previous one, {p}, and evaluate each once."""
-    if value.name and previous.name:
-        return Sql(template, value, previous)
-    return bind(Sql(template, "v", "p"), v=value, p=previous)
+def _is_return(value: str, level: str) -> str:
+    """Return SQL that tests whether a value is too near the level before a fall for that to be a certain reset."""
+    return f"{level} >= {RETURN_LEVEL_MIN} AND {value} > CAST({level} AS DOUBLE) * {RETURN_SHARE}"
 
 
 def _exact_type(call: SqlCall) -> str:
@@ -150,7 +150,7 @@ def _is_dip(kind: Type, fall: str, level: str) -> str:
     return f"({fall} <= {allowed} OR coalesce(t, 1) > 0 AND ({fall}) * {DIP_DIVISOR} < {level})"
 
 
-def _tolerant_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
+def tolerant_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
     """Return SQL for a step that can be a rollover, or NaN above it. The last two arguments are the options."""
     kind = call.values[0].type
     exact = _exact_type(call)
@@ -163,33 +163,18 @@ def _tolerant_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
         f" WHEN p BETWEEN r * {ROLLOVER_SHARE_MIN} AND r THEN {change} + {turn}"
         f" WHEN v < p THEN CAST(v AS {exact}) END"
     )
-    checked = f"CASE WHEN r > 0 AND v IS NOT NULL AND greatest(v, p) > r THEN {_NAN} ELSE CAST({step} AS DOUBLE) END"
+    is_unknown = "r > 0 AND v IS NOT NULL AND greatest(v, p) > r"
+    if call.is_strict:  # a tolerance of 0 says that every fall is a reset
+        is_dip = _is_dip(kind, f"-({change})", "p")
+        is_unknown += f" OR v < p AND coalesce(t, 1) > 0 AND {_is_return('v', 'p')} AND NOT {is_dip}"
+    checked = f"CASE WHEN {is_unknown} THEN {_NAN} ELSE CAST({step} AS DOUBLE) END"
     return bind(checked, v=value, p=previous, t=call.sql[-2], r=call.sql[-1])
 
 
-def counter_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
-    """Return the step between two results of `counter_reading`. The call has x and the time, and may have options."""
-    return (_tolerant_growth if len(call.values) > 2 else _growth)(call, value, previous)
-
-
 def unless_negative(call: SqlCall, is_negative: Sql, step: Sql) -> Sql:
-    """Make the step of a call with options NaN at a negative reading, if its rollover says that there are none."""
-    return Sql(f"(CASE WHEN {{}} AND {{}} > 0 THEN {_NAN} ELSE {{}} END)", is_negative, call.sql[-1], step)
-
-
-def _row_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
-    step = counter_growth(call, value, previous)
-    if len(call.values) == 2:
-        return step
-    return unless_negative(call, Sql("{} < 0", call.sql[0]), step)
-
-
-def is_doubtful_reset(call: SqlCall, value: Sql, previous: Sql) -> Sql:
-    is_doubtful = f"{{v}} < {{p}} AND ({{v}} = 0 OR {{v}} > CAST({{p}} AS DOUBLE) * {DOUBTFUL_SHARE_MIN})"
-    if len(call.values) == 2:
-        return _of_readings(f"({is_doubtful} AND {_is_fall(call)})", value, previous)
-    is_dip = _is_dip(call.values[0].type, f"CAST(p AS {_exact_type(call)}) - v", "p")
-    return bind(Sql(f"({is_doubtful} AND NOT {is_dip})", "v", "p"), v=value, p=previous, t=call.sql[-2])
+    """Make the step of a call with options NaN at a negative reading, unless that may be skipped as an error code."""
+    is_impossible = is_negative if call.is_strict else Sql("{} AND {} > 0", is_negative, call.sql[-1])
+    return Sql(f"(CASE WHEN {{}} THEN {_NAN} ELSE {{}} END)", is_impossible, step)
 
 
 def is_impossible_step(step: Sql) -> Sql:
@@ -197,46 +182,58 @@ def is_impossible_step(step: Sql) -> Sql:
     return Sql("isnan({})", step)
 
 
-def _is_impossible_growth(call: SqlCall, value: Sql, previous: Sql) -> Sql:
-    return _of_readings(f"({_is_fall(call)} AND {{v}} < 0)", value, previous)
+def _growth_in_group(call: SqlCall) -> Sql:
+    """Return the step of a row from the previous one of its group. The call starts with x and the time."""
+    counter, time = call.values[:2]
+
+    def step(*, is_tolerant: bool) -> ReadingStep:
+        return _step(replace(call, values=[counter_reading(counter, is_tolerant=is_tolerant), time]))
+
+    value, previous, _ = step(is_tolerant=False)
+    return plain_growth(call, value, previous, step(is_tolerant=True).previous if call.is_strict else None)
 
 
-def _has_step(test: Callable[[SqlCall, Sql, Sql], Sql], call: SqlCall, partials: Partials | None = None) -> Sql:
-    """Return whether any reading of a group and the one before it pass a test."""
-    value, previous, _ = _step(_skipping_nan(call))
-    return _any(test(call, value, previous), partials)
+def _impossible_place(call: SqlCall, partials: Partials | None = None) -> Sql:
+    return _least(Sql("CASE WHEN {} THEN {} END", is_impossible_step(_growth_in_group(call)), call.sql[2]), partials)
 
 
-def _any_row(call: SqlCall, partials: Partials | None = None) -> Sql:
-    return _any(call.sql[0], partials)
+def _least_text(call: SqlCall, partials: Partials | None = None) -> Sql:
+    return _least(call.sql[0], partials)
 
 
-def _any(test: Sql, partials: Partials | None) -> Sql:
-    sql = Sql("bool_or({})", test)
-    return sql if partials is None else Sql("bool_or({})", partials.aggregate(sql, BOOLEAN))
+def _least(text: Sql, partials: Partials | None) -> Sql:
+    sql = Sql("min({})", text)
+    return sql if partials is None else Sql("min({})", partials.aggregate(sql, STRING))
 
 
-def _of_step(compare: Callable[[SqlCall, Sql, Sql], Sql], call: SqlCall, rows: NeighborRows | None = None) -> Sql:
-    """Compare a reading with the last one that has an earlier time, which is the same for all copies of a row."""
-    counter, time, *options = call.values
-    readings = replace(call, values=[counter_reading(counter, is_tolerant=bool(options)), time], neighbors=rows)
+def _with_previous(call: SqlCall, rows: NeighborRows | None, *, is_tolerant: bool) -> tuple[Sql, Sql]:
+    """Return a row's reading and the last one that has an earlier time, which is the same for all copies of a row."""
+    counter, time = call.values[:2]
+    readings = replace(call, values=[counter_reading(counter, is_tolerant=is_tolerant), time], neighbors=rows)
     if rows is not None:  # stored rows have no copies
-        value, previous, _ = _step(readings)
-        return compare(call, value, previous)
+        return _step(readings)[:2]
     value = _reading(readings)
     latest = GroupWindow(Sql("last_value({} IGNORE NULLS)", value), Sql(" ORDER BY {}", time), call.device)
     earlier = latest._replace(order=latest.order + _EARLIER_TIMES)
     # The default frame ends with the last row that has the current time.
     template = "CASE WHEN {} <> {} THEN {} ELSE {} END"
-    previous = Sql(template, value, call.window(latest), failure(_TIED_READINGS), call.window(earlier))
-    return compare(call, value, previous)
+    return value, Sql(template, value, call.window(latest), failure(_TIED_READINGS), call.window(earlier))
+
+
+def _counter_diff(call: SqlCall, rows: NeighborRows | None = None) -> Sql:
+    """Return the step of a row. The call has x and the time, and may have a tolerance and a rollover."""
+    if len(call.values) == 2:
+        level = _with_previous(call, rows, is_tolerant=True)[1] if call.is_strict else None
+        return plain_growth(call, *_with_previous(call, rows, is_tolerant=False), level)
+    step = tolerant_growth(call, *_with_previous(call, rows, is_tolerant=True))
+    return unless_negative(call, Sql("{} < 0", call.sql[0]), step)
 
 
 def _increase(call: SqlCall, partials: Partials | None = None) -> Sql:
     if len(call.values) > 2:
         return _Series("increase", call, partials).increase()
-    value, previous, _ = _step(_skipping_nan(call))
-    growth = _total("sum", _growth(call, value, previous), partials)
+    value = _step(_skipping_nan(call)).value
+    growth = _total("sum", _growth_in_group(call), partials)
     return Sql("coalesce({}, CASE WHEN {} > 0 THEN 0 END)", growth, _total("count", value, partials))
 
 
@@ -278,14 +275,14 @@ class _Series:
         self._call = call
         self._partials = partials
         self._bounds = call.values[2:]
-        self._value, self._previous, elapsed = _step(_skipping_nan(replace(call, values=call.values[:2])))
+        self._value, _, elapsed = _step(_skipping_nan(replace(call, values=call.values[:2])))
         self._elapsed = self._if_reading(elapsed)
         self._steps = _total("count", Sql("nullif({}, 0)", self._elapsed), partials)
         self._first_ns, self._last_ns = self._range_ns(call.values[1])
         self._span = _seconds(self._first_ns, self._last_ns)
 
     def increase(self) -> Sql:
-        growth = _total("sum", _growth(self._call, self._value, self._previous), self._partials)
+        growth = _total("sum", _growth_in_group(self._call), self._partials)
         if not self._bounds:
             return self._checked(growth)
         before, after = self._margins()
@@ -298,7 +295,7 @@ class _Series:
         return Sql("{} / {}", self.increase(), _seconds(*self._window_ns()) if self._bounds else self._span)
 
     def irate(self) -> Sql:
-        growth = _growth(self._call, self._value, self._previous)
+        growth = _growth_in_group(self._call)
         slope = Sql("{} * {} / nullif({}, 0)", growth, self._per_second(self._call.values[1]), self._elapsed)
         return self._checked(self._at_end("max", slope, DOUBLE))
 
@@ -395,19 +392,15 @@ READING_AGGREGATES = (
                "time_weighted_avg(n) -> 6.0", split=_time_weighted_average, grouping_error=lambda _: _GROUPED_MEAN),
 )
 COUNTER_DIFF = SqlScalarFunction(
-    "counter_diff", (_VALUE, _TIME), DOUBLE, partial(_of_step, _row_growth),
+    "counter_diff", (_VALUE, _TIME), DOUBLE, _counter_diff,
     "The growth of a counter since the device's previous reading among the rows that pass `WHERE`. A fall of 1% or "
-    "more is a reset to 0; see [`tolerance => t` and `rollover => r`](counters.md#dips-zeros-and-rollovers). "
+    "more is a reset to 0; see [`tolerance`, `rollover` and `strict`](counters.md#dips-zeros-and-rollovers). "
     "All [copies of a row](table-select.md#counters-in-joins-and-unions) get the same result.",
     "counter_diff(n) -> null, 0.0, 6.0", fallible=True, is_per_device=True,
-    from_neighbors=partial(_of_step, _row_growth))
-# The binder adds these two to a query, for `DOUBTFUL_RESET_WARNING`.
-IS_DOUBTFUL_RESET = replace(COUNTER_DIFF, returns=BOOLEAN, build=partial(_of_step, is_doubtful_reset),
-                            from_neighbors=partial(_of_step, is_doubtful_reset))
-HAS_DOUBTFUL_RESET = _aggregate("doubtful_reset", (_VALUE, _TIME), BOOLEAN, partial(_has_step, is_doubtful_reset),
-                                split=partial(_has_step, is_doubtful_reset))
-# And these two for `IMPOSSIBLE_READING_ERROR`.
-ANY_ROW = SqlAggregateFunction("any_row", (Parameter("test", (BOOLEAN,)),), BOOLEAN, _any_row, split=_any_row)
-HAS_IMPOSSIBLE_STEP = _aggregate("impossible_step", (_VALUE, _TIME), BOOLEAN, partial(_has_step, _is_impossible_growth),
-                                 split=partial(_has_step, _is_impossible_growth))
+    from_neighbors=_counter_diff)
+# The binder adds these two to a query. They return the place of an impossible reading, or null.
+_PLACE = Parameter("place", (STRING,))
+LEAST_PLACE = SqlAggregateFunction("least_place", (_PLACE,), STRING, _least_text, split=_least_text)
+IMPOSSIBLE_PLACE = _aggregate("impossible_place", (_VALUE, replace(_TIME, optional=False), _PLACE), STRING,
+                              _impossible_place, split=_impossible_place)
 # fmt: on

@@ -1,0 +1,49 @@
+"""Finds the windows of a materialized view that are known to lack changes, and warns a query that reads them."""
+
+from __future__ import annotations
+
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.time_ranges import Intervals, intersect, unite
+from iotdb_cluster.common.warning_text import WarningText
+from iotdb_cluster.coordinator.tables.access import TableAccess
+from iotdb_cluster.coordinator.tables.view_binding import frozen_before
+from iotdb_cluster.coordinator.tables.view_listing import view_label
+from iotdb_cluster.tables.catalog import Table
+
+
+def gaps_of(node: NodeContext, view: Table) -> Intervals:
+    """Return the time ranges in which a view lacks changes that no refresh will bring."""
+    return unite([frozen_gaps(node, view), stalled_windows(node, view)])
+
+
+def _unexpired(node: NodeContext, view: Table, ranges: Intervals) -> Intervals:
+    return intersect([ranges, ((node.valid_from(node.world.clock.wall_ms(), view.ttl_ms), INT64_MAX),)])
+
+
+def frozen_gaps(node: NodeContext, view: Table) -> Intervals:
+    """Return the missed time ranges of a view that begin in a frozen window and that its own TTL has not ended."""
+    if view.rollup is None or not view.rollup.missed:
+        return ()
+    cutoff = frozen_before(node, view)
+    return _unexpired(node, view, tuple((low, high) for low, high in view.rollup.missed if low < cutoff))
+
+
+def stalled_windows(node: NodeContext, view: Table) -> Intervals:
+    return _unexpired(node, view, view.rollup.stalled) if view.rollup and view.rollup.stalled else ()
+
+
+def gap_warning(node: NodeContext, access: TableAccess, table: Table, low: int, high: int) -> WarningText | None:
+    """Return a warning if a table is a view, and it or one below it has a gap in the windows from `low` to `high`."""
+    tables = node.meta.state.tables
+    view = tables.by_id(table.database, table.id) if table.rollup and low <= high else None
+    while view is not None and view.rollup is not None and not view.alert:
+        if intersect([gaps_of(node, view), ((low, high),)]):
+            return WarningText(
+                f"The result may be incomplete, because {view_label(access, view)} lacks changes in some of the "
+                "selected windows. SHOW MATERIALIZED VIEWS lists these gaps, and says how to repair or accept them."
+            )
+        first, last = view.rollup.windows[:2]
+        high += last - first  # the last window reaches that far into its source
+        view = tables.source_of(view)
+    return None
