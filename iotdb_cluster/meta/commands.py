@@ -36,7 +36,7 @@ from iotdb_cluster.meta.mqtt_records import RecordChange
 from iotdb_cluster.meta.partial_restores import RestoreSubject, TreeDefinitions
 from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.meta.undo_endings import EndReason
-from iotdb_cluster.meta.undo_records import UndoOrigin
+from iotdb_cluster.meta.undo_records import ColumnTarget, UndoOrigin
 from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.partition.domains import Domain
 from iotdb_cluster.tables.catalog import Database, Table
@@ -1029,12 +1029,14 @@ class RecordChangedRows(_Command, tag="record_changed_rows"):
 class UndoCheck(msgspec.Struct, frozen=True):
     """The outcome of a search for later statements in the way of an undo, among the records up to the id `last`.
 
-    The undo writes within `restored`, and makes the `overridden` records final.
+    The undo writes within `restored`, and makes the `overridden` records final. It merges the interim columns of a
+    drop into their `targets`.
     """
 
     last: int
     restored: tuple[Selection, ...] = ()
     overridden: tuple[int, ...] = ()
+    targets: tuple[ColumnTarget, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
 class BeginUndo(_Command, tag="begin_undo"):
@@ -1080,7 +1082,13 @@ class EndUndo(_Command, tag="end_undo"):
     unlisted: Sequence[int] | msgspec.UnsetType = msgspec.UNSET
 
 
-UndoCommand: TypeAlias = DropUndoably | RecordChangedRows | BeginUndo | AdvanceUndo | EndUndo
+class NoteMergingRestore(_Command, tag="note_merging_restore"):
+    """Record that a restore is about to merge a backup into a live database without an undo. Since level 12."""
+
+    database_id: int
+
+
+UndoCommand: TypeAlias = DropUndoably | RecordChangedRows | BeginUndo | AdvanceUndo | EndUndo | NoteMergingRestore
 NodeCommand: TypeAlias = (
     IdentifyCluster | RegisterNode | JoinNode | LeaveNode | LeaveNodes | RemoveNode | FinishRollback
 )

@@ -53,6 +53,10 @@ class Screens:
         """Remove the screens whose owner was dropped, or replaced by another account of the same name."""
         self._by_name = {key: screen for key, screen in self._by_name.items() if _has_owner(screen, auth)}
 
+    def adopt(self, screens: Iterable[Screen]) -> None:
+        """Add the screens of a dropped user who is back."""
+        self._by_name |= {(screen.user, screen.name): screen for screen in screens}
+
     def apply(self, command: commands.ScreenCommand, auth: AuthState) -> None:
         """Apply a command. Raises CallerError without changing anything."""
         if isinstance(command, commands.ResumeScreens):

@@ -27,6 +27,7 @@ from iotdb_cluster.meta import (
     undo_accounts,
     undo_commands,
     undo_grants,
+    undo_interims,
     undo_tables,
 )
 from iotdb_cluster.meta.access_history import AccessHistory, recording_access
@@ -569,6 +570,8 @@ class MetaState:
             case commands.CreateDatabase(path):
                 database = self._databases.create(path, index, hashed_path=command.hashed_path)
                 self.grace.add_database(database.id, self.ttl_policy(database))
+                if self.features.exact_undo:
+                    undo_interims.note_new_database(self, database)
                 return {"id": database.id}
             case commands.DropDatabases(paths):
                 dropped = self._databases.begin_drop(paths, index)
@@ -643,6 +646,10 @@ class MetaState:
                     *parts, index, command, self.restoring, self._stored_ttl, self.features.line_sources
                 )
 
+                if self.features.exact_undo:
+                    after = self.tables.get(str(command.change.get("database")), str(command.change.get("table")))
+                    undo_interims.note_table_change(self, before, after)
+
                 # Sites record tables by name, and a later table of that name must not inherit the record.
                 if command.change.get("type") in _CHANGES_THAT_FREE_NAMES:
                     self.sites.forget_dropped_tables(self.tables)
@@ -688,7 +695,10 @@ class MetaState:
 
     def _change_accounts(self, command: commands.AccountCommand) -> None:
         auth = self.auth
-        if isinstance(command, commands.ChangeTablePrivileges | commands.ChangeTagGrants):
+        if (
+            isinstance(command, commands.ChangeTablePrivileges | commands.ChangeTagGrants)
+            and not self.features.exact_undo
+        ):
             undo_tables.note_later_reader(self, command)
         if isinstance(command, commands.GrantCommand):
             GrantChange(self, command).commit()  # it changes nothing if the command then fails

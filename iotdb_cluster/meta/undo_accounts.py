@@ -25,7 +25,8 @@ def saved_account(state: UndoableState, name: str, is_role: bool) -> DroppedAcco
     view_ids = tuple(table.id for table in state.tables.all_tables() if table.owner == name)
     query_ids = tuple(query.id for query in state.continuous.all() if query.user == name)
     site = state.sites.of_user(name)
-    return DroppedAccount(name, False, saved, {}, view_ids, query_ids, "" if site is None else site.name)
+    screens = tuple(screen for screen in state.screens.all() if screen.user == name and state.features.exact_undo)
+    return DroppedAccount(name, False, saved, {}, view_ids, query_ids, site.name if site else "", screens=screens)
 
 
 def with_dropped_members(state: UndoableState, role: DroppedAccount, *, prefers_live: bool) -> DroppedAccount:
@@ -66,6 +67,7 @@ def revive_account(state: UndoableState, account: DroppedAccount) -> str:
         state.tables.adopt_views(account.view_ids, name)
         state.continuous.adopt(account.query_ids, name)
         state.sites.adopt(account.site, name)
+        state.screens.adopt(account.screens)
     undo_grants.revive_receivers(state, account)
     return undo_grants.revive_grants(state, account)
 

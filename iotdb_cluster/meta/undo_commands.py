@@ -11,7 +11,16 @@ from msgspec import UNSET
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.meta import commands, tag_grants, undo_accounts, undo_grants, undo_heirs, undo_order, undo_tables
+from iotdb_cluster.meta import (
+    commands,
+    tag_grants,
+    undo_accounts,
+    undo_grants,
+    undo_heirs,
+    undo_interims,
+    undo_order,
+    undo_tables,
+)
 from iotdb_cluster.meta.grace import ExpiryGrace
 from iotdb_cluster.meta.grant_changes import GrantChange
 from iotdb_cluster.meta.links import Links
@@ -20,6 +29,7 @@ from iotdb_cluster.meta.undo_endings import EndReason
 from iotdb_cluster.meta.undo_log import UndoableState
 from iotdb_cluster.meta.undo_records import (
     ChangedRows,
+    ColumnTarget,
     DroppedAccount,
     DroppedColumn,
     DroppedDatabases,
@@ -66,6 +76,8 @@ def apply(state: _State, index: int, command: commands.UndoCommand, dispatch: _D
             state.undo.endings.forget(command.unlisted or ())
         case commands.AdvanceUndo():
             _advance(state, index, command)
+        case commands.NoteMergingRestore(database_id):
+            undo_interims.note_merging_restore(state, index, database_id)
     return None
 
 
@@ -197,21 +209,26 @@ def _begin_if_checked(state: _State, index: int, command: commands.BeginUndo) ->
     """Begin an undo, unless a statement has come in its way since its check."""
     log, check = state.undo, command.check
     record = log.numbered(command.number)
+    targets = () if check is UNSET else check.targets or ()
+    if state.features.exact_undo:
+        undo_interims.check_name_holders(state, record, is_forced=bool(command.is_forced))
+        if not undo_tables.has_all_targets(state, record, targets):
+            return {}
     if check is UNSET or record.state in (UndoState.RUNNING, UndoState.UNDONE):
-        return _begin(state, index, record)
+        return _begin(state, index, record, targets)
     in_rows = undo_order.later_changes(log, check.last, check.restored)
     later = chain(undo_order.changes_of_successors(state, record), in_rows)
     unchecked = [statement.undo for statement in later if statement.undo > check.last]
     ended = list(filter(None, map(log.by_id, dict.fromkeys([*check.overridden, *unchecked]))))
     if (unchecked and not command.is_forced) or not all(other.may_end for other in ended):
         return {}
-    result = _begin(state, index, record)
+    result = _begin(state, index, record, targets)
     log.change(record, restored=check.restored)
     end_records(state, index, ended, EndReason.FORCE)
     return result
 
 
-def _begin(state: _State, index: int, record: UndoRecord) -> dict[str, int]:
+def _begin(state: _State, index: int, record: UndoRecord, targets: Sequence[ColumnTarget]) -> dict[str, int]:
     """Bring back what a statement has dropped. What remains to be done is left to the meta group's leader."""
     subject = record.subject
     if record.state in (UndoState.RUNNING, UndoState.UNDONE):  # a second run would revert later deletes
@@ -223,23 +240,25 @@ def _begin(state: _State, index: int, record: UndoRecord) -> dict[str, int]:
     detail = record.detail
     if isinstance(subject, DroppedTables):
         undo_tables.check_newest_drop(state, record, subject)
-        merges = undo_tables.revive_tables(state, index, record.number, subject)
+        merges = undo_tables.revive_tables(state, index, record.number, subject, targets)
     elif isinstance(subject, DroppedColumn):
-        merges = undo_tables.revive_column(state, subject)
+        merges = undo_tables.revive_column(state, state.links, record, subject)
         state.links.record_revived_column(subject.table_id)
     elif isinstance(subject, DroppedDatabases):
-        merges = _revive_databases(state, index, subject)
+        merges = _revive_databases(state, index, record, subject)
     else:
         detail = undo_accounts.revive_account(state, subject)
     progress = UndoState.RUNNING if merges else UndoState.UNDONE
     holds_writers = any(isinstance(merge, TableMerge) for merge in merges)
     changes = {"subject": Reverted(), "merges": merges, "holds_writers": holds_writers, "detail": detail}
-    state.undo.change(record, state=progress, attempt=index, **changes)
+    state.undo.change(record, state=progress, attempt=index, interims=(), **changes)
     _forget_ended_tables(state)
     return {"undo": record.id}
 
 
-def _revive_databases(state: _State, index: int, dropped: DroppedDatabases) -> tuple[TreeMerge, ...]:
+def _revive_databases(
+    state: _State, index: int, record: UndoRecord, dropped: DroppedDatabases
+) -> tuple[TreeMerge, ...]:
     registry = state.registry
     databases = list(filter(None, map(registry.by_id, dropped.database_ids)))
     successors = {database.id: registry.successor_of(database.path) for database in databases}
@@ -248,6 +267,8 @@ def _revive_databases(state: _State, index: int, dropped: DroppedDatabases) -> t
         if (successor := successors[database.id]) is None:
             registry.revive(database.id, index)
             state.grace.revealed[database.id] = index  # views over the tree recompute their windows
+            if state.features.exact_undo:
+                undo_interims.note_new_database(state, database, record.id)
         else:
             merges.append(TreeMerge(database.id, successor.id))
             if successor.path == database.path and successor.ttl_ms is None and database.ttl_ms is not None:
@@ -274,8 +295,10 @@ def _advance(state: _State, index: int, command: commands.AdvanceUndo) -> None:
         case commands.UndoEvent.COMPLETED:
             if state.features.exact_undo:
                 undo_heirs.redirect_records(state.undo, record)
+            kept_tag = undo_tables.remove_interim_tags(state, state.links, record)
             changes = {"heirs": (), "merges": (), "holds_writers": False, "has_replaced_series": False}
-            state.undo.change(record, state=UndoState.UNDONE, detail=command.detail, **changes)
+            detail = " ".join(filter(None, (command.detail, kept_tag)))
+            state.undo.change(record, state=UndoState.UNDONE, detail=detail, **changes)
             _drop_set_aside(state, index, [record])
             if not state.features.exact_undo:
                 _reopen_earlier(state, record)
@@ -301,6 +324,7 @@ def end_records(
     has_tables = False
     for record in records:
         state.undo.remove(record)
+        undo_interims.note_ended_statement(state, record)
         has_tables |= isinstance(record.subject, DroppedTables)
     _drop_set_aside(state, index, records)
     if records and state.features.exact_undo:

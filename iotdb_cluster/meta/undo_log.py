@@ -17,6 +17,7 @@ from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.meta.receivers import Receivers
+from iotdb_cluster.meta.screens import Screens
 from iotdb_cluster.meta.sites import Sites
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import TemplateRegistry
@@ -62,6 +63,7 @@ class UndoLog:
         self.endings = msgspec.convert(dumped.get("endings", {}) if dumped else {}, Endings)
         self.last_number: int = dumped["last"] if dumped else 0
         self.held_ids: frozenset[int] = frozenset()  # the databases that clients cannot write to for the moment
+        self.closed_tags: dict[int, int] = {}  # by database: the position of an interim tag that must stay null
         self.unfinished: list[UndoRecord] = []  # these run, or must run again
         self._index()
 
@@ -120,7 +122,7 @@ class UndoLog:
     def hidden_column_ids(self, table_id: int) -> frozenset[int]:
         """Return the ids of the columns that have left a table, but whose values must stay."""
         merges = [merge for record in self.unfinished for merge in record.table_merges if merge.source.id == table_id]
-        interim = [column for merge in merges for column in merge.source.fields]
+        interim = [column for merge in merges for column in (*merge.source.fields, *merge.source.attributes)]
         return frozenset(column.id for column in (*self.dropped_columns(table_id), *interim))
 
     def add(self, index: int, origin: UndoOrigin, subject: UndoSubject) -> UndoRecord:
@@ -132,7 +134,7 @@ class UndoLog:
     def change(self, record: UndoRecord, **changes: Any) -> None:
         """Replace some fields of a record."""
         self._by_id[record.id] = structs.replace(self._by_id[record.id], **changes)
-        if not changes.keys() <= {"subject", "databases", "rows", "selections"}:
+        if not changes.keys() <= {"subject", "databases", "rows", "selections", "interims"}:
             self._index()
 
     def remove(self, record: UndoRecord) -> None:
@@ -144,6 +146,8 @@ class UndoLog:
         self.unfinished = [record for record in self._by_id.values() if not record.may_end]
         holding = [record for record in self.unfinished if record.holds_writers]
         self.held_ids = frozenset(merge.target_id for record in holding for merge in record.table_merges)
+        merges = (merge for record in self.unfinished for merge in record.table_merges)
+        self.closed_tags = {merge.target_id: tag for merge in merges if (tag := merge.interim_tag) is not None}
 
     def surplus(self, features: Features) -> UndoRecord | None:
         """Return a record that must end because there are too many. A frequent job displaces only its own."""
@@ -177,6 +181,7 @@ class UndoableState(Protocol):
     templates: TemplateRegistry
     continuous: ContinuousQueries
     sites: Sites
+    screens: Screens
     receivers: Receivers
 
     @property

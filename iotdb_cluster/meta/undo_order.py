@@ -16,7 +16,7 @@ from iotdb_cluster.meta.undo_records import (
     UndoState,
 )
 from iotdb_cluster.meta.undo_selections import Effect, Selection
-from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.catalog import Category, Table
 
 
 class LaterStatement(NamedTuple):
@@ -90,9 +90,11 @@ def _drops_from_successors(state: UndoableState, record: UndoRecord, later: Undo
         case DroppedColumn() as first, DroppedColumn() as second:
             return (first.table_id, first.column.name) == (second.table_id, second.column.name)
         case DroppedDatabases() as outer, DroppedDatabases() as inner:
+            # Before level 12, a record had neither the names of its databases nor its interims.
+            merged_ids = {interim.id for interim in record.interims} if record.databases else set(inner.database_ids)
             dropped, again = (
-                [f"{database.path}." for database in filter(None, map(state.registry.by_id, item.database_ids))]
-                for item in (outer, inner)
+                [f"{database.path}." for database in filter(None, map(state.registry.by_id, database_ids))]
+                for database_ids in (outer.database_ids, merged_ids.intersection(inner.database_ids))
             )
             return any(path.startswith(tuple(again)) for path in dropped)
     return False
@@ -117,8 +119,10 @@ def _concerns_successor(state: UndoableState, subject: object, later: LaterState
     (table,) = _table_with_successor(state, subject)
     if selection.effect.deletes_all:  # it has removed the dropped values too, but its copies have the successor's
         return not later.is_final
-    is_named = selection.columns is None or table.by_name[subject.column.name].id in selection.columns
-    return is_named or (selection.effect is Effect.OTHER and not later.is_final)
+    column = table.by_name[subject.column.name]
+    is_named = selection.columns is None or column.id in selection.columns
+    has_rows = selection.effect is Effect.OTHER or column.category is Category.TAG  # these move to other devices
+    return is_named or (has_rows and not later.is_final)
 
 
 # --- statements during an undo ----------------------------------------------------------------------------------------

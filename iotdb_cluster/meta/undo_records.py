@@ -7,6 +7,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from iotdb_cluster.common.screens import Screen
 from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.tables.catalog import Database, Table, TableColumn
 
@@ -14,13 +15,17 @@ Grantee: TypeAlias = tuple[bool, str]  # whether it is a role, and its name
 
 
 class UndoOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A destructive statement, which can be undone until `end_ms`. Its times include a pending step of `lead_ms`."""
+    """A destructive statement, which can be undone until `end_ms`. Its times include a pending step of `lead_ms`.
+
+    The values that the undo of a drop replaces have a record too, which is `part_of` the drop's (since level 12).
+    """
 
     user: str
     text: str
     time_ms: int
     end_ms: int
     lead_ms: int = 0
+    part_of: int = 0
 
     def is_over(self, now_ms: int, trusted_ms: int) -> bool:
         """Return whether its time has passed. `trusted_ms` is `now_ms` without the pending steps."""
@@ -42,7 +47,7 @@ class DroppedTables(_Subject, frozen=True, tag="tables"):
     """Dropped tables and views, which are all that their database had if `is_whole`.
 
     `storage_ids` has the database of each table that stores rows, and `owners` the account of each owner of a view.
-    `later_readers` were granted SELECT on one of the names afterwards; "" stands for the whole database.
+    `later_readers` were granted SELECT on one of the names afterwards, before level 12; "" is the whole database.
     `receivers_needing_grant` return with an alert only if its owner may notify them then (since level 12). The alert's
     other receivers had no grant before the drop either, as after KEEP GRANTS.
     """
@@ -103,7 +108,8 @@ class DroppedAccount(_Subject, frozen=True, tag="account"):
     """A dropped user or role. `saved` is the result of `AuthState.extract`.
 
     A role has the account ids of its `members`. A user has the ids or names of what it owned. Both have the
-    passed-on `grants` that ended with them, and the `receivers` that they were granted.
+    passed-on `grants` that ended with them, and the `receivers` that they were granted. Since level 12, a user has
+    its `screens`.
     """
 
     name: str
@@ -116,6 +122,7 @@ class DroppedAccount(_Subject, frozen=True, tag="account"):
     grants: tuple[EndedGrant, ...] = ()
     receivers: tuple[str, ...] = ()
     notifications: tuple[EndedNotification, ...] = ()
+    screens: tuple[Screen, ...] = ()
 
 
 class Reverted(_Subject, frozen=True, tag="reverted"):
@@ -123,6 +130,25 @@ class Reverted(_Subject, frozen=True, tag="reverted"):
 
 
 UndoSubject: TypeAlias = ChangedRows | DroppedTables | DroppedColumn | DroppedDatabases | DroppedAccount | Reverted
+
+
+class Interim(msgspec.Struct, frozen=True, array_like=True):
+    """A table, column or database that was created under a dropped `name`, and has no values from a backup.
+
+    A table has the `first_names` of its renamed columns, by id. Since level 12.
+    """
+
+    id: int
+    name: str
+    first_names: tuple[tuple[int, str], ...] = ()
+
+
+class ColumnTarget(msgspec.Struct, frozen=True, array_like=True):
+    """An interim column, and the name of the restored or new column that gets its values. Since level 12."""
+
+    table_id: int
+    column_id: int
+    name: str
 
 
 class TableMerge(msgspec.Struct, frozen=True, tag="table"):
@@ -141,6 +167,13 @@ class TableMerge(msgspec.Struct, frozen=True, tag="table"):
     @property
     def is_of_column(self) -> bool:
         return self.source_id == self.target_id
+
+    @property
+    def interim_tag(self) -> int | None:
+        """The position of a tag that has taken the name of a dropped attribute, if that is what moves."""
+        targets = dict(self.column_ids)
+        tags = self.source.tags if self.is_of_column else ()
+        return next((position for position, tag in enumerate(tags) if targets[tag.id] != tag.id), None)
 
 
 class TreeMerge(msgspec.Struct, frozen=True, tag="tree"):
@@ -167,7 +200,7 @@ class UndoRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     * `has_replaced_series` is set once points that were written after the statement may exist only in its copies.
     * Since level 12, it has the names of its `databases`, the number of its `rows` if that is known, and the
       `selections` of a change of rows. `restored` encloses what the latest attempt brings back. `heirs` has the
-      databases that were merged since, and stay set aside for their ledgers.
+      databases that were merged since, and stay set aside for their ledgers. A drop has its `interims`.
     """
 
     id: int
@@ -185,6 +218,7 @@ class UndoRecord(msgspec.Struct, frozen=True, omit_defaults=True):
     selections: tuple[Selection, ...] = ()
     restored: tuple[Selection, ...] = ()
     heirs: tuple[TreeMerge, ...] = ()
+    interims: tuple[Interim, ...] = ()
 
     @property
     def table_merges(self) -> list[TableMerge]:

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from msgspec import structs
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
-from iotdb_cluster.meta import commands
+from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.meta import commands, undo_interims
+from iotdb_cluster.meta.links import Links, linked_tables
 from iotdb_cluster.meta.mqtt_records import account_of
 from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.meta.table_catalog import TableCatalog, with_columns, with_owner
 from iotdb_cluster.meta.undo_log import UndoableState
-from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, Grantee, TableMerge, UndoRecord
+from iotdb_cluster.meta.undo_records import ColumnTarget, DroppedColumn, DroppedTables, Grantee, TableMerge, UndoRecord
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.changes import DropTable
 from iotdb_cluster.tables.errors import semantic_error
@@ -31,7 +33,7 @@ def spare_name(name: str, suffix: str) -> str:
     return f'{name[:-1]}{suffix}"' if name.endswith('"') else name + suffix
 
 
-# --- grants -----------------------------------------------------------------------------------------------------------
+# --- grants before level 12 -------------------------------------------------------------------------------------------
 
 
 def _has_own_select(auth: AuthState, grantee: Grantee, scope: ObjectName, *, by_tag: bool) -> bool:
@@ -44,7 +46,10 @@ def _has_own_select(auth: AuthState, grantee: Grantee, scope: ObjectName, *, by_
 
 
 def note_later_reader(state: UndoableState, grant: commands.ChangeTablePrivileges | commands.ChangeTagGrants) -> None:
-    """Before a grant is applied, record whether it is meant for a successor of a dropped table or database."""
+    """Before a grant is applied, record whether it is meant for a successor of a dropped table or database.
+
+    Only older logs are replayed with this. From level 12 on, `access_history` has all changes of access.
+    """
     for record, dropped in state.undo.with_subject(DroppedTables):
         scope, grantee = grant.scope, (grant.is_role, grant.name)
         names = {table.name for table in dropped.tables} | ({""} if dropped.is_whole else set())
@@ -87,7 +92,43 @@ def counterpart(table: Table, column: TableColumn) -> TableColumn | None:
     return next((other for other in matching if other.type is column.type), matching[0] if matching else None)
 
 
-def _absorb(table: Table, interim: Table, number: int) -> _Absorption:
+def fits_category(column: TableColumn, target: TableColumn) -> bool:
+    """Return whether the values of an interim column can move to another column. An attribute takes any text."""
+    is_text = column.type in (ClientType.STRING, ClientType.TEXT)
+    return column.category is target.category or (target.category is Category.ATTRIBUTE and is_text)
+
+
+def _interim_columns(state: UndoableState, record: UndoRecord) -> set[tuple[int, int]]:
+    """Return the ids of the table and the column for each column that an undo would merge."""
+    subject, catalog = record.subject, state.tables
+    if isinstance(subject, DroppedColumn):
+        table = catalog.by_id(subject.database, subject.table_id)
+        column = table and table.by_name.get(subject.column.name)
+        return {(subject.table_id, column.id)} if column else set()
+    tables = subject.tables if isinstance(subject, DroppedTables) else ()
+    interims = filter(None, (catalog.get(table.database, table.name) for table in tables))
+    return {(table.id, column.id) for table in interims for column in table.columns if column is not table.time}
+
+
+def has_all_targets(state: UndoableState, record: UndoRecord, targets: Collection[ColumnTarget]) -> bool:
+    """Return whether targets were chosen for the interim columns that exist now."""
+    return _interim_columns(state, record) == {(target.table_id, target.column_id) for target in targets}
+
+
+def _absorb(table: Table, interim: Table, number: int, names: Mapping[tuple[int, int], str]) -> _Absorption:
+    column_ids: dict[int, int] = {}
+    for column in (column for column in interim.columns if column.category is not Category.TIME):
+        if (name := names[interim.id, column.id]) not in table.by_name:
+            spelling = None if name.endswith(spare_suffix(number)) else column.spelling
+            table = with_columns(table, [structs.replace(column, name=name, spelling=spelling, earlier_types=())])
+        if not fits_category(column, table.by_name[name]):
+            raise semantic_error(f"'{interim.full_name}' needs a column '{name}' of another category: rename that one")
+        column_ids[column.id] = table.by_name[name].id
+    table = structs.replace(table, has_truncated_times=table.has_truncated_times or interim.has_truncated_times)
+    return _Absorption(table, interim, tuple(column_ids.items()))
+
+
+def _absorb_before_level_12(table: Table, interim: Table, number: int) -> _Absorption:
     column_ids: dict[int, int] = {}
     for column in interim.columns:
         if column.category is Category.TIME:
@@ -104,14 +145,22 @@ def _absorb(table: Table, interim: Table, number: int) -> _Absorption:
     return _Absorption(table, interim, tuple(column_ids.items()))
 
 
-def _check_mergeable(state: UndoableState, table: Table, interim: Table) -> None:
+def _check_unread(state: UndoableState, interim: Table) -> None:
+    for view in state.tables.all_tables():
+        if interim.id in view.source_ids:
+            raise undo_interims.refusal(
+                f"the {view.noun} '{view.full_name}' reads the new table '{interim.full_name}'",
+                f"First run DROP {view.noun.upper()} {view.sql_name}, and create it again after the undo",
+            )
+
+
+def _check_mergeable_before_level_12(state: UndoableState, table: Table, interim: Table) -> None:
     advice = "rename or drop it, and run UNDO again"
     if not (table.is_base_table and interim.is_base_table and interim.id > table.id):
         raise semantic_error(f"the name '{interim.full_name}' has been taken since: {advice}")
     for view in state.tables.all_tables():
         if interim.id in view.source_ids:
             raise semantic_error(f"the view '{view.full_name}' reads the new table '{interim.full_name}': {advice}")
-    _check_not_merging(state, interim)
 
 
 def check_newest_drop(state: UndoableState, record: UndoRecord, dropped: DroppedTables) -> None:
@@ -136,18 +185,27 @@ def _with_present_owner(auth: AuthState, table: Table, dropped: DroppedTables) -
     return table if is_same else with_owner(table, NO_OWNER)
 
 
-def revive_tables(state: UndoableState, index: int, number: int, dropped: DroppedTables) -> tuple[TableMerge, ...]:
+def revive_tables(
+    state: UndoableState, index: int, number: int, dropped: DroppedTables, targets: Collection[ColumnTarget]
+) -> tuple[TableMerge, ...]:
     """Return dropped tables to the catalog, and set their interim successors aside. Raises CallerError."""
     catalog, registry, database = state.tables, state.registry, dropped.database
     if not dropped.is_whole and catalog.database(database.name) is None:
         raise semantic_error(f"the database '{database.name}' has been dropped too: undo that first, or create it")
     _check_readers(state.auth, dropped)
     tables = {table.name: _with_present_owner(state.auth, table, dropped) for table in dropped.tables}
-    absorptions = []
+    absorptions, names = [], {(target.table_id, target.column_id): target.name for target in targets}
     for name, table in tables.items():
-        if (interim := catalog.get(database.name, name)) is not None:
-            _check_mergeable(state, table, interim)
-            absorptions.append(_absorb(table, interim, number))
+        if (interim := catalog.get(database.name, name)) is None:
+            continue
+        if state.features.exact_undo:
+            _check_unread(state, interim)
+            _check_not_merging(state, interim)
+            absorptions.append(_absorb(table, interim, number, names))
+        else:
+            _check_mergeable_before_level_12(state, table, interim)
+            _check_not_merging(state, interim)
+            absorptions.append(_absorb_before_level_12(table, interim, number))
     taken = {absorption.table.name for absorption in absorptions}
     catalog.check_restorable(database.name, [table for name, table in tables.items() if name not in taken])
 
@@ -157,6 +215,8 @@ def revive_tables(state: UndoableState, index: int, number: int, dropped: Droppe
         catalog.apply(DropTable(database.name, table=interim.name))
         source_id = registry.set_aside(interim.storage_path, index)
         merges.append(TableMerge(source_id, dropped.storage_ids[table.name], interim, table.id, column_ids))
+        if state.features.exact_undo:
+            undo_interims.note_new_columns(state, tables[table.name], table)
         tables[table.name] = table
     catalog.add_restored(database, list(tables.values()))
     for name, receivers in dropped.receivers_needing_grant.items():
@@ -184,23 +244,84 @@ def _column_readers(catalog: TableCatalog, table: Table, column_id: int) -> Coll
     return [view for view in catalog.all_tables() if table.id in view.source_ids and reads(view)]
 
 
-def revive_column(state: UndoableState, dropped: DroppedColumn) -> tuple[TableMerge, ...]:
-    """Return a dropped column to its table, in place of an interim field of its name. Raises CallerError."""
+def _is_linked(state: UndoableState, links: Links, table: Table) -> bool:
+    return any(other.id == table.id for link in links.all() for other in linked_tables(state.tables, link))
+
+
+def _check_mergeable_column(
+    state: UndoableState, links: Links, record: UndoRecord, table: Table, interim: TableColumn
+) -> None:
+    subject = f"the new column '{interim.name}' of '{table.full_name}'"
+    for view in _column_readers(state.tables, table, interim.id):
+        advice = f"First run DROP {view.noun.upper()} {view.sql_name}, and create it again after the undo"
+        raise undo_interims.refusal(f"the {view.noun} '{view.full_name}' reads {subject}", advice)
+    if interim.category is Category.TAG and _is_linked(state, links, table):
+        reason = f"{subject} is a tag, by which the center of a link tells its devices apart"
+        raise undo_interims.cannot_merge(record, reason, undo_interims.column_rename(table, interim))
+
+
+def _column_merge(state: UndoableState, table: Table, storage_id: int, interim: TableColumn, target: int) -> TableMerge:
+    """Describe the move of an interim column. With a tag, whole rows move to the devices without it."""
+    if interim.category is Category.TAG:
+        hidden = (column for column in state.undo.dropped_columns(table.id) if column.id != target)
+        columns = (*table.columns, *hidden)
+    else:
+        columns = (table.time, *table.tags, interim)
+    source = structs.replace(table, columns=columns, earlier_labels=())
+    column_ids = ((own.id, target if own is interim else own.id) for own in columns if own is not table.time)
+    return TableMerge(storage_id, storage_id, source, table.id, tuple(column_ids))
+
+
+def revive_column(
+    state: UndoableState, links: Links, record: UndoRecord, dropped: DroppedColumn
+) -> tuple[TableMerge, ...]:
+    """Return a dropped column to its table, in place of an interim one of its name. Raises CallerError.
+
+    An interim tag keeps its position under a spare name, until `remove_interim_tags`.
+    """
     column = dropped.column
     if (table := state.tables.by_id(dropped.database, dropped.table_id)) is None:
         raise semantic_error(f"the table of the column '{column.name}' has been dropped: undo that first")
     merges: tuple[TableMerge, ...] = ()
+    columns = list(table.columns)
     if (interim := table.by_name.get(column.name)) is not None:
         storage = state.registry.by_path(table.storage_path)
-        is_newer_field = interim.category is column.category is Category.FIELD and interim.id > column.id
-        if storage is None or not is_newer_field or _column_readers(state.tables, table, interim.id):
+        if state.features.exact_undo:
+            _check_mergeable_column(state, links, record, table, interim)
+            is_mergeable = fits_category(interim, column)
+        else:
+            is_newer_field = interim.category is column.category is Category.FIELD and interim.id > column.id
+            is_mergeable = is_newer_field and not _column_readers(state.tables, table, interim.id)
+        if storage is None or not is_mergeable:
             text = f"'{table.full_name}' has another column '{column.name}' now: rename or drop it, and run UNDO again"
             raise semantic_error(text)
         _check_not_merging(state, table)
-        source = structs.replace(table, columns=(table.time, *table.tags, interim), earlier_labels=())
-        column_ids = (*((tag.id, tag.id) for tag in table.tags), (interim.id, column.id))
-        merges = (TableMerge(storage.id, storage.id, source, table.id, column_ids),)
-    columns = [other for other in table.columns if other is not interim]
+        merges = (_column_merge(state, table, storage.id, interim, column.id),)
+        if interim.category is not Category.TAG:
+            columns.remove(interim)
+        elif (name := spare_name(interim.name, spare_suffix(record.number))) in table.by_name:
+            raise semantic_error(f"the undo needs the name of the column '{name}' of '{table.full_name}': rename it")
+        else:
+            columns[columns.index(interim)] = structs.replace(interim, name=name, spelling=None)
     columns.insert(dropped.position, column)
     state.tables.replace_columns(table, columns)
     return merges
+
+
+def remove_interim_tags(state: UndoableState, links: Links, record: UndoRecord) -> str:
+    """Remove the tags whose rows an undo has moved. Return a sentence about one whose position is still needed."""
+    catalog = state.tables
+    for merge in record.table_merges:
+        table = catalog.by_id(merge.source.database, merge.table_id)
+        if table is None or (position := merge.interim_tag) is None:
+            continue
+        tag = table.tags[position]
+        # Alerts and views of counters store their own rows by the tags of their source.
+        has_copies = any(table.id in view.source_ids and catalog.readings_of(view) for view in catalog.all_tables())
+        is_used = has_copies or _is_linked(state, links, table) or _column_readers(catalog, table, tag.id)
+        if is_used or tag is not table.tags[-1]:
+            return (
+                f"The tag '{tag.name}' is empty now, but stays because a later tag, a view or an alert depends on it."
+            )
+        catalog.replace_columns(table, [column for column in table.columns if column is not tag])
+    return ""

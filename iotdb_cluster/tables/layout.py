@@ -109,6 +109,11 @@ def tag_node(value: str | None) -> str:
     return _node(None if value is None else value.encode())
 
 
+def has_tag(device: str, position: int) -> bool:
+    """Return whether the tag of a device at this position is not null."""
+    return device.split(".")[STORAGE_NODES + position :][:1] not in ([], [NULL_NODE])
+
+
 def _node(value: bytes | None) -> str:
     if value is None:
         return NULL_NODE

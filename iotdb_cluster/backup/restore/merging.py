@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
 
 from msgspec import UNSET, structs
 
@@ -25,7 +24,7 @@ from iotdb_cluster.coordinator.undo.progress import Progress, UndoServices
 from iotdb_cluster.coordinator.undo.rows import RowRestorer
 from iotdb_cluster.coordinator.undo.series import SeriesRestorer
 from iotdb_cluster.coordinator.undo.table_rows import TableRowWriter
-from iotdb_cluster.meta import DatabaseRecord
+from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.meta.undo_selections import Effect, Selection
 from iotdb_cluster.meta.undo_tables import counterpart, spare_name
 from iotdb_cluster.rpc.handler import Session
@@ -81,7 +80,10 @@ class MergingRestore:
         if not self._node.meta.state.features.exact_undo:
             return 0
         self._statement.select([Selection(target.id, Effect.MERGES)])
-        return await self._statement.before_change(target.id, self._node.deadline(COMMAND_MS))
+        undo = await self._statement.before_change(target.id, self._node.deadline(COMMAND_MS))
+        if not undo:  # the undo of a drop must still know that these values are not newer ones
+            await self._node.meta.propose(commands.NoteMergingRestore(target.id), self._node.deadline(COMMAND_MS))
+        return undo
 
     def _series_restorer(self, target: DatabaseRef) -> SeriesRestorer:
         statement = self._statement if self._statement.is_recorded else None
@@ -179,7 +181,7 @@ class MergingRestore:
         await self._copy(
             storage,
             lambda series: restorer.restore(writer.mapping().devices(series)),
-            partial(writer.write, overwrites=False),
+            writer.write,
             lambda name: name.startswith("f"),
         )
 

@@ -128,13 +128,13 @@ class AttributeWriter:
         """Return whether `write` would give another value to an attribute that has one."""
         texts = _decode(values)
         _, changed = await self._compare(storage, texts, deadline)
-        async for stored in self._stored_values(storage, changed, deadline):
+        async for stored in self.stored_values(storage, changed, deadline):
             for device, attributes in stored.items():
                 if any(texts.get(key, {}).get(device, value) != value for key, value in attributes.items()):
                     return True
         return False
 
-    async def _stored_values(
+    async def stored_values(
         self, storage: DatabaseRef, devices: Sequence[str], deadline: Deadline
     ) -> AsyncIterator[dict[str, dict[str, str]]]:
         """Yield the attributes of some devices in pages, by device and key."""

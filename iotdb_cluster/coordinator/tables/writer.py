@@ -321,6 +321,8 @@ def is_write_outdated(node: NodeContext, table: Table, *, needs_exact_times: boo
         return False
     if current.has_truncated_times and needs_exact_times:
         return True
+    if any(current.by_name.get(tag.name, tag).category is Category.ATTRIBUTE for tag in table.tags):  # by an undo
+        return True
     return with_recreated_columns(table, current, table.by_name) is not None
 
 

@@ -4,87 +4,118 @@ from __future__ import annotations
 
 from functools import partial
 
-from iotdb_cluster.cluster.transport import Deadline
-from iotdb_cluster.common.blocks import Tablet, span_of
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.request_ids import NO_REQUEST
+from iotdb_cluster.common.blocks import span_of
+from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
+from iotdb_cluster.coordinator.undo.interim_sources import InterimSource, TaggedDevices, fields_regex
 from iotdb_cluster.coordinator.undo.progress import Progress
+from iotdb_cluster.coordinator.undo.replaced_values import ReplacingWriter
 from iotdb_cluster.coordinator.undo.series import attribute_values
 from iotdb_cluster.coordinator.undo.sources import list_steps, stored_pages, tablets_of
 from iotdb_cluster.coordinator.undo.table_rows import TableRowWriter
-from iotdb_cluster.data.entries import EntryHeader
-from iotdb_cluster.data.undo_entries import SealDatabase
-from iotdb_cluster.meta.undo_records import TableMerge
-from iotdb_cluster.schema.series_declaration import DeclaredSeries
-from iotdb_cluster.tables.catalog import TableColumn
-from iotdb_cluster.tables.layout import field_series
-from iotdb_cluster.tables.writes.deletes import field_patterns
+from iotdb_cluster.meta.undo_records import TableMerge, UndoRecord
+from iotdb_cluster.runtime.turns import paced
+from iotdb_cluster.tables.catalog import Category
+from iotdb_cluster.tables.writes.table_mapping import TimedAttribute
 
 
 class InterimMerge:
-    """One attempt to carry out a `TableMerge` from the database `source` to `target`.
+    """One attempt to carry out a `TableMerge` of a record, from the database `source` to `target`.
 
     The interim values are newer than those of the target, but older than those that are written after the undo.
     """
 
-    def __init__(self, progress: Progress, merge: TableMerge, source: DatabaseRef, target: DatabaseRef) -> None:
+    def __init__(
+        self, progress: Progress, record: UndoRecord, merge: TableMerge, source: DatabaseRef, target: DatabaseRef
+    ) -> None:
         self._progress = progress
         self._node = progress.services.node
         self._merge = merge
-        self._source = source
         self._target = target
+        self._drop_time = from_ms(record.origin.time_ms, self._node.settings.timestamp_precision)
+        self._source = InterimSource(progress, merge, source)
+        if (position := merge.interim_tag) is not None:
+            self._source = TaggedDevices(progress, merge, source, record.id, position)
         self._writer = TableRowWriter(progress, merge.source, target, dict(merge.column_ids))
+        self._replacing = ReplacingWriter(progress, record)
 
-    async def overwrite(self, drop_time: int) -> None:
+    @property
+    def _is_of_rows(self) -> bool:
+        """Whether whole rows move, not only the values of one column."""
+        return not self._merge.is_of_column or self._merge.interim_tag is not None
+
+    @property
+    def _moves_cells(self) -> bool:
+        return self._is_of_rows or len(self._merge.source.fields) > len(self._writer.mapping().to_attributes)
+
+    async def overwrite(self) -> None:
         """While writers are held back, move the attributes, and the rows that may meet older values in the target."""
-        await self._seal()
-        if not self._merge.is_of_column:
-            async for page in stored_pages(self._progress, self._source):
-                for series in page.series:
-                    await self._move_attributes(series)
-        source_slots = (await list_steps(self._progress, self._source, 0)).slots
-        last_times = await self._last_times(set(map(key_partition, source_slots)), drop_time)
-        for shard in source_slots.items():
-            partition = key_partition(shard[0])
-            if (high := last_times.get(partition, drop_time)) // self._node.partition_interval >= partition:
-                await self._move_rows(shard, high, overwrites=True)
+        await self._source.close()
+        if self._is_of_rows or not self._moves_cells:
+            await self._move_attributes()
+        if self._moves_cells:
+            last_times = await self._last_times(await self._source.partitions())
+            async for tablet in self._source.rows(lambda partition: last_times.get(partition, self._drop_time)):
+                await self._confirm_leadership()
+                await self._writer.write(tablet, partial(self._replacing.write_rows, self._target))
 
     async def fill(self) -> None:
         """Move the other rows, while clients write."""
-        slots = (await list_steps(self._progress, self._source, 0)).slots
-        for shard in sorted(slots.items(), key=lambda shard: key_partition(shard[0]), reverse=True):
-            await self._move_rows(shard, INT64_MAX, overwrites=False)
+        if self._moves_cells:
+            async for tablet in self._source.rows(lambda _: INT64_MAX):
+                await self._writer.write(tablet)
+        self._replacing.report()
 
-    async def _seal(self) -> None:
-        """Make all groups refuse the writes that a node with an older catalog still sends to the source. (R)"""
-        names = tuple(field_series(*self._merge.source.fields)) if self._merge.is_of_column else ()
-        header, sealed = EntryHeader(NO_REQUEST, self._source.id), set[int]()
+    async def _confirm_leadership(self) -> None:
+        """Keep a deposed leader from overwriting what clients have written since its successor has let them."""
+        await self._progress.patiently(self._node.meta.barrier)
 
-        async def seal_groups(deadline: Deadline) -> None:
-            while groups := [group.id for group in self._node.meta.state.groups if group.id not in sealed]:
-                await self._node.proposals.propose_body(groups[0], header, SealDatabase(names), deadline)
-                sealed.add(groups[0])
+    async def _move_attributes(self) -> None:
+        progress = self._progress
+        newest = await self._newest_attributes() if await self._attributes_depend_on_rows() else {}
+        async for series in self._source.series():
+            moved = await self._node.world.workers.run(self._writer.mapping().devices, series)
+            values = attribute_values(moved)
+            for key, by_device in newest.items():
+                known = (by_device[device] for device in moved.devices if device in by_device)
+                values.setdefault(key, {}).update((item.device, item.value) for item in known)
+            await progress.patiently(partial(progress.services.catalog.ensure, self._target, [moved[:2]]))
+            if any(values.values()):
+                await self._confirm_leadership()
+                await self._replacing.write_attributes(self._target, values)
 
-        await self._progress.patiently(seal_groups)
+    async def _attributes_depend_on_rows(self) -> bool:
+        """Return whether an attribute was sent as a field, or as a tag with several values for one device."""
+        mapping, sources = self._writer.mapping(), dict[str, str]()
+        categories = {column.category for column in mapping.to_attributes}
+        if categories != {Category.TAG}:
+            return bool(categories)
+        has_several = False
+        async for series in self._source.series():
+            targets = await self._node.world.workers.run(mapping.device_names, series.devices)
+            async for device, target in paced(zip(series.devices, targets, strict=True)):
+                has_several |= sources.setdefault(target, device) != device
+        return has_several
 
-    async def _move_attributes(self, series: DeclaredSeries) -> None:
-        services, moved = self._progress.services, self._writer.mapping().devices(series)
-        await self._progress.patiently(partial(services.catalog.ensure, self._target, [moved[:2]]))
-        await self._progress.patiently(partial(services.attributes.store, self._target, attribute_values(moved)))
+    async def _newest_attributes(self) -> dict[str, dict[str, TimedAttribute]]:
+        """Return, by key and device, the attributes that the rows with the latest times have set."""
+        newest: dict[str, dict[str, TimedAttribute]] = {}
+        async for tablet in self._source.rows(lambda _: INT64_MAX):
+            async for item in paced(
+                await self._node.world.workers.run(self._writer.mapping().newest_attributes, tablet)
+            ):
+                by_device = newest.setdefault(item.key, {})
+                by_device[item.device] = max(by_device.get(item.device, item), item)
+        return newest
 
-    def _pattern(self, fields: list[TableColumn]) -> str | None:
-        if not self._merge.is_of_column:
-            return None
-        table = self._writer.mapping().target
-        return "|".join(pattern.regex() for name in field_series(*fields) for pattern in field_patterns(table, name))
-
-    async def _last_times(self, partitions: set[int], drop_time: int) -> dict[int, int]:
-        """Return the last time of the target's values in each of these partitions, if it is after `drop_time`."""
-        mapping, last_times = self._writer.mapping(), dict[int, int]()
+    async def _last_times(self, partitions: set[int]) -> dict[int, int]:
+        """Return the last time of the target's values in each of these partitions, if it is after the drop."""
+        mapping, drop_time, last_times = self._writer.mapping(), self._drop_time, dict[int, int]()
         fields = [mapping.columns[field.id] for field in mapping.source.fields if field.id in mapping.columns]
-        pattern, first = self._pattern(fields), drop_time // self._node.partition_interval
+        pattern = None if self._is_of_rows else fields_regex(mapping.target, fields)
+        first = drop_time // self._node.partition_interval
         for shard in (await list_steps(self._progress, self._target, 0)).slots.items():
             if (partition := key_partition(shard[0])) < first or partition not in partitions:
                 continue
@@ -92,14 +123,3 @@ class InterimMerge:
                 for tablet in await tablets_of(self._progress, page):
                     last_times[partition] = max(last_times.get(partition, drop_time), span_of(tablet)[1])
         return last_times
-
-    async def _move_rows(self, shard: tuple[int, int], high: int, *, overwrites: bool) -> None:
-        pattern = self._pattern(list(self._merge.source.fields))
-        async for page in stored_pages(self._progress, self._source, shard, pattern, (INT64_MIN, high)):
-            for tablet in await tablets_of(self._progress, page):
-                await self._write(tablet, overwrites)
-
-    async def _write(self, tablet: Tablet, overwrites: bool) -> None:
-        if overwrites:  # a deposed leader must not overwrite what clients have written since its successor let them
-            await self._progress.patiently(self._node.meta.barrier)
-        await self._writer.write(tablet, overwrites=overwrites)

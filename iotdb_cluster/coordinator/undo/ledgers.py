@@ -74,11 +74,11 @@ class LedgerUndo:
             self._listings[database] = with_load_steps(listing, self._watched[database])
         self._holders = await CopyHolders.find(self._progress, self._undo)
 
-    async def pages(self) -> AsyncIterator[tuple[DatabaseRef, SourcePage]]:
+    async def pages(self, *, only_schema: bool = False) -> AsyncIterator[tuple[DatabaseRef, SourcePage]]:
         """Yield the content of all copies, and write nothing. Raises CopyUnavailable."""
         for database, listing in self._listings.items():
             for step in listing.steps:
-                for shard_key in (*[None] * step.kind.changes_schema, *step.shard_keys):
+                for shard_key in (*[None] * step.kind.changes_schema, *(() if only_schema else step.shard_keys)):
                     key = CopyKey(self._undo, database.id, step.number, step.step, shard_key)
                     async for page in self._holders.pages(key):
                         yield self._heirs.get(database, database), page

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from functools import partial
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler, RecurringJob
 from iotdb_cluster.coordinator.schema.catalog import database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
@@ -130,12 +129,14 @@ class _Attempt:
 
     async def _merge_tables(self) -> None:
         merges = [
-            InterimMerge(self._progress, merge, self._stored(merge.source_id), self._stored(merge.target_id))
+            InterimMerge(
+                self._progress, self._record, merge, self._stored(merge.source_id), self._stored(merge.target_id)
+            )
             for merge in self._record.table_merges
         ]
         if self._record.holds_writers:
             for merge in merges:
-                await merge.overwrite(from_ms(self._record.origin.time_ms, self._node.settings.timestamp_precision))
+                await merge.overwrite()
             await self._advance(UndoEvent.WRITERS_RELEASED)
             self._record = self._current()
         for merge in merges:

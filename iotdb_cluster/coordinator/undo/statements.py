@@ -15,11 +15,11 @@ from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.access.undoable import WAIVER_MINUTES
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
-from iotdb_cluster.coordinator.undo.later_statements import check_order
+from iotdb_cluster.coordinator.undo.checks import check_undo
 from iotdb_cluster.coordinator.undo.listing import database_names, list_statements
 from iotdb_cluster.coordinator.undo.progress import UndoServices
 from iotdb_cluster.coordinator.undo.purging import UndoPurger
-from iotdb_cluster.meta import commands
+from iotdb_cluster.meta import commands, undo_interims
 from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, UndoRecord, UndoState, UndoSubject
 from iotdb_cluster.rpc.handler import Completion, ResultSet
 from iotdb_cluster.tables import undo_statements as st
@@ -59,6 +59,7 @@ class UndoStatements:
         before = node.meta.state.undo.numbered(statement.number)
         if before.state is UndoState.UNDONE:
             return Completion(f"Statement {before.number} has already been undone.")
+        apart = [f"The {place}." for place, _ in undo_interims.renamed_interims(node.meta.state, before)[:1]]
         await self._begin(call, statement)
         await node.meta.settle(node.write_deadline())  # writes and logins use their node's state without a barrier
         warnings = [await self._resume_readers(table) for table in self._revived_tables(before.subject)]
@@ -73,7 +74,7 @@ class UndoStatements:
         if record.state is not UndoState.UNDONE:
             text = f"statement {record.number} is not completely undone. {record.detail} UNDO can be repeated."
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, text)
-        sentences = f"Statement {record.number} is undone.", _extent(record), record.detail
+        sentences = f"Statement {record.number} is undone.", _extent(record), record.detail, *apart
         return Completion(" ".join(filter(None, sentences)), warnings=present(*warnings, *silenced))
 
     async def _begin(self, call: StatementCall, statement: st.Undo) -> None:
@@ -95,9 +96,9 @@ class UndoStatements:
         )
 
     async def _check(self, call: StatementCall, record: UndoRecord, statement: st.Undo) -> commands.UndoCheck:
-        """Search for later statements as a query, which can be listed and killed."""
+        """Run the checks as a query, which can be listed and killed."""
         return await self._queries.compute(
-            call, lambda _: check_order(self._services, record, is_forced=statement.is_forced)
+            call, lambda _: check_undo(self._services, record, is_forced=statement.is_forced)
         )
 
     def _receiver_warnings(self, subject: UndoSubject) -> Iterator[WarningText]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 
@@ -42,13 +42,13 @@ class TableRowWriter:
         columns = {source: by_id[target] for source, target in self._column_ids.items() if target in by_id}
         return MergeMapping(self._source, table, columns)
 
-    async def write(self, tablet: Tablet, *, overwrites: bool) -> None:
-        """Write rows, either over the values that their cells have, or only where these have none."""
-        restorer = RowRestorer(self._progress, self._target, self._undo)
+    async def write(self, tablet: Tablet, store: Callable[[Tablet], Awaitable[None]] | None = None) -> None:
+        """Convert rows, and pass them to `store`. By default, they are written into the cells that have no value."""
+        store = store or RowRestorer(self._progress, self._target, self._undo).write
         rows, misfits = await self._progress.services.node.world.workers.run(self.mapping().rows, tablet)
-        await restorer.write(rows, overwrites=overwrites)
+        await store(rows)
         for field, values in misfits:
-            await restorer.write(await self._in_spare_column(rows, field, values), overwrites=overwrites)
+            await store(await self._in_spare_column(rows, field, values))
 
     async def _in_spare_column(self, rows: Tablet, field: TableColumn, values: Column) -> Tablet:
         name = spare_name(field.name, self._progress.spare_suffix)

@@ -75,6 +75,7 @@ from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tasks import completes_within, gather_all
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.schema.text_conversion import INLINE_FORMATTED_CELLS_MAX
+from iotdb_cluster.tables.layout import has_tag
 
 CUT_INLINE_ROWS, CUT_INLINE_BLOCKS = 50_000, 5_000  # calls with more are split into entries on a worker thread
 ROWS_PER_TURN = 10_000  # rows of several devices that are planned before other tasks get a turn
@@ -286,7 +287,8 @@ class BlockWriter:
             failures += refused
             if options.change is not None and _unless_expired(refused):  # a shard accepts only one entry for a step
                 return failures
-            if self._node.meta.state.undo.held_ids and not options.is_undo and not await self._pass(parts, deadline):
+            undo = self._node.meta.state.undo
+            if (undo.held_ids or undo.closed_tags) and not options.is_undo and not await self._pass(parts, deadline):
                 return failures + [failure for part in parts for failure in failures_of(part.batch, _held_error())]
             batch, moved = [], False
             for wave in split_into_waves(parts):
@@ -324,12 +326,22 @@ class BlockWriter:
         return failures
 
     async def _pass(self, parts: Sequence[WritePart], deadline: Deadline) -> bool:
-        """Wait until no undo holds back the writers of these parts. Return False if the deadline comes first."""
+        """Wait until no undo holds back the writers of these parts.
+
+        Return False if the deadline comes first, or if they were planned with a tag that is now an attribute again.
+        """
         meta, database_ids = self._node.meta, {part.database.id for part in parts}
         while not meta.state.undo.held_ids.isdisjoint(database_ids):
             if not await completes_within(meta.wait_for_change(), deadline.left_ms):
                 return False
-        return True
+        closed = meta.state.undo.closed_tags
+        tested = (
+            (piece.block, closed[part.database.id])
+            for part in parts
+            if part.database.id in closed
+            for piece in part.batch
+        )
+        return not any(has_tag(device, position) for block, position in tested for device in block.devices.names)
 
     def _clear_caches_after_loss(self) -> object:
         """Return the accepted losses of data, and clear the caches if there is a new one.

@@ -119,6 +119,11 @@ def device_pattern(device: str) -> PathPattern:
     return PathPattern((*split_path(device), "*"), below=False)
 
 
+def tagged_pattern(table: Table, position: int) -> PathPattern:
+    """Return a pattern for all series of the devices whose tag at this position is not null."""
+    return PathPattern((*split_path(table.storage_path), *["*"] * position, f"{tag_node('')}*", "*"))
+
+
 def field_patterns(table: Table, name: str) -> list[PathPattern]:
     root = split_path(table.storage_path)
     return [PathPattern((*root, *["*"] * depth, name), below=False) for depth in range(len(table.tags) + 1)]

@@ -89,7 +89,7 @@ def test_a_grant_for_the_successor_of_a_table_does_not_reach_the_dropped_rows(tr
     number = slip(sql, "DROP TABLE meters")
     sql("CREATE TABLE meters (meter TAG, kw DOUBLE)")
     newcomer = create_user(trial, "newcomer", "SELECT ON meters")
-    refuses(sql, f"UNDO {number}", "the user newcomer was granted SELECT on plant.meters after the drop")
+    refuses(sql, f"UNDO {number}", "First run REVOKE SELECT ON plant.meters FROM USER newcomer")
     sql("REVOKE SELECT ON meters FROM USER newcomer")
     sql(f"UNDO {number}")
     with pytest.raises(CallerError, match=r"No permissions|Access Denied"):
@@ -101,7 +101,7 @@ def test_an_undo_that_cannot_work_changes_nothing_and_says_what_to_do(sql):
     refuses(sql, f"UNDO {column}", "has been dropped: undo that first")
     sql("CREATE TABLE other (meter TAG)")
     sql("CREATE VIEW meters AS SELECT * FROM other")
-    refuses(sql, f"UNDO {table}", "has been taken since: rename or drop it")
+    refuses(sql, f"UNDO {table}", "has been taken since. First run ALTER VIEW plant.meters RENAME TO meters_new")
     database = slip(sql, "DROP DATABASE plant")
     refuses(sql, f"UNDO {table}", "has been dropped too")
     refuses(sql, "UNDO 99", "there is no statement 99")
@@ -132,4 +132,4 @@ def test_an_older_table_that_took_the_name_is_not_merged(sql):
     sql("CREATE TABLE newer (meter TAG, kw DOUBLE)")
     number = slip(sql, "DROP TABLE newer")
     sql("ALTER TABLE meters RENAME TO newer")
-    refuses(sql, f"UNDO {number}", "has been taken since: rename or drop it")
+    refuses(sql, f"UNDO {number}", "was not created under that name after the drop")

@@ -99,7 +99,9 @@ def test_an_undo_continues_after_a_power_cut_and_keeps_the_newer_rows(trial, sql
         crash_during(trial, sql, f"UNDO {number}", delay_ms)
     assert tree("SELECT wh FROM root.plant.d1") == [(1,), (20,), (30,)]
     assert readings(sql) == [(0, "a", 5.0, "ok"), *READINGS[1:]]
-    assert {record.state for record in trial.state().undo.all()} == {UndoState.UNDONE}
+    (replaced,) = (record for record in trial.state().undo.all() if record.state is not UndoState.UNDONE)
+    sql(f"UNDO {replaced.number}")
+    assert readings(sql) == READINGS
 
 
 @pytest.mark.parametrize("flushes", [False, True])
