@@ -46,11 +46,31 @@ _INTERRUPTED = "its node stopped before it could respond, so only some of its ro
 
 
 @dataclass(slots=True)
+class _Correction:
+    """An UPDATE or DELETE. It is checked before its first write, and its receipt is committed with its changes."""
+
+    correction: RowCorrection
+    is_atomic = True
+    has_written = False
+    doubt = "Later writes may have replaced its values"
+
+    @property
+    def key(self) -> str:
+        return self.correction.key
+
+    @property
+    def is_repeatable(self) -> bool:
+        return self.correction.is_repeatable
+
+
+@dataclass(slots=True)
 class _QueryInsert:
     """An INSERT ... SELECT or SELECT INTO. Its query may read its own rows or the clock, so it is never repeatable."""
 
     call: StatementCall
     is_repeatable = False
+    is_atomic = False  # so it counts as applied from its first write on
+    doubt = "It may still be storing its rows, or have failed before it stored all of them: check them"
     has_written: bool = False
 
     @property
@@ -63,7 +83,7 @@ class _Attempt:
     """One execution of a statement. `received` has the tokens of equal statements whose clients have their results."""
 
     user: str
-    statement: RowCorrection | _QueryInsert
+    statement: _Correction | _QueryInsert
     storage: DatabaseRef
     issued: IssuedReceipt
     arrival_ms: float  # by the monotonic clock
@@ -72,10 +92,7 @@ class _Attempt:
     received: list[int] = field(default_factory=list)
 
 
-def _already_applied(lost: Receipt, statement: RowCorrection | _QueryInsert) -> CallerError:
-    doubt = "Later writes may have replaced its values"
-    if isinstance(statement, _QueryInsert):
-        doubt = "It may still be storing its rows, or have failed before it stored all of them: check them"
+def _already_applied(lost: Receipt, doubt: str) -> CallerError:
     return semantic_error(
         f"this statement has already been applied, at {time_text(lost.received_ms, 'ms')}, but its result may not have "
         f"reached the client. {doubt}. It was not applied again, because drivers resend such a statement by "
@@ -97,7 +114,9 @@ class ResendGuard:
         """Track the result of the statement that the block executes, and yield the check to run at its turn."""
         delivery = session.delivery or Delivery()
         issued = self._issued.issue(delivery)
-        attempt = _Attempt(session.user, correction, storage, issued, self._node.world.clock.monotonic_ms())
+        attempt = _Attempt(
+            session.user, _Correction(correction), storage, issued, self._node.world.clock.monotonic_ms()
+        )
         has_result = False
         try:
             yield partial(self._check, attempt)
@@ -186,15 +205,15 @@ class ResendGuard:
         node, token = self._node, attempt.issued.token
         statement_key = await node.world.workers.run(lambda: attempt.statement.key, pool=Pool.SHORT)
         key = sha256(f"{statement_key} {attempt.user}".encode()).hexdigest()
-        # An insert is not atomic, so it counts as applied from its first write on.
-        insert = attempt.statement if isinstance(attempt.statement, _QueryInsert) else None
-        receipt = Receipt(token, node.id, key, number, node.world.clock.wall_ms(), is_committed=insert is not None)
+        receipt = Receipt(
+            token, node.id, key, number, node.world.clock.wall_ms(), is_committed=not attempt.statement.is_atomic
+        )
         if (batch := self.batches.running.get(attempt.issued.delivery)) is not None:
             await self._check_in_batch(attempt, batch, receipt)
             return
         earlier = await self._open(attempt, OpenReceipt(receipt))
         attempt.has_receipt = True
-        if insert is not None and insert.has_written:
+        if attempt.statement.has_written:
             return
         earlier = [item for item in earlier if not self._issued.shares_response(item.token, attempt.issued.delivery)]
         if earlier and attempt.issued.delivery.state is DeliveryState.LOST:  # its own resend may have overtaken it
@@ -210,7 +229,7 @@ class ResendGuard:
             inherited = structs.replace(receipt, received_ms=lost.received_ms, is_committed=True)
             await self._open(attempt, OpenReceipt(inherited, replaces=lost.token))
             attempt.is_refused = True
-            raise _already_applied(lost, attempt.statement)
+            raise _already_applied(lost, attempt.statement.doubt)
 
     async def _check_in_batch(self, attempt: _Attempt, batch: BatchAttempt, receipt: Receipt) -> None:
         """Open a receipt with a batch's progress. Raises CallerError if a concurrent attempt has overtaken it."""
@@ -228,7 +247,7 @@ class ResendGuard:
             and (item.batch.key, item.batch.done) == (progress.key, progress.done)
             and item.batch.execution not in batch.unrelated
         ]
-        if not concurrent or (isinstance(attempt.statement, _QueryInsert) and attempt.statement.has_written):
+        if not concurrent or attempt.statement.has_written:
             return
         fates = await self._fates(concurrent, self._node.world.clock.monotonic_ms() - attempt.arrival_ms)
         is_same = any(item.batch and item.batch.execution == progress.execution for item in concurrent)
