@@ -117,7 +117,7 @@ class Node:
     def insert_tablets(self, table: str, requests: Sequence[Any]) -> None:
         for request in requests:
             request.sessionId = self._session.id
-            request.prefixPath = table
+            request.deviceId = table
             self._session.call("insertTablet", request)
 
     def check_rows(self, table: str, count: int) -> None:
@@ -235,13 +235,13 @@ def insert_cases(rows: int, _scratch: Path) -> list[Case]:
     def insert(node: Node, table: str) -> None:
         node.insert_tablets(table, tablets)
 
-    def correct_earlier_rows(node: Node, table: str) -> None:
-        node.copy(table, [csv_rows(-SMALL_WRITE_ROWS, SMALL_WRITE_ROWS)])
+    def correct_other_rows(node: Node, table: str) -> None:
+        node.copy(table, [csv_rows(0, SMALL_WRITE_ROWS, "south")])
         node.execute(f"UPDATE {table} SET power = power + 1")
 
     return [
         Case("tablets", insert, ratio_max=INSERT_RATIO_MAX),
-        Case("tablets after an UPDATE", insert, correct_earlier_rows, ratio_max=INSERT_RATIO_MAX),
+        Case("tablets after an UPDATE", insert, correct_other_rows, ratio_max=INSERT_RATIO_MAX),
         Case(
             f"COPY of {SMALL_WRITE_ROWS:,} rows at a time",
             lambda node, table: [node.copy(table, [piece]) for piece in pieces],

@@ -14,10 +14,12 @@ from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.chart_requests import ChartCall, ChartQuery, ChartRequest
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeepOutcome, RejectedMessage, UnstoredMessage
+from iotdb_cluster.common.load_sessions import LoadState
 from iotdb_cluster.common.mqtt_counts import UnstoredLines
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.common.screens import SharedScreen
+from iotdb_cluster.coordinator.access.loads import describe_session_load, session_load
 from iotdb_cluster.coordinator.access.logins import Logins
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.lines.catalog import LineCatalog
@@ -193,10 +195,17 @@ class CoordinatorHandler:
     ) -> Redirect | None:
         session.require_open()
         batch = parse_blocks(blocks, modern=session.dialect.backquoted_names)
-        failures = await self._writes.write_blocks(session, batch, aligned, self._node.write_deadline())
+        load = await session_load(self._node, session) if session.load else None
+        writes = self._writes if load is None else self._writes.recording(load)
+        failures = await writes.write_blocks(session, batch, aligned, self._node.write_deadline())
         if failures:
             raise request_error(failures, blocks, kind)
+        if load is not None:
+            await load.add_stored_rows(sum(map(len, blocks)))
         return await self._redirect(session, batch[0].block) if kind.one_device else None
+
+    async def describe_load(self, session: Session) -> tuple[LoadState, str]:
+        return await describe_session_load(self._node, session)
 
     async def insert_table(self, session: Session, tablet: Tablet, categories: bytes) -> None:
         session.require_open()

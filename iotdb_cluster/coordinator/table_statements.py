@@ -12,6 +12,7 @@ from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT
 from iotdb_cluster.common.postgres.queries import BoundParameter
+from iotdb_cluster.coordinator.access.loads import session_load
 from iotdb_cluster.coordinator.access.statement_clock import confirm_clock_for
 from iotdb_cluster.coordinator.corrections.batches import BatchGuard
 from iotdb_cluster.coordinator.lines.influx_statements import InfluxStatements
@@ -78,9 +79,13 @@ class TableStatements:
         rows = TableRows(
             table, tablet.shape, tuple(map(Category, codes)), tablet.times, tablet.columns, formats_text=True
         )
-        failures = await self._executors.writer.write(session, rows, AutoCreate.TABLE, self._node.write_deadline())
+        load = await session_load(self._node, session) if session.load else None
+        writer = self._executors.writer if load is None else self._executors.writer.recording(load)
+        failures = await writer.write(session, rows, AutoCreate.TABLE, self._node.write_deadline())
         if (error := most_severe(failure.error for failure in failures)) is not None:
             raise error
+        if load is not None:
+            await load.add_stored_rows(len(tablet))
 
     async def batch(self, session: Session, statements: Sequence[str]) -> list[CallerError | None]:
         """Execute the statements in order, also after a failure; queries are refused."""

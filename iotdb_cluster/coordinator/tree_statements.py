@@ -36,6 +36,7 @@ from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.dialects.write_outcomes import most_severe
 from iotdb_cluster.partition.slots import partition_bounds
 from iotdb_cluster.query import is_planned
+from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, ResultSet, Session, StatementKind
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.offload import INLINE_STATEMENT_CHARS_MAX, run_by_cost
@@ -120,8 +121,7 @@ class TreeStatements:
         """
         statement = await self._parse(call.text, call.zone, grammar or call.session.dialect)
         if isinstance(statement, Query) and statement.into and call.session.dialect.grammar.into_paths:
-            await self._select_into(call, statement, kind)
-            return None
+            return await self._select_into(call, statement, kind)
         if kind == "query" and not statement.is_query:
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is not a query statement.")
         if kind == "update" and statement.is_query:
@@ -143,12 +143,13 @@ class TreeStatements:
         await self._node.meta.barrier(self._node.write_deadline())
         return list_result(self._node.meta.state.auth, call.session.user, statement, call.session.dialect)
 
-    async def _select_into(self, call: StatementCall, statement: Query, kind: StatementKind) -> None:
+    async def _select_into(self, call: StatementCall, statement: Query, kind: StatementKind) -> Completion | None:
         """Execute a SELECT INTO as 0.13 does: as an update, without reporting how much was written."""
         if kind == "query":
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is not a query statement.")
         result = await self._queries.execute(call, statement)
         await result.close()
+        return Completion(EXECUTED, undo=result.header.undo) if result.header.undo else None
 
     async def _parse(self, text: str, zone: tzinfo, dialect: Dialect) -> st.Statement:
         await confirm_clock_for(self._node, text)

@@ -40,6 +40,7 @@ class QueryContext:
     dialect: Dialect = DEFAULT_DIALECT
     now_ms: int = 0
     user: str = ""
+    records_loads: bool = False  # a SELECT INTO can be undone if it changes a stored value
     state_reader: StateReader | None = None  # set by the planner for a part of a plan
     announced_nodes: Mapping[int, HostPort] = field(default_factory=dict, hash=False)  # that the client can use, by id
 

@@ -445,6 +445,23 @@ class Write:
     user: str = ""  # whose privileges the write needs
 
 
+@dataclass(frozen=True, slots=True)
+class FindTargets:
+    """Tests whether any target of a SELECT INTO exists. Each has its path and its `ClientType`. Response: a bool."""
+
+    targets: list[tuple[str, int]]
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class FindChange:
+    """Tests whether rows for those targets would change a stored value. Response: a bool.
+
+    If they would, the statement's writes can be undone.
+    """
+
+    tablet: Tablet
+
+
 # --- the node ---------------------------------------------------------------------------------------------------------
 @dataclass(frozen=True, slots=True)
 class FlushTasksInfo:
@@ -583,6 +600,8 @@ Request: TypeAlias = (
     | FindPartitions
     | ReadCounters
     | Write
+    | FindTargets
+    | FindChange
     | FlushTasks
     | MergeTasks
     | ListQueries

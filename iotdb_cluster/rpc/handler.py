@@ -18,6 +18,7 @@ from iotdb_cluster.common.chart_requests import ChartCall, ChartQuery, ChartRequ
 from iotdb_cluster.common.columns import Column, Int64Array, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.kept_messages import KeepOutcome, RejectedMessage, UnstoredMessage
+from iotdb_cluster.common.load_sessions import LoadState
 from iotdb_cluster.common.mqtt_counts import UnstoredLines
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
 from iotdb_cluster.common.postgres.queries import BoundParameter
@@ -75,6 +76,7 @@ class Session:
     route: ClientRoute | None = None  # set if the client may connect to the addresses that it is told
     waited_ms: float = 0.0  # how long the current statement has waited at its port
     is_trial: bool = False  # the port has no permit for that statement, so it raises `Deferred` unless it is cheap
+    load: str = ""  # the text of the statement to which its tablets belong; see `common.load_sessions`
     screen: SharedScreen | None = None  # set if the client has a screen's token, with which it can run no statement
 
     def named_statements(self) -> NamedStatements:
@@ -392,6 +394,10 @@ class ClientHandler(Protocol):
         A CallerError may have `parts`: one per row of all blocks in sequence, except for TABLETS, where there is one
         per tablet: a block of one device, or a name in `Devices.names`. Without parts the whole call has failed.
         """
+        ...
+
+    async def describe_load(self, session: Session) -> tuple[LoadState, str]:
+        """Return whether the writes of a session with a `load` can be undone, and a sentence for the user."""
         ...
 
     async def insert_table(self, session: Session, tablet: Tablet, categories: bytes) -> None:

@@ -11,7 +11,7 @@ import socket
 import ssl
 import struct
 import threading
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -99,11 +99,13 @@ class LoginOptions:
     compact: bool = False
     tls: ssl.SSLContext | None = None
 
-    def connect(self, dialect: Dialect, tables: bool = False) -> ServerConnection:
+    def connect(
+        self, dialect: Dialect, tables: bool = False, settings: Mapping[str, str] | None = None
+    ) -> ServerConnection:
         """Open a connection and log in. Raises `Disconnected` or `RequestRefused`."""
         connection = ServerConnection(self.host, self.port, compact=self.compact, tls=self.tls)
         try:
-            connection.open(self.user, self.password, self.zone, dialect, tables)
+            connection.open(self.user, self.password, self.zone, dialect, tables, settings)
         except BaseException:
             connection.abandon()
             raise
@@ -133,6 +135,7 @@ class ServerConnection:
         self.cancels_queries = True  # on Ctrl-C; otherwise that raises KeyboardInterrupt at once
         self.interrupted_calls = 0  # those during which Ctrl-C was pressed, even if too late to cancel them
         self.properties: Any = None  # the server's properties, once the session is open
+        self.server_configuration: dict[str, str] = {}  # from the response to the login
         try:
             plain = sockets.connect(normalize_host(host), port, CONNECT_TIMEOUT_S)
             self.socket = wrap_client_socket(plain, tls, normalize_host(host))
@@ -200,18 +203,25 @@ class ServerConnection:
     # --- the session --------------------------------------------------------------------------------------------------
 
     def open(
-        self, user: str, password: str, zone: str, dialect: Dialect = DEFAULT_DIALECT, tables: bool = False
+        self,
+        user: str,
+        password: str,
+        zone: str,
+        dialect: Dialect = DEFAULT_DIALECT,
+        tables: bool = False,
+        settings: Mapping[str, str] | None = None,
     ) -> None:
         """Log in. `dialect` selects the SQL dialect, the path rules, the data types and the status codes."""
         self.properties = self.call("getProperties")  # a port that uses another protocol times out here
         self.socket.settimeout(LOGIN_TIMEOUT_S)
         configuration = {"version": dialect.login_name} | ({"sql_dialect": "table"} if tables else {})
         configuration["follows_addresses"] = "false"  # so the node need not withhold any from SHOW DATANODES
-        request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, configuration)
+        request = client().TSOpenSessionReq(PROTOCOL_V3, zone, user, password, {**configuration, **(settings or {})})
         response = self.call("openSession", request)
         self.socket.settimeout(None)
         self.dialect, self._login = dialect, (user, password, zone)
         self.raise_for_status(response.status)
+        self.server_configuration = response.configuration or {}
         self.session, self.tables = response.sessionId, tables
         self.statement = self.call("requestStatementId", self.session)
 
@@ -219,10 +229,12 @@ class ServerConnection:
     def user(self) -> str:
         return self._login[0]
 
-    def open_another(self, dialect: Dialect, tables: bool = False) -> ServerConnection:
+    def open_another(
+        self, dialect: Dialect, tables: bool = False, settings: Mapping[str, str] | None = None
+    ) -> ServerConnection:
         """Open a second connection to the same server, logged in as the same user."""
         return LoginOptions(self.host, self.port, *self._login, self._wire is COMPACT, self._tls).connect(
-            dialect, tables
+            dialect, tables, settings
         )
 
     def raise_for_status(self, status: Any) -> None:

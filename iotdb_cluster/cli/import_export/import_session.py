@@ -97,15 +97,18 @@ class ImportSession(ReconnectingSession):
         self._connect = connect
         self._retry_s = retry_s
         self.database: str | None = "" if tables else None  # None selects the tree model
+        self.configuration: dict[str, str] = {}  # further settings for each login
+        self.check_connection: Callable[[ServerConnection], None] = lambda _: None  # may refuse a new one
 
     def _open(self) -> ServerConnection:
         connection, tables = self._connect(), self.database is not None
-        if tables or not connection.dialect.extended_types:
+        if tables or self.configuration or not connection.dialect.extended_types:
             with closing(connection) as first:
-                connection = first.open_another(CURRENT_DIALECT, tables=tables)
+                connection = first.open_another(CURRENT_DIALECT, tables, self.configuration)
         connection.socket.settimeout(RESPONSE_S_MAX)
         connection.fetch_rows = FETCH_ROWS
         try:
+            self.check_connection(connection)
             if self.database:
                 connection.execute(f"USE {quote_name(self.database)}")
         except BaseException:
@@ -174,6 +177,10 @@ class ImportSession(ReconnectingSession):
     @property
     def user(self) -> str:
         return self._retry(lambda connection: connection.user)
+
+    @property
+    def server_configuration(self) -> dict[str, str]:
+        return self._retry(lambda connection: connection.server_configuration)
 
     def change(self, method: str, request_for: Callable[[int], Any]) -> str | None:
         """Change the schema or an account. Return the reason if the server refuses."""

@@ -23,6 +23,7 @@ class ImportProgress:
     counts: ValueCounts = field(default_factory=ValueCounts)
     done: bool = False
     refused_lines: int = 0  # a row can span several lines, and a line can have several rows
+    load: str = ""  # the text of the record that undoes the import, if it has one
 
     def add(self, position: int, rows: int, refused: int, counts: ValueCounts) -> None:
         """Add the counts of a finished batch, and advance the resume position past it."""
@@ -52,6 +53,10 @@ class ResumeFile:
             return ImportProgress(**stored["progress"] | {"counts": ValueCounts(**stored["progress"]["counts"])})
         except (ValueError, KeyError, TypeError):  # not a resume file, or truncated by a power failure
             return None
+
+    def start_over(self) -> None:
+        self.is_resumed = False
+        self.progress = ImportProgress()
 
     def save(self) -> None:
         temporary_path = self._path.with_name(self._path.name + ".new")

@@ -7,7 +7,7 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from itertools import groupby
 from pathlib import Path
@@ -26,6 +26,7 @@ from iotdb_cluster.cli.import_export.files.options import DataFileError, Options
 from iotdb_cluster.cli.import_export.files.overwrites import OverwriteDetector
 from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter, InputScan, PlannedInput
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
+from iotdb_cluster.cli.import_export.import_load import ImportLoad, new_load_text
 from iotdb_cluster.cli.import_export.import_planner import plan_inputs
 from iotdb_cluster.cli.import_export.import_session import RETRY_S_DEFAULT, ImportSession, RetriesExhausted
 from iotdb_cluster.cli.import_export.import_state import ImportProgress, ResumeFile, state_path
@@ -33,6 +34,7 @@ from iotdb_cluster.cli.import_export.new_columns import check_new_columns
 from iotdb_cluster.cli.import_export.stored_changes import check_stored_values
 from iotdb_cluster.cli.import_export.tablet_sender import TabletSender
 from iotdb_cluster.cli.private_files import open_derived
+from iotdb_cluster.common.load_sessions import LoadState
 from iotdb_cluster.common.warning_text import labeled
 from iotdb_cluster.common.wording import count_of
 
@@ -135,21 +137,23 @@ def import_files(
             raise DataFileError(explain_conflict(overwrites.example, overwrites.conflicts, options))
         key = options.resume_key([planned.title for planned in inputs])  # the other files affect names and types
         states = [] if dry_run else [_open_resume_file(planned, key, state_directory, screen) for planned in inputs]
-        is_resumed = any(state.is_resumed for state in filter(None, states))
-        check_stored_values(inputs, catalog, overwrites, options, screen, is_resumed=is_resumed)
+        resume_files = list(filter(None, states))
+        load = _resumed_load(connect, retry_s, resume_files, screen)
+        is_resumed = any(state.is_resumed for state in resume_files)
+        compares = not (options.replace and (dry_run or load))
+        replaces = check_stored_values(
+            inputs, catalog, overwrites, options, screen, is_resumed=is_resumed, compares=compares
+        )
+        if load is None and replaces and not dry_run:
+            load = ImportLoad(connect, retry_s, new_load_text(names))
+        if load is not None:
+            stack.enter_context(_recording(load, (writes, rewrites), resume_files, screen))
         for planned in inputs:
             if dry_run or not (quiet and planned.is_plain):
                 screen.print_lines(*planned.describe())
         for warning in column_warnings:
             screen.print_lines(labeled(warning, lower=True))
-        if options.last_wins and (count := overwrites.conflicts + overwrites.duplicates):
-            screen.print_lines(
-                f"--last-wins excludes {count:,} values that a later value of the same series and time replaces"
-            )
-        elif overwrites.duplicates:
-            screen.print_lines(
-                f"{overwrites.duplicates:,} values are exact duplicates: each counts as stored but adds no point"
-            )
+        _report_duplicates(overwrites, options, screen)
         context = _ImportContext(
             TabletSender(writes), TabletSender(rewrites), catalog, overwrites, screen, options, dry_run, quiet
         )
@@ -158,13 +162,64 @@ def import_files(
             screen.print_lines("Nothing was written (--dry-run)")
             return not any(result.refused for result in results)
         results = [_InputImport(context, planned, state).run() for planned, state in zip(inputs, states, strict=True)]
-        for state in filter(None, states):
+        for state in resume_files:
             state.remove()
         if len(results) > 1:
             screen.print_lines(
                 f"Total of {len(results)} inputs: {sum((result.counts for result in results), ValueCounts())}"
             )
         return not any(result.refused for result in results)
+
+
+def _report_duplicates(overwrites: OverwriteDetector, options: Options, screen: ImportReporter) -> None:
+    if options.last_wins and (count := overwrites.conflicts + overwrites.duplicates):
+        screen.print_lines(
+            f"--last-wins excludes {count:,} values that a later value of the same series and time replaces"
+        )
+    elif overwrites.duplicates:
+        screen.print_lines(
+            f"{overwrites.duplicates:,} values are exact duplicates: each counts as stored but adds no point"
+        )
+
+
+def _resumed_load(
+    connect: Callable[[], ServerConnection], retry_s: float, states: Sequence[ResumeFile], screen: ImportReporter
+) -> ImportLoad | None:
+    """Return the load that an interrupted import has begun. If its record is gone, the import starts over."""
+    if not (text := next((state.progress.load for state in states if state.progress.load), "")):
+        return None
+    load = ImportLoad(connect, retry_s, text)
+    if load.describe()[0] is LoadState.RECORDED:
+        return load
+    screen.print_lines("The interrupted import was undone or can no longer be undone, so it starts from the beginning")
+    for state in states:
+        state.start_over()
+    return None
+
+
+@contextmanager
+def _recording(
+    load: ImportLoad, sessions: Sequence[ImportSession], states: Sequence[ResumeFile], screen: ImportReporter
+) -> Iterator[None]:
+    """Put the block's writes under the load's record, and then say how to undo them. Raises DataFileError."""
+    if finality := load.begin():
+        yield
+        screen.print_lines(finality)
+        return
+    for session in sessions:
+        load.attach(session)
+    for state in states:
+        state.progress.load = load.text
+    try:
+        yield
+    except (RetriesExhausted, KeyboardInterrupt):
+        screen.print_lines(f"To revert what has been stored, find this in SHOW UNDO: {load.text}")
+        raise
+    load_state, note = load.describe()
+    if load_state is LoadState.REFUSED:
+        raise DataFileError(note)
+    if note:
+        screen.print_lines(note)
 
 
 def _open_resume_file(

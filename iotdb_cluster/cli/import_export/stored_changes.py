@@ -1,10 +1,12 @@
-"""Refuses an import that would change a stored value, before anything is written."""
+"""Finds a stored value that an import would change, before anything is written."""
 
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing
 from dataclasses import replace
+from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,6 +28,7 @@ from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_columns
 
 COMPARED_BYTES_MAX = 32 << 20  # of the input's rows, held while the stored ones are read
+_COMPARING = "comparing with stored rows"
 _ROUNDED_DECIMALS = range(2, 16)  # to which queries may round a series; fewer would hide real changes
 
 
@@ -68,15 +71,18 @@ def check_stored_values(
     screen: ImportReporter,
     *,
     is_resumed: bool,
-) -> None:
-    """Raise `DataFileError` if the inputs would change a stored value without --replace, or their own attributes.
+    compares: bool = True,
+) -> bool:
+    """Return whether the inputs may change a stored value. Without `compares`, that is assumed.
 
-    An import that `is_resumed` has passed this check before, and may have stored values that it goes on to replace.
+    Raises `DataFileError` if they would without --replace, or if they change their own attributes. An import that
+    `is_resumed` has passed this check before, and may have stored values that it goes on to replace.
     """
+    is_resumed = is_resumed and not options.replace
     stored = StoredRows(catalog, skips_hidden=is_resumed)
     attributes = InputAttributes(options)
 
-    def batches(planned: PlannedInput, activity: str) -> Iterator[ImportBatch]:
+    def batches(planned: PlannedInput, activity: str) -> Generator[ImportBatch, None, None]:
         with screen.track_progress(planned, activity) as progress:
             for batch in planned.batches(InputScan(progress, names_stored_tables=True)):
                 yield overwrites.apply(planned, batch)
@@ -84,20 +90,32 @@ def check_stored_values(
     for planned in inputs:
         if planned.writes_attributes():
             attributes.add(planned, batches(planned, "checking attributes"))
-    if options.replace:
-        return
-    try:
+    if not compares:
+        return True
+
+    def find_change() -> ChangedValue | None:
         for planned in inputs:
             search = _ChangeSearch(planned, stored, is_resumed=is_resumed)
-            if search.overlap and (change := search.run(batches(planned, "comparing with stored rows"))):
-                raise DataFileError(explain_change(change, options))
-        if change := attributes.find_change(stored, is_resumed=is_resumed):
-            raise DataFileError(explain_change(change, options))
+            if search.overlap and options.replace and not planned.has_generations:
+                with closing(batches(planned, _COMPARING)) as unread:  # a change is expected, so a few rows may show it
+                    if change := search.run(islice(unread, 1)):
+                        return change
+            if search.overlap and (change := search.run(batches(planned, _COMPARING))):
+                return change
+        return attributes.find_change(stored, is_resumed=is_resumed)
+
+    try:
+        change = find_change()
     except QueryRefused as error:
+        if options.replace:
+            return True
         raise DataFileError(
             f"import cannot check that it keeps the stored values, so nothing was written: {error}. Use an account "
             "that can read them, or use --replace to overwrite any value with the same device and time"
         ) from None
+    if change is not None and not options.replace:
+        raise DataFileError(explain_change(change, options))
+    return change is not None
 
 
 class _ChangeSearch:

@@ -30,11 +30,13 @@ from iotdb_cluster.data.entries import (
     decode_body,
     decode_header,
     has_points,
+    insert_mark,
     shard_headers,
 )
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.schema_outcomes import SetLookup
+from iotdb_cluster.meta.undo_records import UndoState
 from iotdb_cluster.runtime.group_commit import GroupCommit, Round
 from iotdb_cluster.runtime.turns import next_turn
 
@@ -224,6 +226,7 @@ class WriteServing:
             if not group.leads:
                 raise group.not_leader()
             self._check_recovered(payload)
+            self._check_load(payload)
             await self._validate(group, self._node.machines[group.id], payload, deadline)
         except NotLeader:
             raise
@@ -232,6 +235,12 @@ class WriteServing:
                 raise group.not_leader() from None
             return refusal
         return None
+
+    def _check_load(self, payload: bytes) -> None:
+        """Refuse the rows of a load whose undo has begun, which may already have passed their shard."""
+        record = self._node.meta.state.undo.by_id(mark) if (mark := insert_mark(payload)) else None
+        if record is not None and record.state is not UndoState.AVAILABLE:
+            raise CallerError(Status.QUERY_PROCESS_ERROR, f"UNDO {record.number} was run before this load had ended")
 
     def _check_recovered(self, payload: bytes) -> None:
         """Raise NotReady for an entry that relies on a directory or first devices that may have been rolled back."""

@@ -18,7 +18,7 @@ from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.undo_endings import EndReason
 from iotdb_cluster.meta.undo_order import check_no_running_undo
-from iotdb_cluster.meta.undo_records import UndoOrigin, UndoState
+from iotdb_cluster.meta.undo_records import ChangedRows, UndoOrigin, UndoState
 from iotdb_cluster.meta.undo_selections import Effect, Selection, within_limit
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, Session
@@ -31,6 +31,12 @@ TEXT_CHARS_MAX = 300
 WAIVER_MINUTES = 10  # after PURGE UNDO, in which a statement runs although there is no space for its undo
 ENDING_MS = 1_000  # for what a record needs after its statement's last change
 LOADED_DEVICES_MAX = 50  # a load of more selects all devices
+
+
+def listed_text(statement: str) -> str:
+    """Return the text of a statement as its record has it."""
+    text = " ".join(without_passwords(statement[: 4 * TEXT_CHARS_MAX]).split())
+    return text if len(text) <= TEXT_CHARS_MAX else f"{text[: TEXT_CHARS_MAX - 3]}..."
 
 
 class UndoableStatement:
@@ -61,6 +67,9 @@ class UndoableStatement:
             raise semantic_error(f"statement {number} is not a load of yours that can be continued: start it again")
         statement = cls(node, session, record.origin.text)
         statement._origin, statement._id, statement._number = record.origin, record.id, number
+        statement._changes = 1
+        if isinstance(record.subject, ChangedRows):
+            statement._database_ids.update(record.subject.database_ids)
         return statement
 
     @property
@@ -110,10 +119,10 @@ class UndoableStatement:
             self._finality = f"This cannot be undone, {reason}."
         elif retention_ms:
             now_ms = node.clock.wall_ms()
-            text = " ".join(without_passwords(self._text[: 4 * TEXT_CHARS_MAX]).split())
-            shown = text if len(text) <= TEXT_CHARS_MAX else f"{text[: TEXT_CHARS_MAX - 3]}..."
             lead_ms = now_ms - node.clock.without_steps(state.grace, now_ms)
-            self._origin = UndoOrigin(self._session.user, shown, now_ms, now_ms + retention_ms, lead_ms)
+            self._origin = UndoOrigin(
+                self._session.user, listed_text(self._text), now_ms, now_ms + retention_ms, lead_ms
+            )
         self._is_final = self._origin is None
         return self._origin
 
@@ -155,6 +164,11 @@ class UndoableStatement:
         await self.cover([database_id], deadline)
         self._changes += 1
         return self._id
+
+    def begin_load(self) -> str:
+        """Return "", or a sentence if it is final for lack of space. Raises CallerError if it needs a waiver."""
+        self._begin()
+        return self._finality
 
     async def before_load(
         self, database_id: int, devices: Collection[str] | None, low: int, high: int, deadline: Deadline

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
 
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.coordinator.read.into_loads import IntoLoad
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
 from iotdb_cluster.coordinator.read.statement_statistics import RowsRead
 from iotdb_cluster.coordinator.read.tracing import QueryTrace
@@ -53,6 +54,7 @@ class ActiveQuery:
     scope: asyncio.Timeout | None = None  # the timeout scope of the current step
     close_result: Callable[[], None] | None = None
     around_write: Callable[[str], Awaitable[None]] | None = None  # see `StatementCall`
+    load: IntoLoad | None = None
     trace: QueryTrace | None = None
     account: MemoryAccount | None = None
     indexes: ReadIndexes | None = None  # of the next attempt, if the query only reads points

@@ -19,10 +19,12 @@ from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYT
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.common.postgres.queries import BoundParameter
 from iotdb_cluster.coordinator.access.account_limits import query_ms_max, query_time_error
+from iotdb_cluster.coordinator.access.loads import records_loads
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, non_null_points, result_header
 from iotdb_cluster.coordinator.read.active_query import ActiveQuery, Requeue
 from iotdb_cluster.coordinator.read.announced_addresses import announced_nodes
 from iotdb_cluster.coordinator.read.dependencies import DependencyRecorder
+from iotdb_cluster.coordinator.read.into_loads import IntoLoad
 from iotdb_cluster.coordinator.read.local_queries import LocalQueries, only_reads_points
 from iotdb_cluster.coordinator.read.memory_watch import MemoryWatch
 from iotdb_cluster.coordinator.read.query_costs import QueryCosts
@@ -41,6 +43,8 @@ from iotdb_cluster.query.metadata.show import announces_nodes
 from iotdb_cluster.query.requests import (
     Aggregate,
     Concurrent,
+    FindChange,
+    FindTargets,
     Latest,
     ListLiveDevices,
     ListQueries,
@@ -125,7 +129,8 @@ class _PlanRows:
 
     @property
     def header(self) -> ResultHeader:
-        return result_header(self.plan.header)
+        header, load = result_header(self.plan.header), self.runner.query.load
+        return header if load is None else replace(header, undo=load.note)
 
     @property
     def ended(self) -> bool:
@@ -275,6 +280,8 @@ class QueryExecutor:
             await runner.with_timeout(partial(self.queue.acquire, runner.query, 0, SMALL_QUERY_BYTES))
             runner.account.is_tentative = True  # the grant is for a worker, not for memory
         context = self._context(call, runner.start_ms)
+        if runner.query.load is not None:
+            context = replace(context, records_loads=True)
         node, transport = self._services.node, runner.reads.transport
         if announces_nodes(statement):
             announced = await runner.with_timeout(partial(announced_nodes, node, call.session))
@@ -282,6 +289,8 @@ class QueryExecutor:
         if only_reads_points(statement) and node.settings.consistency == "strong":  # otherwise it may read older data
             transport.recorder = DependencyRecorder(node)
         plan = await runner.run(prepare(statement, context))
+        if runner.query.load is not None and runner.query.load.recorded is not None:
+            await runner.query.load.recorded.statement.finish()
         first = await runner.run(plan.fetch(call.fetch_rows), inline=not _has_calendar_windows(statement))
         recorder, transport.recorder = transport.recorder, None
         dependencies = recorder.dependencies() if recorder is not None and plan.ended else None
@@ -316,6 +325,8 @@ class QueryExecutor:
         entry.indexes = indexes
         entry.rows_read = call.rows_read
         entry.around_write = call.around_write
+        if isinstance(statement, Query) and statement.into and records_loads(self._services.node):
+            entry.load = IntoLoad(self._services, call.session, call.text)
         if self.tracing:
             entry.trace = QueryTrace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
         try:
@@ -333,6 +344,8 @@ class QueryExecutor:
             self.unregister(call.query_id, None if isinstance(error, Deferred) else outcome)
             if entry.has_written and type(error) is CallerError:
                 text = f"{error.message} (SELECT INTO has already written some rows, which remain)"
+                if entry.load is not None and entry.load.recorded is not None:
+                    text = entry.load.recorded.with_note(text)
                 raise CallerError(error.code, text, error.parts, detailed_code=error.detailed_code) from error
             raise
         else:
@@ -590,7 +603,11 @@ class QueryStepRunner:
             responses = dict(zip(distinct, await gather_all(map(self._send, distinct)), strict=True))
             return [responses[each] for each in request.requests]
         began_ms = self._world.clock.monotonic_ms()
-        response = await self._privileges.execute(self.reads, request)
+        if self.query.load is not None and isinstance(request, FindTargets | FindChange):
+            response = await self.query.load.serve(request, self._deadline)
+            self.reads.load = self.query.load.recorded
+        else:
+            response = await self._privileges.execute(self.reads, request)
         if self.query.trace is not None:
             self.query.trace.record_request(request, response, self._world.clock.monotonic_ms() - began_ms)
         return response

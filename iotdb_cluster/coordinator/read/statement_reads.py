@@ -18,6 +18,7 @@ from iotdb_cluster.cluster.transport import ROLLUP_STATUS, Deadline, messages
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import MIB
+from iotdb_cluster.coordinator.access.loads import RecordedLoad
 from iotdb_cluster.coordinator.read.announced_addresses import client_address
 from iotdb_cluster.coordinator.read.group_reader import MID_TIMEOUT_MS, GroupReader
 from iotdb_cluster.coordinator.read.node_listings import collect_listing
@@ -70,7 +71,7 @@ class ReadServices:
     running: Callable[[Deadline], Awaitable[list[RunningQuery]]]  # lists the queries of all nodes
     flushing: Callable[[Deadline], Awaitable[FlushTasksInfo]]  # counts the flushes of all nodes
     merging: Callable[[], list[MergeInfo]]  # lists the compactions of this node
-    write: Callable[[Write, Deadline], Awaitable[None]]
+    write: Callable[[Write, Deadline, RecordedLoad | None], Awaitable[None]]
     table_listings: TableListings = field(
         default_factory=lambda: Cache(
             "table_devices", entries_max=TABLE_LISTINGS_MAX, bytes_max=TABLE_LISTINGS_BYTES_MAX, grows=True
@@ -97,6 +98,7 @@ class StatementReads:
         self._indexes = indexes
         self._services = services
         self.node = services.node
+        self.load: RecordedLoad | None = None  # the writes of a SELECT INTO belong to it
         self._group_reader = GroupReader(services.node, deadline, client, indexes)
         self.transport = RemoteTransport(services.node, services.catalog, self._group_reader)
         self.routing = RoutingContext(services.node, services.catalog, self.transport, now_ms, reader)
@@ -155,7 +157,7 @@ class StatementReads:
                 targets = self.transport.targets(request.database_id, route)
                 return await list_live_devices(self.node, self._group_reader, targets, request)
             case Write():
-                return await services.write(request, deadline)
+                return await services.write(request, deadline, self.load)
             case FlushTasks():
                 return await services.flushing(deadline)
             case MergeTasks():

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager, closing, nullcontext
 from functools import partial
+from typing import NamedTuple
 
 import numpy as np
 
@@ -17,6 +18,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import ENTRY_BYTES_MAX, MIB, TABLE_ATTRIBUTE_BYTES_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
+from iotdb_cluster.coordinator.access.loads import RecordedLoad, records_loads
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.table_queries.overwrites import OverwriteSearch
 from iotdb_cluster.coordinator.table_queries.spool import INLINE_BYTES, RowSpool, SpilledBatch, SpooledBatch, time_span
@@ -50,12 +52,29 @@ WRITES_MAX = 4
 class IncompleteWrite(CallerError):
     """Storing a spool has failed with `error`. `note` says how many of its rows are stored."""
 
-    def __init__(self, error: CallerError, stored: int, doubtful: int, total: int) -> None:
+    def __init__(self, error: CallerError, stored: int, doubtful: int, total: int, load: RecordedLoad | None) -> None:
         self.error = error
         self.may_be_stored = stored + doubtful > 0
         missing = total - stored - doubtful
         self.note = f"of the {total} rows, {stored} are stored, {doubtful} may be stored, and {missing} are not"
+        if load is not None:
+            self.note = load.with_note(self.note)
         super().__init__(error.code, f"{error.message}; {self.note}", detailed_code=error.detailed_code)
+
+
+class CheckedSpool(NamedTuple):
+    """The result of a check. The rows must be stored under `load` if they would change a stored value.
+
+    `overwriting` counts the rows that overwrite an earlier one of the spool, except in the tables that are `compared`.
+    """
+
+    overwriting: int
+    load: RecordedLoad | None
+
+    @property
+    def note(self) -> str:
+        """Once the rows are stored, a sentence that says how to undo that or why it is impossible, or ""."""
+        return "" if self.load is None else self.load.note
 
 
 class BulkWriter:
@@ -100,11 +119,8 @@ class BulkWriter:
             spool.loads.setdefault(table.id, (skipped, load_text))
         return merged
 
-    async def check(self, session: Session, spool: RowSpool) -> int:
-        """Raise the CallerError that storing the rows now would cause, as far as it can be foreseen.
-
-        Returns the number of rows that overwrite an earlier one, except in the tables that are `compared`.
-        """
+    async def check(self, session: Session, spool: RowSpool) -> CheckedSpool:
+        """Raise the CallerError that storing the rows now would cause, as far as it can be foreseen."""
         await self._writer.widenings.catch_up()
         self._writer.require_writable()
         await spool.compact()
@@ -135,29 +151,33 @@ class BulkWriter:
                 overwriting += await self._compare(session, spool, table, 0, compares_values=False)
             elif granted[table.id] is not ALL_DEVICES:  # the grants may have changed since the statement
                 await self._compare(session, spool, table, 0, compares_values=False)
-        await self._search_overwrites(spool, tables.values())
-        return overwriting
+        if not await self._search_overwrites(spool, tables.values()):
+            return CheckedSpool(overwriting, None)
+        _, text = next(iter(spool.loads.values()))
+        return CheckedSpool(overwriting, RecordedLoad.begin(node, session, text))
 
-    async def _search_overwrites(self, spool: RowSpool, tables: Iterable[Table]) -> None:
-        """Raise CallerError if a row would overwrite a stored value with another original time."""
+    async def _search_overwrites(self, spool: RowSpool, tables: Iterable[Table]) -> bool:
+        """Return whether the spool needs a record. Raises CallerError if a truncated time collides."""
         node = self._node
-        if not node.meta.state.features.collision_checks:
-            return
-        truncated = _truncated_tables(spool) if spool.counts.total() > 1 else set()
+        may_collide = spool.counts.total() > 1 and node.meta.state.features.collision_checks
+        truncated = _truncated_tables(spool) if may_collide else set()
+        is_load = bool(spool.loads) and records_loads(node)
+        has_change = False
         for table in tables:
             # Only a marked table knows the original times of its rows.
             finds_collisions = table.id in truncated and table.has_truncated_times
-            if not finds_collisions:
-                continue
-            search = OverwriteSearch(
-                node,
-                self._catalog,
-                self._attributes,
-                partial(self._loaded, spool),
-                finds_collisions=finds_collisions,
-                finds_changes=False,
-            )
-            await search.run(spool, table)
+            finds_changes = is_load and not has_change
+            if finds_collisions or finds_changes:
+                search = OverwriteSearch(
+                    node,
+                    self._catalog,
+                    self._attributes,
+                    partial(self._loaded, spool),
+                    finds_collisions=finds_collisions,
+                    finds_changes=finds_changes,
+                )
+                has_change |= await search.run(spool, table)
+        return has_change
 
     async def _compare(
         self, session: Session, spool: RowSpool, table: Table, skipped: int, *, compares_values: bool
@@ -188,6 +208,7 @@ class BulkWriter:
         self,
         session: Session,
         spool: RowSpool,
+        load: RecordedLoad | None,
         *,
         has_original_times: bool,
         after_first: Callable[[], Awaitable[None]] | None = None,
@@ -198,6 +219,7 @@ class BulkWriter:
         `after_first` is called once the first batch is stored.
         """
         batches = spool.batches
+        writer = self._writer if load is None else self._writer.recording(load)
         truncated = _truncated_tables(spool)
         total = spool.counts.total()
         stored = collisions = 0
@@ -206,16 +228,20 @@ class BulkWriter:
             try:
                 async with self._loaded(spool, batch) as rows:
                     doubtful = len(rows)
-                    collided = await self._write(session, rows, batch.table.id in truncated, has_original_times)
+                    collided = await self._write(writer, session, rows, batch.table.id in truncated, has_original_times)
                 collisions += collided
                 stored += doubtful - collided
+                if load is not None:
+                    load.statement.count_rows(doubtful - collided)
                 doubtful = 0
                 if after_first is not None and batch is batches[0]:
                     await after_first()
             except CallerError as error:
-                raise IncompleteWrite(error, stored, doubtful, total) from None
+                raise IncompleteWrite(error, stored, doubtful, total, load) from None
+        if load is not None:
+            await load.statement.finish()
         if collisions:
-            raise IncompleteWrite(colliding_rows(collisions), stored, 0, total)
+            raise IncompleteWrite(colliding_rows(collisions), stored, 0, total, load)
 
     @asynccontextmanager
     async def _loaded(self, spool: RowSpool, batch: SpooledBatch) -> AsyncIterator[TableBatch]:
@@ -233,10 +259,11 @@ class BulkWriter:
             cost = 0 if table is batch.table else batch.size / INLINE_BYTES
         return await run_by_cost(self._node.world.workers, cost, lambda: spool.load(batch).converted(table))
 
-    async def _write(self, session: Session, batch: TableBatch, is_truncated: bool, has_original_times: bool) -> int:
+    async def _write(
+        self, writer: TableWriter, session: Session, batch: TableBatch, is_truncated: bool, has_original_times: bool
+    ) -> int:
         """Write a batch, and return the number of its rows that collided with stored ones. Raises CallerError."""
         node, table, rows = self._node, batch.table, batch.rows()
-        writer = self._writer
         if table.ttl_ms is not None:
             end_ms = node.world.clock.wall_ms() + node.settings.write_timeout_ms
             if int(batch.times.min()) < oldest_accepted(node, end_ms, table, table.ttl_ms):

@@ -17,7 +17,7 @@ from iotdb_cluster.common.limits import MIB, SCAN_BATCH_ROWS
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.warning_text import present
 from iotdb_cluster.coordinator.read.queries import InsertProtection, StatementCall
-from iotdb_cluster.coordinator.table_queries.bulk_writer import BulkWriter, IncompleteWrite
+from iotdb_cluster.coordinator.table_queries.bulk_writer import BulkWriter, CheckedSpool, IncompleteWrite
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.table_queries.spool import RowSpool
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -138,15 +138,18 @@ class TableInserts:
                 header = await self._spool_result(query, table, columns, spool)
                 total = spool.counts.total()
                 merged = await self._bulk.check_statement(session, spool, table, call.text)
+                checked = CheckedSpool(0, None)
                 if total:
-                    await self._bulk.check(session, spool)
+                    checked = await self._bulk.check(session, spool)
                     await around_write(table.storage_path)
-                    await self._store(session, spool, partial(around_write, table.storage_path))
+                    await self._store(session, spool, checked, partial(around_write, table.storage_path))
         finally:
             spool.clear()
         misplaced = misplaced_names_warning(table, columns, query.text, header.columns, has_list=has_list)
         counts = {"written": total - merged, "merged": merged}
-        return Completion(EXECUTED, counts=counts, warnings=present(*header.warnings, misplaced))
+        is_final = checked.load is not None and not checked.load.undo
+        warnings = present(*header.warnings, misplaced)
+        return Completion(EXECUTED, counts=counts, warnings=warnings, undo=checked.note, is_final=is_final)
 
     async def _spool_result(
         self, query: StatementCall, table: Table, columns: Sequence[TableColumn], spool: RowSpool
@@ -167,9 +170,11 @@ class TableInserts:
             await result.close()
         return result.header
 
-    async def _store(self, session: Session, spool: RowSpool, after_first: Callable[[], Awaitable[None]]) -> None:
+    async def _store(
+        self, session: Session, spool: RowSpool, checked: CheckedSpool, after_first: Callable[[], Awaitable[None]]
+    ) -> None:
         try:
-            await self._bulk.store(session, spool, has_original_times=False, after_first=after_first)
+            await self._bulk.store(session, spool, checked.load, has_original_times=False, after_first=after_first)
         except IncompleteWrite as failure:
             if failure.may_be_stored and not outcome_of(failure.error).is_final:
                 raise OutcomeUnknown(failure.message) from None  # an automatic retry would read the stored rows

@@ -52,17 +52,17 @@ class OverwriteSearch:
         self._finds_collisions = finds_collisions
         self._finds_changes = finds_changes
 
-    async def run(self, spool: RowSpool, table: Table) -> SpooledBatch | None:
-        """Return the first batch that would change a value, if there is one. Raises CallerError."""
+    async def run(self, spool: RowSpool, table: Table) -> bool:
+        """Return whether it has found a value that would change. Raises CallerError."""
         stored = await StoredValues.open(self._node, self._catalog, self._catalog.table_storage(table.storage_path))
-        changing = None
+        has_change = False
         for batch in spool.batches:
             if batch.table.id != table.id or not (self._finds_collisions or self._finds_changes):
                 continue
             if await self._changes_fields(stored, batch) or await self._changes_attributes(stored, batch):
-                changing = batch
+                has_change = True
                 self._finds_changes = False
-        return changing
+        return has_change
 
     async def _changes_fields(self, stored: StoredValues, spooled: SpooledBatch) -> bool:
         span = time_span(spooled)

@@ -19,6 +19,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import CallerError, CreationDenied, OutcomeUnknown, Status
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.mqtt_rules import TABLE_COLUMNS_BY_RULES_MAX
+from iotdb_cluster.coordinator.access.loads import RecordedLoad
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.tables.access import TableAccess, denial_message
@@ -76,6 +77,7 @@ class TableWriter:
         self._writes = writes
         self._attributes = attributes
         self._ignores_ttl = False
+        self._load: RecordedLoad | None = None
         self.widenings = AnnouncedWidenings(services.node)
         # A plan keeps its table alive, so the table's identity is a safe key.
         self._plans = Cache[tuple[int, Shape, tuple[Category, ...], bool], WritePlan](
@@ -98,6 +100,12 @@ class TableWriter:
     def undoable(self, undo: int) -> TableWriter:
         """Return a writer whose rows and attributes belong to the record with this id, or to none if that is 0."""
         return self.writing_through(self._writes.undoable(undo), self._attributes.undoable(undo))
+
+    def recording(self, load: RecordedLoad) -> TableWriter:
+        """Like `undoable`, for a load whose record is created and widened by its writes."""
+        writer = self.writing_through(self._writes.recording(load), self._attributes)
+        writer._load = load
+        return writer
 
     async def write(
         self, session: Session, rows: TableRows, creates: AutoCreate, deadline: Deadline
@@ -296,7 +304,8 @@ class TableWriter:
         """Write the attributes of stored rows, given by key and device. Return the error for those rows, if any."""
         try:
             if any(values.values()):
-                await self._attributes.write(self._catalog.table_storage(table.storage_path), values, deadline)
+                writer = self._attributes if self._load is None else self._attributes.undoable(self._load.undo)
+                await writer.write(self._catalog.table_storage(table.storage_path), values, deadline)
         except CallerError as error:
             incomplete = f"the rows are stored, but not their attributes; send them again: {error.message}"
             return OutcomeUnknown(incomplete) if is_transient(error) else error

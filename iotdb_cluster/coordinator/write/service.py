@@ -23,6 +23,7 @@ from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.precision import PER_MS
+from iotdb_cluster.coordinator.access.loads import RecordedLoad
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.coordinator.schema.resolved_series import WriteOptions
@@ -73,11 +74,18 @@ class WriteService:
         self._rows = UntypedRowsWriter(node, creation, writer)
         self._fills = False
         self._undo = 0
+        self._load: RecordedLoad | None = None
 
     def undoable(self, undo: int) -> WriteService:
         """Return a service whose typed values belong to the record with this id, or to none if that is 0."""
         service = copy(self)
         service._undo = undo
+        return service
+
+    def recording(self, load: RecordedLoad) -> WriteService:
+        """Like `undoable`, for a load whose record is created and widened by its writes."""
+        service = copy(self)
+        service._load = load
         return service
 
     def filling(self) -> WriteService:
@@ -128,17 +136,21 @@ class WriteService:
             options = options._replace(ignores_ttl=ignores_ttl, fills=self._fills)
         if self._undo:
             options = options._replace(undo=self._undo)
-        return await self._writer.insert(batch_of(blocks), self._node.world.clock.wall_ms(), deadline, options, sender)
+        now_ms = self._node.world.clock.wall_ms()
+        return await self._writer.insert(batch_of(blocks), now_ms, deadline, options, sender, self._load)
 
-    async def write_query_result(self, request: Write, deadline: Deadline) -> None:
+    async def write_query_result(self, request: Write, deadline: Deadline, load: RecordedLoad | None = None) -> None:
         """Write rows of SELECT INTO or a continuous query. Raises the most severe error; other rows are stored."""
         session = Session(0, request.user, "Z", "", CURRENT_DIALECT)
-        failures = await self._write_blocks(
+        service = self if load is None else self.recording(load)
+        failures = await service._write_blocks(
             session, batch_of([request.tablet]), _options(session, request.aligned), deadline
         )
         error = most_severe(failure.error for failure in failures)
         if error is not None:
             raise error
+        if load is not None:
+            load.statement.count_rows(len(request.tablet))
 
     async def _write_blocks(
         self, session: Session, batch: Batch, options: WriteOptions, deadline: Deadline
@@ -149,7 +161,7 @@ class WriteService:
         self._privileges.require_writable()
         if self._undo:
             options = options._replace(undo=self._undo)
-        return await self._writer.insert(batch, self._node.world.clock.wall_ms(), deadline, options)
+        return await self._writer.insert(batch, self._node.world.clock.wall_ms(), deadline, options, load=self._load)
 
     def _to_authorize(self, user: str, blocks: Sequence[Block]) -> dict[tuple[str, tuple[str, ...]], None]:
         """Return the (device, measurements) pairs that need a privilege check, as no subtree grant covers them."""

@@ -24,6 +24,7 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.coordinator.access.account_limits import latest_time_ms
+from iotdb_cluster.coordinator.access.loads import RecordedLoad
 from iotdb_cluster.coordinator.schema.auto_creation import AutoCreation
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, SlotLocation
 from iotdb_cluster.coordinator.schema.resolved_series import (
@@ -157,6 +158,12 @@ def _unless_expired(failures: Sequence[WriteFailure]) -> list[CallerError]:
     return [failure.error for failure in failures if failure.error.code is not Status.OUT_OF_TTL]
 
 
+def _extent(blocks: Sequence[Block]) -> tuple[set[str], int, int]:
+    """Return the devices of some blocks, and their earliest and latest time."""
+    lows, highs = zip(*map(span_of, blocks), strict=True)
+    return set[str]().union(*(block.devices.names for block in blocks)), min(lows), max(highs)
+
+
 def _held_error() -> CallerError:
     return CallerError(Status.STORAGE_GROUP_NOT_READY, "an UNDO is merging rows into the table: try again")
 
@@ -204,17 +211,20 @@ class BlockWriter:
         deadline: Deadline,
         options: WriteOptions = _INTERNAL,
         sender: str | None = None,
+        load: RecordedLoad | None = None,
     ) -> list[WriteFailure]:
         """Write all blocks, and return the failures. Rows that are older than their TTL fail with 305.
 
         `sender` is the account that writes to a table. Unlike the user in `options`, it does not keep calls apart.
+        The rows are added to the record of `load` once their databases are known.
         """
         late: list[WriteFailure] = []
         if (account := sender or options.user) and (latest_ms := latest_time_ms(self._node, account)) is not None:
             batch = _without_late_rows(batch, from_ms(latest_ms, self._node.settings.timestamp_precision), late)
         try:
-            if (joinable := self.destinations.predict(batch, now_ms, options, sender)) is None:
-                return late + await self._insert(batch, now_ms, deadline, _sent_by(sender, options), StartPolicy.ROUND)
+            if load is not None or (joinable := self.destinations.predict(batch, now_ms, options, sender)) is None:
+                options = _sent_by(sender, options)
+                return late + await self._insert(batch, now_ms, deadline, options, StartPolicy.ROUND, load=load)
             (failures,) = await self._batcher.submit([joinable], deadline)
             if failures and (
                 retried := [failure for failure in failures if isinstance(failure.error, RetrySeparately)]
@@ -276,6 +286,7 @@ class BlockWriter:
         options: WriteOptions,
         start: StartPolicy,
         shard_keys: set[int] | None = None,
+        load: RecordedLoad | None = None,
     ) -> list[WriteFailure]:
         """Write a batch, and return its failures. Add the shards that were written to `shard_keys`."""
         failures: list[WriteFailure] = []
@@ -290,6 +301,11 @@ class BlockWriter:
             undo = self._node.meta.state.undo
             if (undo.held_ids or undo.closed_tags) and not options.is_undo and not await self._pass(parts, deadline):
                 return failures + [failure for part in parts for failure in failures_of(part.batch, _held_error())]
+            if load is not None:
+                try:
+                    options = options._replace(undo=await self._record(load, parts, deadline))
+                except CallerError as refusal:
+                    return failures + [failure for part in parts for failure in failures_of(part.batch, refusal)]
             batch, moved = [], False
             for wave in split_into_waves(parts):
                 for part, error in await self._write(wave, losses, options, deadline, start):
@@ -324,6 +340,18 @@ class BlockWriter:
                 except CallerError as error:
                     return failures + failures_of(batch, error)
         return failures
+
+    async def _record(self, load: RecordedLoad, parts: Sequence[WritePart], deadline: Deadline) -> int:
+        """Add the rows of these parts to a load's record, and return its id."""
+        by_database: dict[int, list[Block]] = {}
+        for part in parts:
+            by_database.setdefault(part.database.id, []).extend(piece.block for piece in part.batch)
+        for database_id, blocks in by_database.items():
+            cost = max(sum(map(len, blocks)) / CUT_INLINE_ROWS, len(blocks) / CUT_INLINE_BLOCKS)
+            await load.before_write(
+                database_id, *await run_by_cost(self._node.world.workers, cost, _extent, blocks), deadline
+            )
+        return load.undo
 
     async def _pass(self, parts: Sequence[WritePart], deadline: Deadline) -> bool:
         """Wait until no undo holds back the writers of these parts.

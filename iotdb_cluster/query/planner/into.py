@@ -14,6 +14,7 @@ from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
 from iotdb_cluster.common.sql_names import backquoted
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
@@ -25,7 +26,7 @@ from iotdb_cluster.query.planner.matching import match_sets
 from iotdb_cluster.query.planner.plain_select import is_aggregation
 from iotdb_cluster.query.planner.select_list import compiler_for
 from iotdb_cluster.query.planner.series import compile_columns, match_all, series_finder
-from iotdb_cluster.query.requests import MatchSeries, SeriesInfo, Steps, Write
+from iotdb_cluster.query.requests import FindChange, FindTargets, MatchSeries, SeriesInfo, Steps, Write
 from iotdb_cluster.schema import accepts_type, join_path, split_device, split_path
 from iotdb_cluster.schema.text_conversion import becomes_text, converted_column
 from iotdb_cluster.sql.ast.expressions import Path
@@ -37,6 +38,8 @@ from iotdb_cluster.sql.times import integer_of
 COPY = "::"  # in a device, the rest of the source's device; as a measurement, the source's measurement
 _NODE = re.compile(r"\$\{([0-9]+)\}")  # one node of the source's path
 _ONLY_RAW = "select into: placeholders can only be used in raw time series data queries."
+HELD_BYTES_MAX = tunable(8_388_608, tests=(0, 2_000))  # of the rows that wait while they are compared with stored ones
+HELD_COLUMN_BYTES = 400  # estimated memory of the objects of a column
 Prepare = Callable[[Query, QueryContext], Steps[QueryPlan]]
 
 
@@ -62,12 +65,16 @@ def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps
         raise invalid_query("select into: GROUP BY TAGS clause are not supported.")
     if not query.stored:
         _check_targets(query)
-    plan = yield from prepare(structs.replace(query, into=()), context)
-    sink = _Sink(context.user)
-    routes: list[_Route] = []
-    if plan.header.columns:
-        routes = yield from (_copy_by_device if query.by_device else _copy_by_time)(query, plan, context, sink)
-    yield from plan.close()  # after a failure, the runner closes the scans
+    sink = _Sink(context.user, compares=context.records_loads and not query.stored)
+    while True:
+        plan = yield from prepare(structs.replace(query, into=()), context)
+        routes: list[_Route] = []
+        if plan.header.columns:
+            routes = yield from (_copy_by_device if query.by_device else _copy_by_time)(query, plan, context, sink)
+        yield from plan.close()  # after a failure, the runner closes the scans
+        if (yield from sink.finish()):
+            break
+        sink = _Sink(context.user, compares=False)
     if sink.rejection is not None:
         raise sink.rejection
     return _report(routes, query.by_device)
@@ -186,11 +193,58 @@ def _check_routes(routes: Sequence[_Route], query: Query) -> Steps[None]:
 
 # --- writing ----------------------------------------------------------------------------------------------------------
 class _Sink:
-    """Writes result rows as `user`. Rejected rows do not stop the others; `rejection` keeps the first such error."""
+    """Writes result rows as `user`. Rejected rows do not stop the others; `rejection` keeps the first such error.
 
-    def __init__(self, user: str) -> None:
+    While it `compares`, it holds rows back, because the first write must know whether any row changes a stored value.
+    If they become too many, it only compares, and the query has to run again.
+    """
+
+    def __init__(self, user: str, *, compares: bool) -> None:
         self._user = user
+        self._compares = compares
+        self._held: list[Write] | None = []  # None once there were too many
+        self._held_bytes = 0
         self.rejection: CallerError | None = None
+
+    @property
+    def wants_rows(self) -> bool:
+        return self._compares or self._held is not None
+
+    def begin(self, routes: Sequence[_Route]) -> Steps[None]:
+        if self._compares:
+            self._compares = yield FindTargets([(route.path, route.target_type) for route in routes])
+
+    def finish(self) -> Steps[bool]:
+        """Write the rows that are held back. Return False if they were too many."""
+        if self._held is None:
+            return False
+        held, self._held = self._held, []
+        for request in held:
+            yield from self._store(request)
+        return True
+
+    def _add(self, request: Write) -> Steps[None]:
+        if self._held is not None and not self._compares:
+            yield from self._store(request)
+            return
+        tablet = request.tablet
+        self._held_bytes += RowBatch(tablet.times, tablet.columns).nbytes + HELD_COLUMN_BYTES * len(tablet.columns)
+        if self._compares and (yield FindChange(tablet)):
+            self._compares = False
+        if self._held is not None and (self._held_bytes <= HELD_BYTES_MAX or not self._compares):
+            self._held.append(request)
+        else:
+            self._held = None
+        if not self._compares:
+            yield from self.finish()
+
+    def _store(self, request: Write) -> Steps[None]:
+        try:
+            yield request
+        except CallerError as error:
+            if outcome_of(error) is not WriteOutcome.REJECTED or error.code is Status.NO_PERMISSION:
+                raise
+            self.rejection = self.rejection or error
 
     def write(self, rows: RowBatch, routes: Sequence[_Route]) -> Steps[None]:
         """Write a batch of rows to their target series, with one tablet for each device."""
@@ -209,12 +263,7 @@ class _Sink:
             types = tuple([route.target_type for route in device_routes])
             values = [column[present] for column in columns]
             tablet = Tablet(device, client_shape(names, types), rows.times[present], values)
-            try:
-                yield Write(tablet, aligned, self._user)
-            except CallerError as error:
-                if outcome_of(error) is not WriteOutcome.REJECTED or error.code is Status.NO_PERMISSION:
-                    raise
-                self.rejection = self.rejection or error
+            yield from self._add(Write(tablet, aligned, self._user))
             for route, column in zip(device_routes, columns, strict=True):
                 route.written += int(np.count_nonzero(column.mask()))
 
@@ -245,7 +294,8 @@ def _copy_by_time(query: Query, plan: QueryPlan, context: QueryContext, sink: _S
             path = f"{target.device}.{measurement}"
         routes.append(_Route("", name, position, path, target.aligned, kind, kind))
     yield from _check_routes(routes, query)
-    while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
+    yield from sink.begin(routes)
+    while sink.wants_rows and len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
         yield from sink.write(rows, routes)
     return routes
 
@@ -270,9 +320,11 @@ def _copy_by_device(query: Query, plan: QueryPlan, context: QueryContext, sink: 
             node = node_of(name) if name.startswith("`") else _name_to_node(name)
             path = _target_path(target, measurement, split_path(device), node if named or measurement == COPY else None)
             routes[label].append(_Route(device, name, position, path, target.aligned, kind, kind))
-    yield from _check_routes([route for device_routes in routes.values() for route in device_routes], query)
+    all_routes = [route for device_routes in routes.values() for route in device_routes]
+    yield from _check_routes(all_routes, query)
+    yield from sink.begin(all_routes)
     seen: dict[str, None] = {}  # devices without rows are not reported
-    while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
+    while sink.wants_rows and len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
         by_label: dict[bytes, list[int]] = {}
         for row, cell in enumerate(string_cells(rows.columns[0])):
             by_label.setdefault(cell, []).append(row)

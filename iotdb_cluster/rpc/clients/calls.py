@@ -13,6 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SESSIONS_PER_CONNECTION_MAX
+from iotdb_cluster.common.load_sessions import LOAD_CHARS_MAX, LOAD_KEY, NOTE_KEY, STATE_KEY
 from iotdb_cluster.common.warning_text import with_warnings
 from iotdb_cluster.dialects import CURRENT_DIALECT, Dialect
 from iotdb_cluster.rpc.client_records import RefusalReason, login_refusal_reason
@@ -174,6 +175,9 @@ async def open_session(caller: CallContext, req: Any) -> Any:
     configuration = None
     if session.dialect.ts_blocks:
         configuration = {"timestamp_precision": caller.handler.properties().timestamp_precision}
+        if session.load:
+            state, note = await caller.handler.describe_load(session)
+            configuration |= {STATE_KEY: state.value, NOTE_KEY: note}
     return client().TSOpenSessionResp(
         status(Status.SUCCESS, "Login successfully"), PROTOCOL_V3, session.id, configuration
     )
@@ -215,6 +219,7 @@ async def _create_session(caller: CallContext, req: Any) -> Session:
     session.route = None if configuration.get("follows_addresses") == "false" else caller.route
     session.sent_version = bool(configuration.get("version"))
     session.database = configuration.get("db", "").lower() or None
+    session.load = configuration.get(LOAD_KEY, "")[:LOAD_CHARS_MAX]
     if model == "table":
         session.tables, session.dialect, session.sent_version = True, CURRENT_DIALECT, True
     session.require_open()

@@ -48,7 +48,7 @@ _ALLOWED_AFTER_FAILURE = (commands.EndTransaction, commands.RollbackToSavepoint,
 
 
 class SessionExecutor:
-    """The state of a session, and the statements that use it. `warn` sends a warning to the client."""
+    """The state of a session, and the statements that use it. `warn` and `notify` send messages to the client."""
 
     def __init__(
         self,
@@ -57,13 +57,14 @@ class SessionExecutor:
         resources: SessionResources,
         interrupts: Interrupts,
         warn: Callable[[SqlState, WarningText], None],
+        notify: Callable[[str], None],
     ) -> None:
         self._queries, self._settings, self._resources, self._warn = queries, settings, resources, warn
         self._workers, self._now_ms = queries.clients.world.workers, queries.clients.world.clock.wall_ms
         self.objects = SessionObjects(resources.objects)
         spool = queries.coordinator.bulk_writer.create_spool(resources.rows)
         self.transaction = TransactionState(settings, resources.objects, spool, self._now_ms)
-        self.writes = SessionWrites(queries, settings, self.transaction, interrupts, warn)
+        self.writes = SessionWrites(queries, settings, self.transaction, interrupts, warn, notify)
         self._inserts = InsertStatements(queries, self.writes, resources.messages, self._open)
         self.is_batch = False  # true during a Query message with several statements, which form a block
 

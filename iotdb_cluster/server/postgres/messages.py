@@ -222,5 +222,9 @@ def error_response(error: CallerError, severity: str = "ERROR", note: str = "") 
     return message(b"E", _strings(*fields, ""))
 
 
+def notice(text: str) -> bytes:
+    return message(b"N", _strings("SNOTICE", "VNOTICE", "C00000", f"M{text}", ""))
+
+
 def warning(state: SqlState, text: WarningText) -> bytes:
     return message(b"N", _strings("SWARNING", "VWARNING", f"C{state}", f"M{text}", ""))

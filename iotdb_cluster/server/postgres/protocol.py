@@ -56,7 +56,7 @@ class QueryProtocol:
     ) -> None:
         self._channel, self._interrupts, self._queries, self._settings = channel, interrupts, queries, settings
         self._resources, self._workers = resources, queries.clients.world.workers
-        self._executor = SessionExecutor(queries, settings, resources, interrupts, self._warn)
+        self._executor = SessionExecutor(queries, settings, resources, interrupts, self._warn, self._notify)
         self._copies = CopyStatements(channel, resources, self._executor.writes)
         self._objects, self._transaction = self._executor.objects, self._executor.transaction
         self._failures = self._executor.writes.failures
@@ -156,6 +156,10 @@ class QueryProtocol:
     def _warn(self, state: SqlState, text: WarningText) -> None:
         if self._settings.get("client_min_messages") != "error":
             self._channel.send(messages.warning(state, text))
+
+    def _notify(self, text: str) -> None:
+        if self._settings.get("client_min_messages") not in ("warning", "error"):
+            self._channel.send(messages.notice(text))
 
     def _ready(self) -> None:
         self._awaits_sync = self._executor.is_batch = False

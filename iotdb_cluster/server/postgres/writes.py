@@ -39,7 +39,7 @@ def _write_errors() -> Iterator[None]:
 
 
 class SessionWrites:
-    """The writes of one session. `warn` sends a warning to the client."""
+    """The writes of one session. `warn` sends a warning to the client, and `notify` a notice."""
 
     def __init__(
         self,
@@ -48,6 +48,7 @@ class SessionWrites:
         transaction: TransactionState,
         interrupts: Interrupts,
         warn: Callable[[SqlState, WarningText], None],
+        notify: Callable[[str], None],
     ) -> None:
         self._queries = queries
         self._settings = settings
@@ -56,6 +57,7 @@ class SessionWrites:
         self._writer = queries.coordinator.bulk_writer
         self._interrupts = interrupts
         self.warn = warn
+        self._notify = notify
         self.failures = FailedWrites(queries)
 
     async def target(self, name: TargetName, width: int | None, environment: QueryEnvironment) -> WriteTarget:
@@ -108,14 +110,16 @@ class SessionWrites:
         was_writing = self.failures.is_writing
         self.failures.is_writing = True
         with _write_errors():
-            overwriting = await self._writer.check(session, self._spool)
+            checked = await self._writer.check(session, self._spool)
         try:
             with self._interrupts.postponed():  # so that the client learns the outcome
-                await self._writer.store(session, self._spool, has_original_times=True)
+                await self._writer.store(session, self._spool, checked.load, has_original_times=True)
         except IncompleteWrite as failure:
             raise IncompleteCommit(write_error(failure.error), failure.note) from None
         self._spool.clear()
         self.failures.is_writing = was_writing
-        if overwriting and not self._transaction.has_upsert:
-            text = f"{overwriting} of the rows overwrote earlier ones with the same time and tags"
+        if checked.note:
+            self._notify(f"Stored values were replaced. {checked.note}")
+        if checked.overwriting and not self._transaction.has_upsert:
+            text = f"{checked.overwriting} of the rows overwrote earlier ones with the same time and tags"
             self.warn(SqlState.WARNING, WarningText(text))

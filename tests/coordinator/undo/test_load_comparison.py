@@ -31,8 +31,7 @@ def commit(trial: Trial, sql: SqlSession, rows: list[tuple[int, int, str]]) -> N
     async def run() -> None:
         await spool.add(TableBatch(table, np.array(times), values, np.array(remainders)), 0)
         checked = await writer.check(sql.session, spool)
-        await writer.store(sql.session, spool, has_original_times=True)
-        assert not checked
+        await writer.store(sql.session, spool, checked.load, has_original_times=True)
 
     try:
         trial.run(run())
