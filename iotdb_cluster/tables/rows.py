@@ -42,9 +42,12 @@ class TableRows:
     columns: list[Column]
     remainders: Int64Array | None = None
     formats_text: bool = False  # TEXT and STRING fields take the text of values of any type
+    known_devices: tuple[Table, Devices] | None = None  # what the tags denote in one version of the table
 
     def devices_in(self, table: Table) -> Devices:
         """Return the devices of rows whose columns have exactly the names of the table's. Raises CallerError."""
+        if self.known_devices is not None and self.known_devices[0] is table:
+            return self.known_devices[1]
         columns = dict(zip(self.shape.measurements, self.columns, strict=True))
         return devices_of_tags(table.storage_path, [columns.get(tag.name) for tag in table.tags], len(self.times))
 
@@ -152,6 +155,9 @@ class WritePlan(NamedTuple):
             for position, kind in zip(self.fields, self.stored.client_types, strict=False)
         ]
         columns.append(Column(DataType.BOOLEAN, np.ones(count, np.bool_)))
+        known = rows.known_devices
+        if known is not None and known[0] is self.table:
+            return Tablet(known[1], self.stored, rows.times, columns)
         return Tablet(devices_of_tags(self.table.storage_path, tags, count), self.stored, rows.times, columns)
 
     def attribute_values(self, rows: TableRows, tablet: Tablet, stored: BoolArray) -> dict[str, dict[str, bytes]]:

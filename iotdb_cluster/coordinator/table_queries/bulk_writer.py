@@ -112,6 +112,7 @@ class BulkWriter:
         """
         if spool.counts[table.id] == skipped:
             return 0
+        spool.keep_devices()
         merged = await self._compare(session, spool, table, skipped, compares_values=True)
         if not skipped:
             spool.compared.add(table.id)

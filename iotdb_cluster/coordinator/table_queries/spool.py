@@ -20,7 +20,7 @@ from iotdb_cluster.coordinator.table_queries.spool_files import SPOOL_KEY, Spool
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.rpc.session_memory import SessionMemory
 from iotdb_cluster.runtime.cancellation import interruption_point
-from iotdb_cluster.runtime.offload import UNBOUNDED_COST, run_by_cost
+from iotdb_cluster.runtime.offload import UNBOUNDED_COST, fits_inline, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.writes.batches import TableBatch, group_batches, join_batches
@@ -109,6 +109,13 @@ class RowSpool:
         self.compared.discard(batch.table.id)
         if self._overhead_bytes > 2 * self._joined_overhead_bytes + OVERHEAD_BYTES_MIN:
             await self.compact(JOINED_BYTES)
+
+    def keep_devices(self) -> None:
+        """Compute the devices for all later passes if there is just one small batch. Raises CallerError."""
+        if len(self._held) == 1 and fits_inline(self.cost):
+            batch = self._held[0].with_devices()
+            if self._has_memory(batch.size):
+                self._set_batches(self._spilled, [batch])
 
     def _has_memory(self, held_bytes: int) -> bool:
         try:

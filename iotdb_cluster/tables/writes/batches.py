@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
+from iotdb_cluster.common.blocks import Devices
 from iotdb_cluster.common.columns import Column, Int64Array, concat_columns
 from iotdb_cluster.tables.catalog import Table, TableColumn
 from iotdb_cluster.tables.errors import unknown_column
@@ -15,6 +16,7 @@ from iotdb_cluster.tables.writes.assignments import assigned_values
 from iotdb_cluster.tables.writes.inserts import rows_of
 
 COLUMN_BYTES = 400  # estimated memory of the objects that hold one column
+DEVICE_BYTES = 60  # of a name, besides its characters
 NULL_BYTES = 9  # a value or an offset, and its mask
 
 
@@ -22,13 +24,15 @@ NULL_BYTES = 9  # a value or an offset, and its mask
 class TableBatch:
     """Rows for one version of a table. `values` has the columns other than the time.
 
-    `remainders` are the nanoseconds that were cut off `times`, unless all are 0.
+    `remainders` are the nanoseconds that were cut off `times`, unless all are 0. `devices` are those of the rows,
+    if they have been kept.
     """
 
     table: Table
     times: Int64Array
     values: dict[TableColumn, Column]
     remainders: Int64Array | None = None
+    devices: Devices | None = None
 
     def __len__(self) -> int:
         return len(self.times)
@@ -40,9 +44,11 @@ class TableBatch:
 
     @property
     def data_bytes(self) -> int:
-        """The memory of the times and values."""
+        """The memory of the times, values and devices."""
         time_bytes = self.times.nbytes * (1 if self.remainders is None else 2)
-        return time_bytes + sum([column.nbytes + len(self) for column in self.values.values()])
+        names = () if self.devices is None else self.devices.names
+        device_bytes = DEVICE_BYTES * len(names) + sum(map(len, names)) + (4 * len(self) if names else 0)
+        return time_bytes + device_bytes + sum([column.nbytes + len(self) for column in self.values.values()])
 
     @property
     def overhead_bytes(self) -> int:
@@ -73,7 +79,12 @@ class TableBatch:
         return TableBatch(current, self.times, values, self.remainders)
 
     def rows(self) -> TableRows:
-        return rows_of(self.table, list(self.values), self.times, list(self.values.values()))
+        rows = rows_of(self.table, list(self.values), self.times, list(self.values.values()))
+        return rows if self.devices is None else replace(rows, known_devices=(self.table, self.devices))
+
+    def with_devices(self) -> TableBatch:
+        """Return a copy that keeps its devices, so that they are computed only once. Raises CallerError."""
+        return replace(self, devices=self.rows().devices_in(self.table))
 
 
 def current_columns(columns: Collection[TableColumn], current: Table) -> list[TableColumn]:
