@@ -31,7 +31,6 @@ from bench.harness.thrift import THRIFT, Session
 PREVIOUS_RELEASE = "790dd7ff"
 RATIO_MAX = 1.2
 INSERT_RATIO_MAX = 1.05  # the same cost, within the precision of the measurement
-SMALL_COPY_RATIO_MAX = 1.5
 UNDO_RATIO_MAX = 1.5
 SMALL_WRITE_ROWS = 1_000
 NODE_MEMORY_MIB = 1_024
@@ -245,7 +244,6 @@ def insert_cases(rows: int, _scratch: Path) -> list[Case]:
         Case(
             f"COPY of {SMALL_WRITE_ROWS:,} rows at a time",
             lambda node, table: [node.copy(table, [piece]) for piece in pieces],
-            ratio_max=SMALL_COPY_RATIO_MAX,
         ),
     ]
 
