@@ -25,4 +25,4 @@ async def check_undo(services: UndoServices, record: UndoRecord, *, is_forced: b
         undo_interims.check_no_renames(meta.state, record)
         await check_no_hidden_points(services, record)
     await check_no_new_readers(services, record)
-    return structs.replace(check, targets=tuple(column_targets(meta.state, record)))
+    return structs.replace(check, targets=tuple(column_targets(services.node, record)))

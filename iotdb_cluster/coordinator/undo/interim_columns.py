@@ -7,6 +7,7 @@ from collections.abc import Iterator, Sequence
 from msgspec import structs
 
 from iotdb_cluster.auth.table_privileges import ObjectName
+from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.meta import MetaState, undo_interims
 from iotdb_cluster.meta.undo_records import ColumnTarget, DroppedColumn, DroppedTables, UndoRecord
 from iotdb_cluster.meta.undo_tables import fits_category, spare_name, spare_suffix
@@ -71,9 +72,9 @@ def _table_targets(state: MetaState, record: UndoRecord, table: Table, interim: 
         yield ColumnTarget(interim.id, column.id, name)
 
 
-def column_targets(state: MetaState, record: UndoRecord) -> list[ColumnTarget]:
+def column_targets(node: NodeContext, record: UndoRecord) -> list[ColumnTarget]:
     """Return the target of each interim column of a drop. Raises CallerError if they cannot be merged."""
-    subject = record.subject
+    state, subject = node.meta.state, record.subject
     if isinstance(subject, DroppedTables):
         pairs = ((table, state.tables.get(table.database, table.name)) for table in subject.tables)
         return [
@@ -87,4 +88,7 @@ def column_targets(state: MetaState, record: UndoRecord) -> list[ColumnTarget]:
     if _written_names(restored, owner, [column])[column.id] != column.name or not fits_category(column, subject.column):
         reason = f"the senders of the new column '{column.name}' of '{owner.full_name}' could not write the dropped one"
         raise undo_interims.cannot_merge(record, reason, undo_interims.column_rename(owner, column))
+    if column.category is Category.TAG and (short_nodes := node.undo_space.short_nodes(node.settings)):
+        reason = f"node {short_nodes[0]} lacks the disk space to move the rows with the new tag '{column.name}'"
+        raise undo_interims.refusal(reason, "First free some space")
     return [ColumnTarget(owner.id, column.id, column.name)]

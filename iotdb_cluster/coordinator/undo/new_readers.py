@@ -49,7 +49,7 @@ def _targets(state: MetaState, record: UndoRecord) -> Iterator[_Target]:
         for table in subject.tables:
             storage = state.database(subject.storage_ids.get(table.name, 0))
             if table.view is None and not table.is_internal:
-                yield _Target(storage and database_ref(storage), table)
+                yield _Target(None if storage is None else database_ref(storage), table)
     elif isinstance(subject, DroppedColumn):
         owner = state.tables.by_id(subject.database, subject.table_id)
         if owner is not None and (storage := state.table_storage(owner.storage_path)) is not None:
@@ -162,7 +162,7 @@ async def check_no_new_readers(services: UndoServices, record: UndoRecord) -> No
     tree_gains: list[Gain] | None = None
     for target in list(_targets(state, record)) if comparison.has_changes else ():
         if target.table is not None:
-            gains = await comparison.of_table(target.table, target.column and target.column.id)
+            gains = await comparison.of_table(target.table, None if target.column is None else target.column.id)
         else:
             gains = tree_gains = await comparison.of_tree() if tree_gains is None else tree_gains
         effective += await _effective(progress, record, target, gains)

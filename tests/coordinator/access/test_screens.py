@@ -248,14 +248,18 @@ def test_a_token_has_the_current_grants_of_its_owner_and_ends_with_the_account()
         assert root("SHOW SCREENS") == []
 
 
-def test_undoing_the_drop_of_a_user_revives_no_link() -> None:
+def test_undoing_the_drop_of_a_user_revives_the_links_that_it_had() -> None:
     with Trial(9, nodes=1, replication=1) as trial:
         root = fill(trial)
         token = share(root, "wall FOR USER anna", ROOMS)
+        revoked, before = share(root, "door FOR USER anna", ROOMS), sites(trial, token)
+        root("UNSHARE SCREEN door FOR USER anna")
         root("DROP USER anna")
+        assert_revoked(trial, token)
         root(f"UNDO {root('SHOW UNDO')[0][0]}")
         log_in(trial, "anna", "secret-1843")
-        assert_revoked(trial, token)
+        assert sites(trial, token) == before
+        assert_revoked(trial, revoked)
 
 
 def test_a_login_with_a_secret_cannot_share_a_screen(trial: Trial) -> None:

@@ -211,6 +211,14 @@ def test_rows_that_were_sent_without_a_dropped_column_get_it_after_an_undo(pair:
     assert_equal(pair, 24)
 
 
+def test_a_tag_that_the_center_has_got_does_not_become_an_attribute_by_an_undo(pair: LinkedClusters) -> None:
+    pair.edge("ALTER TABLE meters ADD COLUMN tenant ATTRIBUTE")
+    pair.edge("ALTER TABLE meters DROP COLUMN tenant")
+    pair.edge("ALTER TABLE meters ADD COLUMN tenant TAG")
+    with pytest.raises(CallerError, match=r"the center of a link.*RENAME COLUMN tenant TO tenant_new"):
+        pair.edge(f"UNDO {pair.edge('SHOW UNDO')[0][0]}")
+
+
 def test_rows_that_are_loaded_again_into_a_new_table_overwrite(pair: LinkedClusters) -> None:
     pair.edge("ALTER LINK center PAUSE")
     pair.edge("DROP TABLE meters")

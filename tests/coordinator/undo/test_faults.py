@@ -104,6 +104,21 @@ def test_an_undo_continues_after_a_power_cut_and_keeps_the_newer_rows(trial, sql
     assert readings(sql) == READINGS
 
 
+@pytest.mark.parametrize("delay_ms", [10, 25, 45, 70])
+def test_rows_with_an_interim_tag_survive_a_power_cut_of_the_undo(trial, sql, delay_ms):
+    number = slip(sql, "ALTER TABLE meters DROP COLUMN model")
+    sql("ALTER TABLE meters ADD COLUMN model TAG")
+    later = trial.nodes[1].context.clock.wall_ms() + 60_000
+    insert(sql, [(0, "a", "new", 5.0), (later, "a", "newer", 6.0)], "time, meter, model, kw")
+    correction = slip(sql, "UPDATE meters SET note = 'x' WHERE kw = 6.0")
+    refuses(sql, f"UNDO {number}", f"first run UNDO {correction}")
+    sql(f"UNDO {correction}")
+
+    crash_during(trial, sql, f"UNDO {number}", delay_ms)
+    assert readings(sql) == [(0, "a", 5.0, "ok"), *READINGS[1:], (later, "a", 6.0, None)]
+    assert sql("SHOW DEVICES FROM meters") == [("a", "newer"), ("b", "model b"), ("c", None)]
+
+
 @pytest.mark.parametrize("flushes", [False, True])
 def test_a_power_cut_right_after_a_statement_loses_no_copy(trial, sql, flushes):
     for statement in ("UPDATE meters SET note = 'x'", "DELETE DEVICES FROM meters"):

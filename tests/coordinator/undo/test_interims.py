@@ -10,9 +10,11 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
+from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from tests.backup.scenario import Plant
 from tests.coordinator.undo.support import READINGS, WEEK, everything, insert, listed, readings, slip, tree_session
-from tests.coordinator.views.support import CREATE_HOURLY, HOURLY_QUERY, refreshed, refuses
+from tests.coordinator.views.support import CREATE_HOURLY, HOURLY_QUERY, create_user, refreshed, refuses
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import ATTRIBUTE, TAG, SqlSession
 
@@ -63,11 +65,7 @@ def test_a_column_that_was_renamed_into_place_is_refused(sql):
 
 def restore(plant, kind, **names):
     """Restore from the backup, by a merge unless `kind` is "plain". A final one is purged, or never gets a record."""
-    with (
-        patch.object(UndoableStatement, "cover", AsyncMock())
-        if kind == "unrecorded"
-        else nullcontext()
-    ):
+    with patch.object(UndoableStatement, "cover", AsyncMock()) if kind == "unrecorded" else nullcontext():
         plant.job("restore", merge=kind != "plain", ignore_undo=True, **names)
     if kind == "purged":
         plant.sql(f"PURGE UNDO {max(listed(plant.sql))}")
@@ -145,12 +143,47 @@ def test_force_leaves_a_renamed_interim_table_apart_and_says_so(sql):
     assert (readings(sql), sql("SELECT * FROM meters_new")) == (READINGS, [(0, "a", 8.5)])
 
 
+@pytest.mark.parametrize(
+    "definition",
+    [
+        "MATERIALIZED VIEW {} AS SELECT date_bin(1h, time) AS time, meter, max(kw) AS kw FROM {} GROUP BY 1, 2",
+        "ALERT {} ON {} WHEN kw > 5",
+        "VIEW {} AS SELECT kw FROM {}",
+    ],
+)
+@pytest.mark.parametrize("names", [("meters", "other"), ("other_view", "meters")])
+def test_a_view_with_the_name_or_over_the_interim_table_is_named_with_its_remedy(sql, definition, names):
+    number = slip(sql, "DROP TABLE meters")
+    sql(f"CREATE TABLE {names[1]} (meter TAG, kw DOUBLE)")
+    sql(f"CREATE {definition.format(*names)}")
+    sql(advice(sql, f"UNDO {number}", "(has been taken since|reads the new table)"))
+    sql(f"UNDO {number}")
+    assert readings(sql) == READINGS
+
+
 def test_a_column_that_came_with_an_interim_table_is_an_interim_column(trial, sql):
     column, table = slip(sql, "ALTER TABLE meters DROP COLUMN kw"), slip(sql, "DROP TABLE meters")
     send(trial, "meters,meter=a kw=8.5 -1")
     sql(f"UNDO {table}")
     sql(f"UNDO {column}")
     assert readings(sql) == [(-1, "a", 8.5, None), *READINGS]
+
+
+def test_drops_from_before_an_upgrade_can_be_undone(trial, sql):
+    with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
+        merged = slip(sql, "DROP TABLE meters")
+        send(trial, "meters,meter=a kw=8.5 0")
+        sql(f"UNDO {merged}")
+        number = slip(sql, "DROP TABLE meters")
+        send(trial, "meters,meter=a kw=7.5 -2")
+        create_user(trial, "newcomer", "SELECT ON meters")
+    sql(advice(sql, f"UNDO {number}", "was not created under that name"))
+    send(trial, "meters,meter=a kw=6.5 -1")
+    refuses(sql, f"UNDO {number}", "the user newcomer was granted SELECT on plant.meters after the drop")
+    sql("REVOKE SELECT ON meters FROM USER newcomer")
+    sql(f"UNDO {number}")
+    assert readings(sql) == [(-1, "a", 6.5, None), (0, "a", 8.5, "ok"), *READINGS[1:]]
+    assert sql("SELECT kw FROM meters_new") == [(7.5,)]
 
 
 # --- replaced values --------------------------------------------------------------------------------------------------

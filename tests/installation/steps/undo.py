@@ -30,7 +30,7 @@ STEADY = Subject.TABLE | Subject.CLUSTER | Subject.TTL | Subject.SPACE  # the la
 ROW_BYTES = 60_000
 LARGE_TABLE_ROWS = DISK_RESERVE_BYTES // 14 // ROW_BYTES  # a node keeps a sixteenth of its reserve in any case
 READERS = Subject.CUSTOMER | Subject.ACCOUNTS  # an undo is refused if someone could read more than at the mistake
-LATER_STATEMENT = "nothing was changed: the later statement"
+NEEDING_FORCE = ("nothing was changed: the later statement", "has other values for some of the dropped points")
 
 
 async def _listed(installation: Installation) -> dict[int, str]:
@@ -41,7 +41,7 @@ async def _listed(installation: Installation) -> dict[int, str]:
 async def _undo(installation: Installation, number: int) -> None:
     """Repeat an UNDO until it is complete. It is not while the only node with a copy is away.
 
-    Later statements on the same rows are those of devices and other steps, which must stay. That takes FORCE.
+    Later changes of the same rows are those of devices and other steps, which must stay. That takes FORCE.
     """
     statement = f"UNDO {number}"
 
@@ -51,7 +51,7 @@ async def _undo(installation: Installation, number: int) -> None:
             await installation.edge.execute_once(statement)
         except RequestFailed as error:
             installation.note(f"{statement} fails with {error}")
-            if LATER_STATEMENT in str(error) and not statement.endswith("FORCE"):
+            if any(reason in str(error) for reason in NEEDING_FORCE) and not statement.endswith("FORCE"):
                 statement += " FORCE"
                 installation.counts["forced_undos"] += 1
             elif error.is_final and "UNDO can be repeated" not in str(error):
