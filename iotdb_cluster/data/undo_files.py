@@ -10,7 +10,6 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
 from dataclasses import replace
 from hashlib import sha256
 from itertools import chain, islice
@@ -21,7 +20,6 @@ import zstandard
 
 from iotdb_cluster.common.blocks import Tablet, device_numbers
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.data.blocks import encode_blocks
 from iotdb_cluster.data.splitting import as_tablet, take_rows
 from iotdb_cluster.data.statement_steps import AttributeChanges
@@ -29,19 +27,14 @@ from iotdb_cluster.data.undo_entries import CopyKey
 from iotdb_cluster.data.undo_queue import OldState, RangeBefore, RowsBefore, SeriesBefore
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.schema.series_declaration import DeclaredSeries
-from iotdb_cluster.storage import FileInfo, RowKeys, ShardId, ShardReader
-from iotdb_cluster.storage.chunk.caches import FileCache
-from iotdb_cluster.storage.chunk.reader import ChunkFile
+from iotdb_cluster.storage import FileInfo, RowKeys, ShardReader
 from iotdb_cluster.storage.disk.durable import SyncedWriter, open_file
 from iotdb_cluster.storage.read.selected_points import selected_tablets
 from iotdb_cluster.storage.read.stored_cells import stored_fields
-from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
-from iotdb_cluster.storage.shared.parts import FilePart
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import NO_POSITION
 
 VERSION = 1
-CACHE_BYTES = 16 * MIB  # for the indexes of one copy's chunk files
 TEXT_ROWS_MAX = 1_024  # rows whose earlier strings are held at a time
 _SIZE = struct.Struct(">I")
 _COPY_NAME = re.compile(r"(\d+)\.(\d+)\.(\d+)\.(\d+)\.(schema|-?\d+)\.copy")
@@ -131,7 +124,7 @@ def _content(undo: int, old: OldState) -> tuple[CopyHead, Iterator[bytes]]:
         for tombstone in snapshot.tombstones
         if linked and tombstone.low <= selection.high and tombstone.high >= selection.low
     ]
-    unflushed = selected_tablets(ShardReader.unpinned(replace(snapshot, files=())), selection)
+    unflushed = selected_tablets([ShardReader.unpinned(replace(snapshot, files=()))], selection)
     return CopyHead(VERSION, selection.to_json(), linked, tombstones), map(encode_tablets, unflushed)
 
 
@@ -139,7 +132,7 @@ def _deleted_rows(old: RowsBefore) -> Iterator[bytes]:
     for step in map(as_tablet, old.blocks):
         rows = RowKeys.of(*device_numbers(step), step.times)
         selection = Tombstone(NO_POSITION, None, rows.times.item(0), rows.times.item(-1), rows=rows)
-        yield from map(encode_tablets, selected_tablets(old.reader, selection))
+        yield from map(encode_tablets, selected_tablets([old.reader], selection))
 
 
 def _changed_cells(old: RowsBefore) -> Iterator[bytes]:
@@ -161,8 +154,7 @@ class StoredCopy:
 
     def __init__(self, files: FileSystem, directory: str, key: CopyKey) -> None:
         self._files = files
-        self._directory = directory
-        self._key = key
+        self.key = key
         self._path = f"{directory}/{copy_name(key)}"
         try:
             self.head = msgspec.json.decode(next(self._frames(), b""), type=CopyHead)
@@ -192,22 +184,3 @@ class StoredCopy:
     def declared_series(self) -> Iterator[list[DeclaredSeries]]:
         """Yield the series of a copy of the schema."""
         return (msgspec.json.decode(content, type=list[DeclaredSeries]) for content in self.body())
-
-    def linked_points(self) -> Iterator[Tablet]:
-        """Yield the points in the linked files. If the body has the same cell, its value is the newer one."""
-        if self.head.selection is None or not self.head.files:
-            return
-        cache = FileCache(CACHE_BYTES)
-        with ExitStack() as opened:
-            wholes: dict[str, ChunkFile] = {}
-            parts = []
-            for stored in self.head.files:
-                info = stored._replace(path=f"{self._directory}/{stored.path}")
-                if info.path not in wholes:
-                    whole = info._replace(bytes=info.whole_bytes, part_of=None)
-                    wholes[info.path] = opened.enter_context(closing(ChunkFile(self._files, whole, cache)))
-                parts.append(FilePart.detached(wholes[info.path], info) if info.is_shared else wholes[info.path])
-            shard_id = ShardId(self._key.database_id, self._key.shard_key or 0)
-            tombstones = tuple(map(Tombstone.from_json, self.head.tombstones))
-            reader = ShardReader.unpinned(ShardSnapshot(shard_id, tuple(parts), (), tombstones, 0, 0, 0))
-            yield from selected_tablets(reader, Tombstone.from_json(self.head.selection))

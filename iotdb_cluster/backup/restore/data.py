@@ -320,7 +320,7 @@ class DataRestore:
         for step in await blocking(world, plan_steps, partitions, dict.fromkeys(partitions, InsertReason.REQUESTED)):
             for shards in readable_together(step.shards):
                 async with self._open(shards) as readers:
-                    tablets = chain.from_iterable(selected_tablets(reader, everything) for reader in readers)
+                    tablets = chain.from_iterable(selected_tablets([reader], everything) for reader in readers)
                     while (tablet := await blocking(world, next, tablets, None)) is not None:
                         await consume(tablet)
                 self._job.done += sum(shard.size() for shard in shards)

@@ -10,8 +10,8 @@ write can change those, so these calls also hold back the group's other proposal
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, nullcontext
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from typing import TypeAlias
 
@@ -20,10 +20,10 @@ import numpy as np
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader, leader_replica
 from iotdb_cluster.cluster.serving.points import read_error
-from iotdb_cluster.cluster.serving.writes import WriteServing
-from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline, PeerMethod
+from iotdb_cluster.cluster.serving.writes import WriteServing, serve_entries
+from iotdb_cluster.cluster.transport import GROUP_PREFIX, Deadline, Outcomes, PeerMethod
 from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED, INSERT_GUARDED
-from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS, REVERT_CELLS
+from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS, RESTORE_TOGETHER, REVERT_CELLS
 from iotdb_cluster.common.blocks import Block, span_of, times_of
 from iotdb_cluster.common.errors import CallerError, Moved, OutcomeUnknown, StaleSchema, Status, SystemFault
 from iotdb_cluster.common.precision import from_ms
@@ -44,12 +44,14 @@ from iotdb_cluster.data.undo_watches import LaterWrites
 from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, fits_inline, run_by_cost
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 from iotdb_cluster.tables.layout import REMAINDER
 from iotdb_cluster.tables.line_protocol.stored_rows import compare, compare_values, is_new, only_empty_cells
 from iotdb_cluster.tables.writes.reversions import reverted_cells, without_occupied_cells
 
 _Method: TypeAlias = PeerMethod[memoryview, list[int]]
 _INSERTS = INSERT_COMPARED, INSERT_GUARDED
+_Decoded: TypeAlias = tuple[EntryHeader, list[Block], frozenset[str]]
 
 GAP_MS = 600_000  # a longer period without rows is worth a separate read
 INLINE_ROWS_MAX = 5_000  # more are checked on a worker thread even if all of them are new
@@ -92,6 +94,7 @@ class ComparedInserts:
         self._locks = _DeviceLocks()
         for method in (*_INSERTS, FILL_CELLS, RESTORE_CELLS, REVERT_CELLS):
             node.calls.serve(method, partial(self._insert, method))
+        node.calls.serve(RESTORE_TOGETHER, partial(serve_entries, self._restore_together))
 
     async def _insert(self, method: _Method, body: memoryview, deadline: Deadline) -> list[int]:
         driver, payload = self._node.driver, bytes(body[GROUP_PREFIX.size :])
@@ -115,6 +118,61 @@ class ComparedInserts:
             if error is not None:
                 raise error
         return collisions
+
+    async def _restore_together(self, group_id: int, payloads: Sequence[bytes], deadline: Deadline) -> Outcomes:
+        """Serve `RESTORE_CELLS` for many shards with one pause of the group's writers and one commit."""
+        node = self._node
+        cost = sum(map(len, payloads)) / INLINE_MESSAGE_BYTES_MAX
+        decoded = await run_by_cost(
+            node.world.workers, cost, lambda: [_decode(item, RESTORE_CELLS) for item in payloads]
+        )
+        group = leader_replica(node.driver, group_id)
+        await self._writes.slow_down(group, payloads, deadline)
+        by_shard: dict[tuple[int, int], frozenset[str]] = {}
+        for header, _, devices in decoded:
+            shard = header.database_id, header.shard_key
+            by_shard[shard] = devices.union(by_shard.get(shard, ()))
+        async with AsyncExitStack() as locks:
+            for shard in sorted(by_shard):  # in the same order in every call, or two could wait for each other
+                await locks.enter_async_context(self._locks.hold(shard, by_shard[shard]))
+            await locks.enter_async_context(self._writes.hold_proposals(group))
+            term = group.raw.term
+            await self._writes.catch_up(group, deadline)
+            entries = await self._restoring_entries(group, payloads, decoded, deadline)
+            if not group.leads or group.raw.term != term:
+                raise group.not_leader()
+            admitted = [entry for entry in entries if entry and isinstance(entry, bytes)]
+            futures = node.driver.propose(group, admitted) if admitted else []
+        errors = iter([error for _, error in await self._writes.wait_applied(group, futures, deadline)])
+        if b"" in entries:  # without a commit, only a barrier proves that the compared rows were current
+            try:
+                await barrier_at_leader(node.driver, group.id, "strong", deadline)
+            except CallerError as error:
+                entries = [error if entry == b"" else entry for entry in entries]
+        return [
+            (None, entry if isinstance(entry, CallerError) else next(errors) if entry else None) for entry in entries
+        ]
+
+    async def _restoring_entries(
+        self, group: RaftGroup, payloads: Sequence[bytes], decoded: Sequence[_Decoded], deadline: Deadline
+    ) -> list[bytes | CallerError]:
+        """Return for each payload the entry that fills its empty cells, b"" if there are none, or its refusal."""
+        node = self._node
+        comparisons: list[Callable[[], bytes] | CallerError] = []
+        try:
+            with ExitStack() as pins:
+                for payload, (header, (block,), _) in zip(payloads, decoded, strict=True):
+                    refusal = await self._writes.check_entry(group, payload, deadline)
+                    reader = refusal or self._writes.pin_shard(group, header, pins)
+                    if isinstance(reader, CallerError):
+                        comparisons.append(reader)
+                    else:
+                        comparisons.append(partial(_restoring_entry, reader, header, block, payload))
+                return await node.world.workers.run(
+                    lambda: [item if isinstance(item, CallerError) else item() for item in comparisons], pool=Pool.SHORT
+                )
+        except SystemFault as error:
+            raise read_error(node, group.id, error) from None
 
     def _later_writes(self, group: RaftGroup, header: EntryHeader, payload: bytes) -> LaterWrites | None:
         """Return the writes since the step that a reversion names, or None if its shard has not watched that step."""
@@ -144,9 +202,7 @@ class ComparedInserts:
             return superseded.tolist(), encode_insert(header, [kept], mark) if len(kept) else b""
 
         def restore() -> tuple[list[int], bytes]:
-            if (rest := without_occupied_cells(reader, tablet := as_tablet(block))) is tablet:
-                return [], payload
-            return [], encode_insert(header, [rest], mark) if len(rest) else b""
+            return [], _restoring_entry(reader, header, block, payload)
 
         def revert() -> tuple[list[int], bytes]:
             written, earlier = map(as_tablet, blocks)
@@ -173,7 +229,14 @@ class ComparedInserts:
             raise OutcomeUnknown(f"the rows were written, but their shard has changed since: {error.message}") from None
 
 
-def _decode(payload: bytes, method: _Method) -> tuple[EntryHeader, list[Block], frozenset[str]]:
+def _restoring_entry(reader: SnapshotReader, header: EntryHeader, block: Block, payload: bytes) -> bytes:
+    """Return an entry that writes those values of an insert whose cells are empty, or b"" if there are none."""
+    if (rest := without_occupied_cells(reader, tablet := as_tablet(block))) is tablet:
+        return payload
+    return encode_insert(header, [rest], insert_mark(payload)) if len(rest) else b""
+
+
+def _decode(payload: bytes, method: _Method) -> _Decoded:
     kind, header = decode_header(payload)
     if method is REVERT_CELLS:
         blocks = decode_change(payload, HEADER_BYTES, strict=False)[1] if kind is EntryKind.CHANGE_ROWS else []

@@ -103,22 +103,13 @@ class ConditionalChanges:
         outcomes = iter(await self._writes.wait_applied(group, futures, deadline))
         return [(None, next(outcomes)[1] if isinstance(entry, bytes) else entry) for entry in entries]
 
-    def _reader(self, group: RaftGroup, header: EntryHeader, pins: ExitStack) -> ShardReader | CallerError:
-        if not group.leads:
-            raise group.not_leader()
-        shard = header.database_id, header.shard_key, header.slot, header.slot_epoch, header.schema_epoch
-        try:
-            return pins.enter_context(self._node.machines[group.id].data.reader(*shard))
-        except CallerError as refusal:
-            return refusal
-
     async def _compare(
         self, group: RaftGroup, payload: bytes, pins: ExitStack, deadline: Deadline
     ) -> _ComparedStep | CallerError:
         kind, header = decode_header(payload)
         if kind is not EntryKind.CHANGE_ROWS:
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"an entry of kind {kind.name} is no step of a correction")
-        reader = await self._writes.check_entry(group, payload, deadline) or self._reader(group, header, pins)
+        reader = await self._writes.check_entry(group, payload, deadline) or self._writes.pin_shard(group, header, pins)
         if isinstance(reader, CallerError):
             return reader
         return await self._node.world.workers.run(_ComparedStep, header, payload, reader, pool=Pool.LONG)
@@ -128,7 +119,7 @@ class ConditionalChanges:
     ) -> bytes | CallerError:
         if isinstance(step, CallerError):
             return step
-        if isinstance(reader := self._reader(group, step.header, pins), CallerError):
+        if isinstance(reader := self._writes.pin_shard(group, step.header, pins), CallerError):
             return reader
         if reader.version != step.reader.version:
             await self._node.world.workers.run(step.follow, reader, pool=Pool.SHORT)

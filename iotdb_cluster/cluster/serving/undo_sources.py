@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -11,6 +11,7 @@ from iotdb_cluster.cluster.replicas import NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.serving.points import read_error
 from iotdb_cluster.cluster.transport import Deadline, encode_body
 from iotdb_cluster.cluster.transport.undo_messages import (
+    OPEN_COPIES,
     OPEN_COPY,
     OPEN_STORED,
     PULL_SOURCE,
@@ -23,6 +24,7 @@ from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.data.entries import ANY_EPOCH
 from iotdb_cluster.data.undo_entries import CopyKey
 from iotdb_cluster.data.undo_files import StoredCopy, encode_tablets
+from iotdb_cluster.data.undo_points import linked_points
 from iotdb_cluster.runtime.maintenance import MaintenanceJob
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.schema import PathPattern, TreeSnapshot
@@ -60,21 +62,28 @@ class UndoSources:
         node.runner.add(MaintenanceJob("undo_cursors", self._expire, ROUND_MS, share=1))
         node.exit_stack.callback(partial(self._end_where, lambda _: True))
         node.calls.serve(OPEN_COPY, self._open_copy)
+        node.calls.serve(OPEN_COPIES, self._open_copies)
         node.calls.serve(OPEN_STORED, self._open_stored)
         node.calls.serve(PULL_SOURCE, self._pull)
 
     async def _open_copy(self, key: CopyKey, _: Deadline) -> SourceCursor:
-        return self._add(self._copy_pages(key), ExitStack(), 0)
+        return self._add(self._copy_pages([key]), ExitStack(), 0)
 
-    def _copy_pages(self, key: CopyKey) -> Generator[SourcePage, None, None]:
-        copy = StoredCopy(self._node.world.files, self._directory, key)
-        if copy.head.attributes is not None:
-            yield SourcePage(attributes=copy.head.attributes)
-        elif key.shard_key is None:
-            yield from (SourcePage(series=series) for series in copy.declared_series())
-        else:
-            yield from (SourcePage(buffers=[content]) for content in copy.body())
-            yield from (SourcePage(buffers=[encode_tablets(tablet)]) for tablet in copy.linked_points())
+    async def _open_copies(self, keys: list[CopyKey], _: Deadline) -> SourceCursor:
+        return self._add(self._copy_pages(keys), ExitStack(), 0)
+
+    def _copy_pages(self, keys: Sequence[CopyKey]) -> Generator[SourcePage, None, None]:
+        files = self._node.world.files
+        copies = [StoredCopy(files, self._directory, key) for key in keys]
+        for copy in copies:
+            if copy.head.attributes is not None:
+                yield SourcePage(attributes=copy.head.attributes)
+            elif copy.key.shard_key is None:
+                yield from (SourcePage(series=series) for series in copy.declared_series())
+            else:
+                yield from (SourcePage(buffers=[content]) for content in copy.body())
+        for tablet in linked_points(files, self._directory, copies):
+            yield SourcePage(buffers=[encode_tablets(tablet)])
 
     async def _open_stored(self, source: StoredSource, deadline: Deadline) -> SourceCursor:
         await barrier_at_leader(self._node.driver, source.group, "strong", deadline)
@@ -144,4 +153,4 @@ def _schema_pages(schema: TreeSnapshot | None) -> Generator[SourcePage, None, No
 def _shard_pages(readers: Iterator[ShardReader], source: StoredSource) -> Generator[SourcePage, None, None]:
     selection = Tombstone(NO_POSITION, source.pattern, source.low, source.high)
     for reader in readers:
-        yield from (SourcePage(buffers=[encode_tablets(tablet)]) for tablet in selected_tablets(reader, selection))
+        yield from (SourcePage(buffers=[encode_tablets(tablet)]) for tablet in selected_tablets([reader], selection))

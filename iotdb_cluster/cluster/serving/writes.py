@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
 
@@ -26,6 +26,7 @@ from iotdb_cluster.data.bodies import EntryKind
 from iotdb_cluster.data.entries import (
     INSERTS,
     USE_DIRECTORY,
+    EntryHeader,
     ListPartition,
     decode_body,
     decode_header,
@@ -39,6 +40,7 @@ from iotdb_cluster.data.schema_outcomes import SetLookup
 from iotdb_cluster.meta.undo_records import UndoState
 from iotdb_cluster.runtime.group_commit import GroupCommit, Round
 from iotdb_cluster.runtime.turns import next_turn
+from iotdb_cluster.storage import ShardReader
 
 T = TypeVar("T")
 _Proposer: TypeAlias = Callable[[int, Sequence[bytes], Deadline], Awaitable[Outcomes]]
@@ -241,6 +243,16 @@ class WriteServing:
         record = self._node.meta.state.undo.by_id(mark) if (mark := insert_mark(payload)) else None
         if record is not None and record.state is not UndoState.AVAILABLE:
             raise CallerError(Status.QUERY_PROCESS_ERROR, f"UNDO {record.number} was run before this load had ended")
+
+    def pin_shard(self, group: RaftGroup, header: EntryHeader, pins: ExitStack) -> ShardReader | CallerError:
+        """Return a reader of the shard that an entry addresses, or the refusal. Raises NotLeader or SystemFault."""
+        if not group.leads:
+            raise group.not_leader()
+        shard = header.database_id, header.shard_key, header.slot, header.slot_epoch, header.schema_epoch
+        try:
+            return pins.enter_context(self._node.machines[group.id].data.reader(*shard))
+        except CallerError as refusal:
+            return refusal
 
     def _check_recovered(self, payload: bytes) -> None:
         """Raise NotReady for an entry that relies on a directory or first devices that may have been rolled back."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from types import NoneType
 
+from iotdb_cluster.cluster.transport.messages import RemoteFailure
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod, WithBuffers
 from iotdb_cluster.data.statement_steps import AttributeChanges
 from iotdb_cluster.data.undo_entries import CopyKey
@@ -59,10 +60,14 @@ ADOPT_COPIES = PeerMethod("adopt undo copies", int, bool)
 LIST_KEPT_FILES = PeerMethod("list undo files", NoneType, dict[str, int])
 READ_KEPT_FILE = PeerMethod("read undo file", KeptFilePiece, memoryview, read=True)
 OPEN_COPY = PeerMethod("open undo copy", CopyKey, SourceCursor)
+# Request: copies of one step of a delete. Their pages may have rows of several shards. Level 12.
+OPEN_COPIES = PeerMethod("open undo copies", list[CopyKey], SourceCursor)
 OPEN_STORED = PeerMethod("open undo source", StoredSource, SourceCursor)
 PULL_SOURCE = PeerMethod("pull undo source", int, SourcePage)
 # Like `FILL_CELLS`, but it compares no values, and treats the internal series of a table like fields.
 RESTORE_CELLS = PeerMethod("restore cells", memoryview, list[int])
+# Like `PROPOSE_TOGETHER`, for such entries without common cells. Level 12.
+RESTORE_TOGETHER = PeerMethod("restore cells together", memoryview, list[tuple[None, RemoteFailure | None]])
 # Request: `u32 group`, then a CHANGE_ROWS entry with two blocks: the values of a step, and those before it. Its
 # `RowChange` has the record, number and step of that step's copy.
 REVERT_CELLS = PeerMethod("revert cells", memoryview, list[int])

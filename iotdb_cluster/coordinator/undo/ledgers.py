@@ -30,6 +30,7 @@ from iotdb_cluster.schema import PathPattern, SeriesSpec
 from iotdb_cluster.tables.errors import semantic_error
 
 RANGES_SHOWN_MAX = 5
+JOINT_COPIES_MAX = 200  # of one step, which a node reads together because their shards may share files
 
 
 async def _refuse_events(event: UndoEvent) -> None:
@@ -83,16 +84,21 @@ class LedgerUndo:
                     async for page in self._holders.pages(key):
                         yield self._heirs.get(database, database), page
 
-    async def _pages_to_restore(self, key: CopyKey) -> AsyncIterator[SourcePage]:
+    async def _pages_to_restore(self, key: CopyKey, *others: CopyKey) -> AsyncIterator[SourcePage]:
         database_ids = {key.database_id, *(heir.id for old, heir in self._heirs.items() if old.id == key.database_id)}
         deletes = [delete for delete in self._deletes if delete.database_id in database_ids]
-        async for page in self._holders.pages(key):
+        async for page in self._holders.joint_pages([key, *others]) if others else self._holders.pages(key):
             if not deletes:
                 yield page
             elif kept := await self._node.world.workers.run(
                 without_deleted, deletes, page, await tablets_of(self._progress, page)
             ):
                 yield kept
+
+    @property
+    def later_records(self) -> set[int]:
+        """The ids of the records that have replaced attributes which the statement had set."""
+        return {undo for listing in self._listings.values() for undo in listing.later_records}
 
     @property
     def lacks_notes(self) -> bool:
@@ -164,21 +170,45 @@ class LedgerUndo:
             missing: dict[int, str] = {}  # the reason, by time partition
             # Only empty cells are filled, so of two values the one that is written first stays.
             for step in (step for step in reversed(listing.steps) if step.kind in kinds):
-                for shard_key in sorted(step.shard_keys, key=key_partition, reverse=True):
-                    key = CopyKey(self._undo, database.id, step.number, step.step, shard_key)
-                    try:
-                        async for page in self._pages_to_restore(key):
-                            tablets = await tablets_of(self._progress, page)
-                            if step.kind is not StepKind.CHANGE_CELLS:
-                                await restorer.fill(*tablets)
-                            elif (slot := listing.slots.get(shard_key)) is not None:  # or all its rows are gone
-                                shard = RevertedShard(key, shard_key, slot, listing.generations.get(shard_key, 0))
-                                await restorer.revert(shard, *tablets)
-                    except CopyUnavailable as reason:
-                        missing[key_partition(shard_key)] = str(reason)
+                shard_keys = sorted(step.shard_keys, key=key_partition, reverse=True)
+                keys = [CopyKey(self._undo, database.id, step.number, step.step, shard) for shard in shard_keys]
+                if step.kind is StepKind.CHANGE_CELLS:
+                    missing |= await self._revert_cells(restorer, listing, keys)
+                    continue
+                for first in range(0, len(keys), JOINT_COPIES_MAX):
+                    missing |= await self._fill_cells(restorer, keys[first : first + JOINT_COPIES_MAX])
             if missing:
                 name, ranges = self._progress.services.name_of(database.path), self._describe(sorted(missing))
                 self._progress.problems.add(f"A copy with rows of {name} {ranges} is missing: {min(missing.values())}.")
+
+    async def _fill_cells(self, restorer: RowRestorer, keys: Sequence[CopyKey]) -> dict[int, str]:
+        """Restore what one step has deleted from some shards. Return why a copy is missing, by time partition."""
+        try:
+            async for page in self._pages_to_restore(*keys):
+                await restorer.fill(*await tablets_of(self._progress, page))
+        except CopyUnavailable as reason:
+            if len(keys) == 1:
+                return {key_partition(keys[0].shard_key or 0): str(reason)}
+            reasons = [await self._fill_cells(restorer, [key]) for key in keys]
+            return {partition: text for own in reasons for partition, text in own.items()}
+        return {}
+
+    async def _revert_cells(
+        self, restorer: RowRestorer, listing: UndoListing, keys: Sequence[CopyKey]
+    ) -> dict[int, str]:
+        """Revert what one step has written to some shards. Return why a copy is missing, by time partition."""
+        missing = {}
+        for key in keys:
+            shard_key = key.shard_key or 0
+            if (slot := listing.slots.get(shard_key)) is None:  # all its rows are gone
+                continue
+            shard = RevertedShard(key, shard_key, slot, listing.generations.get(shard_key, 0))
+            try:
+                async for page in self._pages_to_restore(key):
+                    await restorer.revert(shard, *await tablets_of(self._progress, page))
+            except CopyUnavailable as reason:
+                missing[key_partition(shard_key)] = str(reason)
+        return missing
 
     def _describe(self, partitions: Sequence[int]) -> str:
         interval, precision = self._node.partition_interval, self._node.settings.timestamp_precision

@@ -8,6 +8,7 @@ from functools import partial
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.undo_messages import (
     LIST_COPIES,
+    OPEN_COPIES,
     OPEN_COPY,
     OPEN_STORED,
     PULL_SOURCE,
@@ -108,6 +109,18 @@ class CopyHolders:
             responses |= await node.calls.collect_responses(silent, LIST_COPIES, undo, node.patient_deadline(1_000))
         by_node = await node.world.workers.run(lambda: {member: set(keys) for member, keys in responses.items()})
         return cls(progress, by_node, [member for member in members if member not in responses])
+
+    async def joint_pages(self, keys: Sequence[CopyKey]) -> AsyncIterator[SourcePage]:
+        """Yield the content of copies of one step of a delete, from a node that has all. Raises CopyUnavailable."""
+        node = self._progress.services.node
+        holder = next((member for member, held in self._by_node.items() if held.issuperset(keys)), None)
+        if holder is None or not node.meta.state.features.exact_undo:
+            raise CopyUnavailable("no node supplies them together")
+        try:
+            async for page in _pull_pages(self._progress, await node.send(holder, OPEN_COPIES, list(keys), LISTING_MS)):
+                yield page
+        except CallerError as error:
+            raise CopyUnavailable(error.message) from None
 
     async def pages(self, key: CopyKey) -> AsyncIterator[SourcePage]:
         """Yield the content of a copy. If a node fails, the next one starts again. Raises CopyUnavailable."""

@@ -10,7 +10,7 @@ import numpy as np
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
 from iotdb_cluster.cluster.transport.messages import FILL_CELLS, INSERT_COMPARED, INSERT_GUARDED
-from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS
+from iotdb_cluster.cluster.transport.undo_messages import RESTORE_CELLS, RESTORE_TOGETHER
 from iotdb_cluster.common.blocks import Block, device_numbers
 from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.errors import CallerError
@@ -21,6 +21,7 @@ from iotdb_cluster.coordinator.write.parts import PartOutcomes, WritePart
 from iotdb_cluster.coordinator.write.shared_entries import LocatedParts, OpenShardCallback
 from iotdb_cluster.data.entries import EntryHeader, encode_insert
 from iotdb_cluster.data.splitting import as_tablet
+from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import TimeCollision
 
@@ -44,6 +45,8 @@ class ComparedEntries:
 
         If the write `fills`, it leaves out the values whose cells have one, which is no failure.
         """
+        if options.is_undo and self._node.meta.state.features.exact_undo:
+            return await self._restore(located, options, deadline)
         by_shard: dict[tuple[int, int], list[tuple[WritePart, SlotLocation]]] = {}
         for part, location in located:
             by_shard.setdefault((part.database.id, part.partition), []).extend(
@@ -62,22 +65,46 @@ class ComparedEntries:
             await asyncio.gather(*(write_pending() for _ in range(min(len(by_shard), CONCURRENT_SHARDS_MAX))))
         return results
 
+    async def _restore(self, located: LocatedParts, options: WriteOptions, deadline: Deadline) -> PartOutcomes:
+        """Write the parts of one block, which have no cell in common, with few calls to each group."""
+        by_owner: dict[int, list[tuple[WritePart, SlotLocation]]] = {}
+        for part, location in located:
+            by_owner.setdefault(location.group, []).extend(
+                (part.with_rows([piece], part.partition), location) for piece in part.batch
+            )
+        outcomes: PartOutcomes = []
+
+        async def write_to(owner: int, parts: LocatedParts) -> None:
+            for first in range(0, len(parts), CONCURRENT_SHARDS_MAX):
+                together = parts[first : first + CONCURRENT_SHARDS_MAX]
+                entries = [self._entry(part, location, options, deadline) for part, location in together]
+                results = await self._node.proposals.propose_together(lambda: owner, entries, deadline)
+                for (part, _), result in zip(together, results, strict=True):
+                    outcomes.append((part, result if isinstance(result, CallerError) else None))
+
+        await gather_all(write_to(owner, parts) for owner, parts in by_owner.items())
+        return outcomes
+
+    def _entry(
+        self, part: WritePart, location: SlotLocation, options: WriteOptions, deadline: Deadline
+    ) -> ProposedEntry:
+        def payload(request: RequestId) -> bytes:
+            header = EntryHeader(
+                request, part.database.id, location.slot, location.epoch, part.epoch, part.partition, part.generation
+            )
+            return encode_insert(header, [part.batch[0].block], options.undo)
+
+        open_shard = partial(self._open_shard, part, deadline)
+        insert = INSERT_GUARDED if options.keeps_values else INSERT_COMPARED
+        method = RESTORE_CELLS if options.is_undo else FILL_CELLS if options.fills else insert
+        return ProposedEntry(payload, open_shard, method=method, joint_method=RESTORE_TOGETHER)
+
     async def _write_block(
         self, part: WritePart, location: SlotLocation, options: WriteOptions, deadline: Deadline
     ) -> PartOutcomes:
         block = part.batch[0].block
         fills = options.fills
-
-        def payload(request: RequestId) -> bytes:
-            header = EntryHeader(
-                request, part.database.id, location.slot, location.epoch, part.epoch, part.partition, part.generation
-            )
-            return encode_insert(header, [block], options.undo)
-
-        open_shard = partial(self._open_shard, part, deadline)
-        insert = INSERT_GUARDED if options.keeps_values else INSERT_COMPARED
-        method = RESTORE_CELLS if options.is_undo else FILL_CELLS if fills else insert
-        entry = ProposedEntry(payload, open_shard, method=method)
+        entry = self._entry(part, location, options, deadline)
         try:
             collisions = await self._node.proposals.propose_once(lambda: location.group, entry, deadline)
         except CallerError as error:

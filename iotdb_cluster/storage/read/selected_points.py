@@ -1,4 +1,4 @@
-"""Reads the points of a shard that a deletion would hide, without using the schema."""
+"""Reads the points of shards that a deletion would hide, without using the schema."""
 
 from __future__ import annotations
 
@@ -22,9 +22,12 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 from iotdb_cluster.storage.tombstones import Tombstone
 
 
-def selected_tablets(reader: SnapshotReader, selection: Tombstone) -> Iterator[Tablet]:
-    """Yield the live points that a tombstone selects, whatever its position. Raises CorruptData."""
-    inventory = Inventory([reader], None if selection.rows is None else selection.rows.devices)
+def selected_tablets(readers: Sequence[SnapshotReader], selection: Tombstone) -> Iterator[Tablet]:
+    """Yield the live points that a tombstone selects, whatever its position. `readers` ascend in time.
+
+    Raises CorruptData.
+    """
+    inventory = Inventory(readers, None if selection.rows is None else selection.rows.devices)
     for group in inventory.groups(_may_match(inventory.names, selection)):
         group, covered = _covered_series(inventory.names, group, selection)
         if not group.keys:
