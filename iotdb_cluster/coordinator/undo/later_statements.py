@@ -21,7 +21,7 @@ from iotdb_cluster.coordinator.undo.sources import CopyUnavailable, tablets_of
 from iotdb_cluster.data.statement_steps import AttributeChanges
 from iotdb_cluster.meta import MetaState, commands, undo_order
 from iotdb_cluster.meta.undo_order import LaterStatement
-from iotdb_cluster.meta.undo_records import ChangedRows, UndoRecord
+from iotdb_cluster.meta.undo_records import ChangedRows, UndoRecord, UndoState
 from iotdb_cluster.meta.undo_selections import Effect, Selection
 from iotdb_cluster.schema.series_declaration import DeclaredSeries
 from iotdb_cluster.tables.errors import semantic_error
@@ -29,6 +29,7 @@ from iotdb_cluster.tables.layout import field_id
 
 NUMBERS_SHOWN_MAX = 5
 TEXT_SHOWN_CHARS_MAX = 80
+_WRITES = Effect.LOADS, Effect.SETS_FIELDS, Effect.SETS_ATTRIBUTES
 
 
 def _names_any(selection: Selection, column_ids: Iterable[int | None]) -> bool:
@@ -118,12 +119,8 @@ def _live_databases(state: MetaState, record: UndoRecord) -> list[DatabaseRef]:
     return databases
 
 
-async def _search_copies(
-    services: UndoServices, record: UndoRecord, databases: Sequence[DatabaseRef], search: _Search
-) -> None:
-    progress, run = Progress(services, lambda: None, ""), services.node.world.workers.run
-    ledger = LedgerUndo(progress, record.id)
-    await ledger.list_steps(databases)
+async def _search_copies(progress: Progress, ledger: LedgerUndo, search: _Search) -> None:
+    run = progress.services.node.world.workers.run
     async for database, page in ledger.pages():
         if page.attributes is not None:
             await run(search.add_attributes, database.id, page.attributes)
@@ -141,23 +138,43 @@ async def check_order(services: UndoServices, record: UndoRecord, *, is_forced: 
     state = services.node.meta.state
     last, own = state.applied, undo_order.selections_of(record)
     in_the_way = list(undo_order.changes_of_successors(state, record))
+    ledger = LedgerUndo(progress := Progress(services, lambda: None, ""), record.id)
     if isinstance(record.subject, ChangedRows):
         databases = _live_databases(state, record)
         candidates = [
             later for later in undo_order.later_changes(state.undo, record.id, own) if not _is_respected(later, own)
         ]
         search = _Search(candidates, all(item.effect is Effect.SETS_FIELDS for item in own))
+        if candidates or any(item.effect in _WRITES for item in own):
+            await ledger.list_steps(databases)
         try:
             if candidates:
-                await _search_copies(services, record, databases, search)
+                await _search_copies(progress, ledger, search)
             in_the_way = search.found
             own = [_within(item, search.spans.get(item.database_id)) for item in own]
         except CopyUnavailable:
             in_the_way = candidates
+        in_the_way += _replacing_attributes(state, ledger.later_records - {later.undo for later in in_the_way})
     is_unfinished = (later.undo == other.id for later in in_the_way for other in state.undo.unfinished)
     if in_the_way and (not is_forced or any(is_unfinished)):
         raise _refusal(state, record, in_the_way)
+    if ledger.lacks_notes and not is_forced:
+        raise semantic_error(
+            f"nothing was changed: so many rows have been written over those of statement {record.number} that a new "
+            f"value can no longer be told from an equal one of the statement. UNDO {record.number} FORCE reverts each "
+            "cell that has the statement's value, whoever wrote it last"
+        )
     return commands.UndoCheck(last, tuple(own), tuple(later.undo for later in in_the_way))
+
+
+def _replacing_attributes(state: MetaState, undos: Iterable[int]) -> list[LaterStatement]:
+    """Describe records that have set the same attributes. Their rows may have other times than the statement's."""
+    records = filter(None, map(state.undo.by_id, sorted(undos)))
+    return [
+        LaterStatement(record.id, record.number, False, undo_order.selections_of(record))
+        for record in records
+        if record.state is not UndoState.UNDONE
+    ]
 
 
 def _within(selection: Selection, span: tuple[int, int] | None) -> Selection:

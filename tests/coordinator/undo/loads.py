@@ -8,7 +8,6 @@ import numpy as np
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.blocks import Tablet, client_shape
 from iotdb_cluster.common.columns import Column
-from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.schema.resolved_series import WriteOptions
@@ -30,10 +29,16 @@ class Load:
         self._table = trial.state().tables.get("plant", target)
         state = trial.state()
         database = state.database_of(target) if self._table is None else state.table_storage(self._table.storage_path)
-        statement = UndoableStatement(self._node.context, self._session, f"load {target}")
+        self._database_id = database.id
+        self._statement = UndoableStatement(self._node.context, self._session, f"load {target}")
+
+    @property
+    def number(self) -> int:
+        return self._statement.number
+
+    def _record(self, times: Sequence[int]) -> int:
         deadline = self._node.context.write_deadline()
-        self.id = trial.run(statement.before_load(database.id, None, INT64_MIN, INT64_MAX, deadline))
-        self.number = statement.number
+        return self._trial.run(self._statement.before_load(self._database_id, None, min(times), max(times), deadline))
 
     def write(self, names: Sequence[str], rows: Sequence[Sequence[Any]], remainders: Sequence[int] = ()) -> None:
         """Write rows to the table; each begins with its time."""
@@ -47,7 +52,7 @@ class Load:
             [Column.of(column.type.stored_type, own) for column, own in zip(columns, cells, strict=True)],
             np.array(remainders, np.int64) if remainders else None,
         )
-        writer = self._node.coordinator.link_services.writer.undoable(self.id)
+        writer = self._node.coordinator.link_services.writer.undoable(self._record(times))
         deadline = self._node.context.write_deadline()
         for failure in self._trial.run(writer.write(self._session, batch, AutoCreate.NOTHING, deadline)):
             raise failure.error
@@ -58,6 +63,7 @@ class Load:
         shape = client_shape(tuple(names), (ClientType.DOUBLE,) * len(names))
         columns = [Column.of(shape.types[0], own) for own in cells]
         batch = batch_of([Tablet(device, shape, np.array(times, np.int64), columns)])
-        options, deadline = WriteOptions(CURRENT_DIALECT, undo=self.id), self._node.context.write_deadline()
+        options = WriteOptions(CURRENT_DIALECT, undo=self._record(times))
+        deadline = self._node.context.write_deadline()
         for failure in self._trial.run(self._node.coordinator.writer.insert(batch, 0, deadline, options)):
             raise failure.error

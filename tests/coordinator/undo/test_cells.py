@@ -9,12 +9,14 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.write import shared_entries
-from iotdb_cluster.data import undo_queue, undo_watches
+from iotdb_cluster.data import undo_points, undo_queue, undo_watches
+from iotdb_cluster.storage.read import piece_tablets
 from tests.coordinator.undo.loads import Load
 from tests.coordinator.undo.support import (
     READINGS,
     WEEK,
     compact_everything,
+    create_meters,
     everything,
     insert,
     literal,
@@ -22,7 +24,7 @@ from tests.coordinator.undo.support import (
     slip,
     tree_session,
 )
-from tests.coordinator.views.support import CREATE_HOURLY, refreshed
+from tests.coordinator.views.support import CREATE_HOURLY, refreshed, refuses
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -122,17 +124,28 @@ class History:
         text = f"DELETE FROM pumps WHERE pump = '{pump}' AND time >= {since}"
         self._slip(text, partial(Pumps.delete, pump=pump, since=since))
 
+    def _refusal(self, text: str) -> str:
+        try:
+            self.sql(text)
+        except CallerError as error:
+            return error.message
+        return ""
+
     def undo(self) -> None:
-        if self.undoable:
-            number = self.undoable.pop()
-            try:
-                self.sql(f"UNDO {number}")
-            except CallerError as refusal:  # only a purged load is in the way, and it stays as it is
-                assert "and is final" in refusal.message
-                self.check()
-                self.sql(f"UNDO {number} FORCE")
-            self.events = [event for event in self.events if event[0] != number]
+        """Try to undo any statement. The newest must succeed, with FORCE if a purged load is in its way."""
+        if not self.undoable:
+            return
+        number = self.random.choice([self.undoable[-1], self.random.choice(self.undoable)])
+        if refusal := self._refusal(f"UNDO {number}"):
+            assert refusal.startswith("nothing was changed")
             self.check()
+            if number != self.undoable[-1]:
+                return
+            assert "and is final" in refusal
+            self.sql(f"UNDO {number} FORCE")
+        self.undoable.remove(number)
+        self.events = [event for event in self.events if event[0] != number]
+        self.check()
 
     def check(self) -> None:
         model = Pumps()
@@ -268,3 +281,57 @@ def test_an_undo_is_exact_after_the_devices_of_its_watches_were_forgotten(sql, m
     insert(sql, [(0, "a", 7.0, None)])
     sql(f"UNDO {number}")
     assert readings(sql) == [(0, "a", 7.0, "ok"), *READINGS[1:]]
+
+
+def test_an_undo_whose_notes_have_overflowed_needs_force(trial, sql, monkeypatch):
+    load = Load(trial, "meters")
+    load.write(("meter", "kw"), [(0, "a", 50.0), (0, "b", 50.0), (5, "a", 50.0), (6, "a", 50.0), (7, "a", 50.0)])
+    monkeypatch.setattr(undo_watches, "NOTES_BYTES_MAX", 0)
+    insert(sql, [(0, "b", 60.0, None), (6, "a", 60.0, None), (7, "a", None, "new")])
+    before = readings(sql)
+    refuses(sql, f"UNDO {load.number}", f"nothing was changed: so many rows .* UNDO {load.number} FORCE")
+    assert readings(sql) == before
+
+    assert "may have been reverted too" in sql.response(f"UNDO {load.number} FORCE")
+    kept = [(0, "b", 60.0, "ok"), (6, "a", 60.0, None), (7, "a", None, "new")]
+    assert readings(sql) == sorted([row for row in READINGS if row[:2] != (0, "b")] + kept, key=lambda row: row[:2])
+
+
+def test_the_overflow_by_a_later_load_ends_with_its_undo(trial, sql, monkeypatch):
+    monkeypatch.setattr(undo_watches, "NOTES_BYTES_MAX", 0)
+    number = slip(sql, "UPDATE meters SET kw = 7")
+    load = Load(trial, "meters")
+    load.write(("meter", "kw"), [(0, "a", 7.0), (0, "b", 8.0)])
+    sql(f"UNDO {load.number}")
+    sql(f"UNDO {number}")
+    assert readings(sql) == READINGS
+
+
+def test_loads_of_one_attribute_are_undone_in_order_although_their_rows_differ(trial, sql):
+    before = everything(sql)
+    first, second = Load(trial, "meters"), Load(trial, "meters")
+    first.write(("meter", "model"), [(5, "a", "wrong")])
+    second.write(("meter", "model"), [(WEEK + 5, "a", "wrong")])
+    refuses(sql, f"UNDO {first.number}", f"first run UNDO {second.number}")
+    sql(f"UNDO {second.number}")
+    sql(f"UNDO {first.number}")
+    assert everything(sql) == before
+
+
+def test_shards_that_share_files_come_back_together(monkeypatch):
+    monkeypatch.setattr(piece_tablets, "INSERT_BYTES", 2_000)
+    monkeypatch.setattr(undo_points, "INSERT_BYTES", 2_000)
+    monkeypatch.setattr(undo_points, "REGROUPED_BYTES_MAX", 6_000)
+    with Trial(1, nodes=1, replication=1, partition_interval_ms=WEEK, memtable_flush_bytes=1 << 22) as trial:
+        sql = create_meters(trial)
+        insert(
+            sql,
+            [(week * WEEK + 9, f"m{n}", week + n / 8, None if n % 3 else "x") for week in range(40) for n in range(9)],
+        )
+        sql("FLUSH")
+        sql(f"DELETE FROM meters WHERE meter = 'm1' AND time BETWEEN {4 * WEEK} AND {9 * WEEK}")
+        before = readings(sql)
+        number = slip(sql, f"DELETE FROM meters WHERE meter <> 'm2' AND time > {WEEK}")
+        insert(sql, [later := (20 * WEEK + 9, "m3", -1.0, "x")])
+        sql(f"UNDO {number}")
+        assert readings(sql) == [later if row[:2] == later[:2] else row for row in before]
