@@ -729,8 +729,8 @@ class DataGroup:
             self._decoded.put(id(payload), (payload, headers, built))
 
     def _validate_mark(self, mark: int) -> None:
-        if self.has_undo_begun(mark):
-            raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "the load was stopped by an UNDO of it")
+        if self.has_undo_begun(mark):  # it may already have passed this shard
+            raise CallerError(Status.QUERY_PROCESS_ERROR, "its UNDO was run before this load had ended")
         if mark != RESTORED and self.undo_queue.is_backlogged:
             raise NotReady("the values that earlier writes have replaced are still being saved for UNDO")
 

@@ -31,13 +31,11 @@ from iotdb_cluster.data.entries import (
     decode_body,
     decode_header,
     has_points,
-    insert_mark,
     shard_headers,
 )
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 from iotdb_cluster.data.schema_outcomes import SetLookup
-from iotdb_cluster.meta.undo_records import UndoState
 from iotdb_cluster.runtime.group_commit import GroupCommit, Round
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.storage import ShardReader
@@ -228,7 +226,6 @@ class WriteServing:
             if not group.leads:
                 raise group.not_leader()
             self._check_recovered(payload)
-            self._check_load(payload)
             await self._validate(group, self._node.machines[group.id], payload, deadline)
         except NotLeader:
             raise
@@ -237,12 +234,6 @@ class WriteServing:
                 raise group.not_leader() from None
             return refusal
         return None
-
-    def _check_load(self, payload: bytes) -> None:
-        """Refuse the rows of a load whose undo has begun, which may already have passed their shard."""
-        record = self._node.meta.state.undo.by_id(mark) if (mark := insert_mark(payload)) else None
-        if record is not None and record.state is not UndoState.AVAILABLE:
-            raise CallerError(Status.QUERY_PROCESS_ERROR, f"UNDO {record.number} was run before this load had ended")
 
     def pin_shard(self, group: RaftGroup, header: EntryHeader, pins: ExitStack) -> ShardReader | CallerError:
         """Return a reader of the shard that an entry addresses, or the refusal. Raises NotLeader or SystemFault."""

@@ -25,6 +25,8 @@ from tests.coordinator.undo.support import (
     tree_session,
 )
 from tests.coordinator.views.support import CREATE_HOURLY, refreshed, refuses
+from tests.support import linked_meters
+from tests.support.linked_clusters import LinkedClusters
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -253,7 +255,7 @@ def test_an_undo_stops_its_load(trial, sql):
     load = Load(trial, "meters")
     load.write(("meter", "kw"), [(0, "a", 50.0)])
     sql(f"UNDO {load.number}")
-    with pytest.raises(CallerError, match="stopped by an UNDO"):
+    with pytest.raises(CallerError, match="was run before this load had ended"):
         load.write(("meter", "kw"), [(0, "b", 50.0)])
     assert readings(sql) == READINGS
 
@@ -316,6 +318,19 @@ def test_loads_of_one_attribute_are_undone_in_order_although_their_rows_differ(t
     sql(f"UNDO {second.number}")
     sql(f"UNDO {first.number}")
     assert everything(sql) == before
+
+
+def test_a_link_follows_the_undo_of_a_load():
+    with LinkedClusters(site_options="deletes_per_day=100") as pair:
+        linked_meters.create_meters(pair.edge)
+        linked_meters.insert(pair.edge, (0, 2, 4))
+        pair.link()
+        before = linked_meters.edge_rows(pair)
+        pair.edge("INSERT INTO meters SELECT time + 2, meter, 9, 1 FROM meters")
+        linked_meters.assert_equal(pair, 8)
+        pair.edge("UNDO 1")
+        linked_meters.assert_equal(pair, 6)
+        assert linked_meters.center_rows(pair) == before
 
 
 def test_shards_that_share_files_come_back_together(monkeypatch):
