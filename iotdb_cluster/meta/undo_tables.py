@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import NamedTuple
 
 from msgspec import structs
@@ -173,6 +173,11 @@ def check_newest_drop(state: UndoableState, record: UndoRecord, dropped: Dropped
             raise semantic_error(f"a later table '{taken[0]}' was dropped too: {advice}")
 
 
+def _undos_of(state: UndoableState, matches: Callable[[DroppedTables], bool]) -> list[str]:
+    """Return the statements that would revert some drops, oldest first."""
+    return [f"UNDO {record.number}" for record, dropped in state.undo.with_subject(DroppedTables) if matches(dropped)]
+
+
 def _check_not_merging(state: UndoableState, table: Table) -> None:
     for record in state.undo.unfinished:
         if any(merge.table_id == table.id for merge in record.table_merges):
@@ -191,7 +196,9 @@ def revive_tables(
     """Return dropped tables to the catalog, and set their interim successors aside. Raises CallerError."""
     catalog, registry, database = state.tables, state.registry, dropped.database
     if not dropped.is_whole and catalog.database(database.name) is None:
-        raise semantic_error(f"the database '{database.name}' has been dropped too: undo that first, or create it")
+        drops = _undos_of(state, lambda other: other.is_whole and other.database.name == database.name)
+        advice = f"first run {drops[-1]}, or create it" if drops else "create it first"
+        raise semantic_error(f"nothing was changed: the database '{database.name}' has been dropped too, so {advice}")
     _check_readers(state.auth, dropped)
     tables = {table.name: _with_present_owner(state.auth, table, dropped) for table in dropped.tables}
     absorptions, names = [], {(target.table_id, target.column_id): target.name for target in targets}
@@ -281,7 +288,9 @@ def revive_column(
     """
     column = dropped.column
     if (table := state.tables.by_id(dropped.database, dropped.table_id)) is None:
-        raise semantic_error(f"the table of the column '{column.name}' has been dropped: undo that first")
+        drops = _undos_of(state, lambda other: any(table.id == dropped.table_id for table in other.tables))
+        advice = f"first run {drops[-1]}" if drops else "restore a backup instead"
+        raise semantic_error(f"nothing was changed: the table of '{column.name}' has been dropped, so {advice}")
     merges: tuple[TableMerge, ...] = ()
     columns = list(table.columns)
     if (interim := table.by_name.get(column.name)) is not None:

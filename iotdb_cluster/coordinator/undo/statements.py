@@ -32,8 +32,8 @@ CHECKS_MAX = 3  # of one UNDO, each of which a concurrent statement can outdate
 
 def _extent(record: UndoRecord) -> str:
     """Return a sentence on what a statement had changed, or "" if that is unknown."""
-    rows = "" if record.rows is None else f"{count_of(record.rows, 'rows')} in "
-    return f"It had changed {rows}{database_names(record)}." if record.databases else ""
+    extent = "data" if record.rows is None else count_of(record.rows, "rows")
+    return f"It had changed {extent} in {database_names(record)}." if record.databases else ""
 
 
 @dataclass(frozen=True, slots=True)

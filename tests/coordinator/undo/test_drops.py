@@ -98,7 +98,7 @@ def test_a_grant_for_the_successor_of_a_table_does_not_reach_the_dropped_rows(tr
 
 def test_an_undo_that_cannot_work_changes_nothing_and_says_what_to_do(sql):
     column, table = slip(sql, "ALTER TABLE meters DROP COLUMN note"), slip(sql, "DROP TABLE meters")
-    refuses(sql, f"UNDO {column}", "has been dropped: undo that first")
+    refuses(sql, f"UNDO {column}", r"has been dropped, so first run UNDO \d")
     sql("CREATE TABLE other (meter TAG)")
     sql("CREATE VIEW meters AS SELECT * FROM other")
     refuses(sql, f"UNDO {table}", "has been taken since. First run ALTER VIEW plant.meters RENAME TO meters_new")
