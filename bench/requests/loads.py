@@ -275,6 +275,13 @@ def compare_releases(
     return {"ok": is_met, "ratios": ratios}
 
 
+def _settled_cpu_ms(node: Node, work: Callable[[], object]) -> float:
+    """Like `_cpu_ms_of`, but first wait for the merges and copies that earlier steps have caused."""
+    node.execute("FLUSH")
+    settle([node.pid], 1)
+    return _cpu_ms_of(node, work)
+
+
 def _undo_number(message: str) -> int:
     if (match := re.search(r"UNDO (\d+) reverts", message)) is None:
         raise WrongResult(f"the statement should be undoable, but its response is: {message}")
@@ -284,10 +291,10 @@ def _undo_number(message: str) -> int:
 def _replace_rows(node: Node, table: str, rows: int, first: Path, second: Path) -> tuple[float, float]:
     """Return the CPU time of a first import, and of one that replaces all its values."""
     node.execute(f"CREATE TABLE {table} {COLUMNS}")
-    imported = _cpu_ms_of(node, lambda: node.import_file(table, first))
+    imported = _settled_cpu_ms(node, lambda: node.import_file(table, first))
     power = node.total_power(table)
     output: list[str] = []
-    replaced = _cpu_ms_of(node, lambda: output.append(node.import_file(table, second, "--replace")))
+    replaced = _settled_cpu_ms(node, lambda: output.append(node.import_file(table, second, "--replace")))
     if node.total_power(table) == power:
         raise WrongResult(f"the import has not replaced the values of {table}")
     node.execute(f"UNDO {_undo_number(output[0])}")
@@ -300,9 +307,9 @@ def _replace_rows(node: Node, table: str, rows: int, first: Path, second: Path) 
 def _undo_delete(node: Node, table: str, rows: int, pieces: Sequence[bytes]) -> tuple[float, float]:
     """Return the CPU time of a COPY, and of the undo of a DELETE of its rows."""
     node.execute(f"CREATE TABLE {table} {COLUMNS}")
-    copied = _cpu_ms_of(node, lambda: node.copy(table, pieces))
+    copied = _settled_cpu_ms(node, lambda: node.copy(table, pieces))
     number = _undo_number(node.execute(f"DELETE FROM {table}").header.status.message)
-    undone = _cpu_ms_of(node, lambda: node.execute(f"UNDO {number}"))
+    undone = _settled_cpu_ms(node, lambda: node.execute(f"UNDO {number}"))
     node.check_rows(table, rows)
     return copied, undone
 
@@ -320,10 +327,7 @@ def measure_undo(rows: int, rounds: int, ratio_max: float, only: str) -> Figures
         print_heading(f"CPU ms for {rows:,} rows", "plain load", "this", "ratio")
         ratios: dict[str, float] = {}
         for name, run in ((name, run) for name, run in cases.items() if only in name):
-            spent = []
-            for number in range(rounds + 1):  # the first run loads libraries
-                settle([node.pid], 1)
-                spent.append(run(f"t{len(ratios)}_{number}"))
+            spent = [run(f"t{len(ratios)}_{number}") for number in range(rounds + 1)]  # the first loads libraries
             plain, current = map(median, zip(*spent[1:], strict=True))
             ratios[name] = round(current / plain, 3)
             print_row(name, plain, current, ratios[name], missed=ratios[name] > ratio_max)
