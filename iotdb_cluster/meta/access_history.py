@@ -24,6 +24,7 @@ from iotdb_cluster.meta.screens import Screens
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.tag_grants import known_table_ids
 from iotdb_cluster.meta.undo_log import UndoLog
+from iotdb_cluster.meta.undo_records import DroppedAccount
 from iotdb_cluster.tables.catalog import Table
 
 # A former fact beyond these limits is forgotten. That can only make an undo find a new reader who is none.
@@ -202,7 +203,7 @@ class AccessHistory:
         resumed = set()
         for text in _texts(after - before):
             former = interrupted.get(text)
-            changes.since[_digest(text)] = step.index if former is None else former.since
+            changes.since[_digest(text)] = step.new_since if former is None else former.since
             resumed.add(former)
         changes.former = [fact for fact in changes.former if fact not in resumed]
         self._former_chars += changes.former_chars
@@ -225,11 +226,15 @@ class AccessHistory:
 
 
 class HistoryStep(msgspec.Struct, frozen=True):
-    """A meta command, with the ids of the first and the last undo record after it."""
+    """A meta command, with the ids of the first and the last undo record after it.
+
+    The facts that it adds hold from `new_since` on, unless it `is_undo` and they have held before.
+    """
 
     index: int
     oldest_record: int
     newest_record: int
+    new_since: int
     is_undo: bool
 
 
@@ -255,6 +260,17 @@ def _described_tables(state: _State, command: commands.Command) -> dict[Subject,
     return {table_subject(table): table for table in tables if table is not None}
 
 
+def _revives_unrecorded_account(state: _State, command: commands.Command) -> bool:
+    """Return whether a command undoes a drop of a user or role that the history lacks, as one before level 12."""
+    if not isinstance(command, commands.BeginUndo):
+        return False
+    return any(
+        holder_subject((account.is_role, account.name)) not in state.access_history.changed_since(record.id)
+        for record, account in state.undo.with_subject(DroppedAccount)
+        if record.number == command.number
+    )
+
+
 @contextmanager
 def recording_access(state: _State, index: int, command: commands.Command) -> Iterator[None]:
     """Record the changes of read access that the enclosed application of a command makes."""
@@ -270,6 +286,7 @@ def recording_access(state: _State, index: int, command: commands.Command) -> It
     changes_screens = commands.ScreenCommand | commands.DropUser | commands.DropUndoably | commands.BeginUndo
     links = screen_facts(state.screens) if isinstance(command, changes_screens) else None
     tables = _described_tables(state, command)
+    new_since = 0 if _revives_unrecorded_account(state, command) else index
     auth.before_change = remember
     try:
         yield
@@ -278,7 +295,9 @@ def recording_access(state: _State, index: int, command: commands.Command) -> It
 
     history = state.access_history
     if records := state.undo.all():
-        step = HistoryStep(index, records[0].id, records[-1].id, is_undo=isinstance(command, commands.BeginUndo))
+        step = HistoryStep(
+            index, records[0].id, records[-1].id, new_since, is_undo=isinstance(command, commands.BeginUndo)
+        )
         for holder, facts in sorted(holders.items()):
             history.record(holder_subject(holder), facts, holder_facts(auth, holder), step)
         if links is not None:

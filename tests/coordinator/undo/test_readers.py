@@ -2,11 +2,13 @@
 
 import random
 from contextlib import suppress
+from unittest.mock import patch
 
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import MetaState, access_history
+from iotdb_cluster.meta.levels import PREVIOUS_LEVEL, features_at
 from tests.coordinator.undo.support import READINGS, everything, insert, listed, readings, slip, tree_session
 from tests.coordinator.views.support import CREATE_HOURLY, create_user
 from tests.support.simulated_sessions import SqlSession
@@ -104,6 +106,23 @@ def test_everyday_changes_of_accounts_are_no_obstacle(trial, sql, mistake):
 
     sql(f"UNDO {number}")
     assert readings(sql)[2:] == READINGS
+
+
+@pytest.mark.parametrize("account", ["USER acme", "ROLE staff"])
+def test_an_account_that_was_dropped_before_an_upgrade_is_no_new_reader(trial, sql, account):
+    create_user(trial, "acme")
+    run(sql, "CREATE ROLE staff", "GRANT SELECT ON meters TO ROLE staff", "GRANT ROLE staff TO acme")
+    with patch.object(MetaState, "features", features_at(PREVIOUS_LEVEL)):
+        rows, dropped = slip(sql, "DELETE FROM meters"), slip(sql, f"DROP {account}")
+    run(sql, f"UNDO {dropped}", f"UNDO {rows}")
+    assert readings(SqlSession(trial, user="acme")) == READINGS
+
+
+def test_an_account_that_was_new_stays_so_after_the_undo_of_its_drop(trial, sql):
+    number = slip(sql, "DELETE FROM meters")
+    create_user(trial, "acme", "SELECT ON meters")
+    sql(f"UNDO {slip(sql, 'DROP USER acme')}")
+    assert remedies(sql, f"UNDO {number}") == ["REVOKE SELECT ON plant.meters FROM USER acme"]
 
 
 def test_another_account_of_the_same_name_is_a_new_reader(trial, sql):
