@@ -113,7 +113,7 @@ def _change_attributes(state: DatabaseState, step: AttributeChanges, index: int)
         if (stored := state.tree.attributes_of(device, step.measurement)) is not None:
             due = {key: new for key, (old, new) in changes.items() if stored.get(key) == old}
             if step.reverts:
-                due = {key: due[key] for key in changes if watches.retract(step.reverts, key, device) and key in due}
+                due = {key: new for key, new in due.items() if watches.retract(step.reverts, key, device)}
             for key in due if step.is_watched else ():
                 watches.note(step.undo, key, device, changes=True)
             merged = stored | due

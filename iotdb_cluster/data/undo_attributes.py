@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import takewhile
 from typing import TypeAlias
 
 from iotdb_cluster.common.cache import Memo
@@ -12,22 +13,20 @@ from iotdb_cluster.common.cache import Memo
 WATCHED_ATTRIBUTES_MAX = 100_000  # values of a table; for further ones, an undo only compares the value
 PLAIN = 0  # the writer of a change that has no record
 
-_Writers: TypeAlias = tuple[int, ...]  # distinct records or `PLAIN`, ordered by their last write
+_Writers: TypeAlias = tuple[int, ...]  # the record of each step that has set a value, or `PLAIN`, oldest first
 WritersByKey: TypeAlias = dict[str, dict[str, _Writers]]
 
 
 def _followed_by(writers: _Writers, writer: int) -> _Writers:
-    return (*(other for other in writers if other != writer), writer)
+    """Append a writer. A plain one is left out where it tells nothing: at the start, and after another plain one."""
+    return writers if writer == PLAIN and (not writers or writers[-1] == PLAIN) else (*writers, writer)
 
 
 def _with_final(writers: _Writers, ended: Container[int]) -> _Writers:
     """Turn ended records into plain writers, and return () if no record is left."""
     kept: _Writers = ()
     for writer in writers:
-        if writer not in ended and writer != PLAIN:
-            kept = _followed_by(kept, writer)
-        elif kept:
-            kept = _followed_by(kept, PLAIN)
+        kept = _followed_by(kept, PLAIN if writer in ended else writer)
     return kept
 
 
@@ -47,25 +46,26 @@ class AttributeWatches:
         )
 
     def note(self, writer: int, key: str, device: str, *, changes: bool) -> bool:
-        """Record a write. Return whether the value is watched."""
+        """Record a write. Return whether the writer's undo has to `retract` it."""
         writers = self.writers.get(key, {}).get(device, ())
         if not writers and (
             writer == PLAIN or not changes or sum(map(len, self.writers.values())) >= WATCHED_ATTRIBUTES_MAX
         ):
             return False
         # A load repeats an attribute with each of its rows, which must not hide the writers in between.
-        if changes or writer == PLAIN or writer not in writers:
-            self.writers.setdefault(key, {})[device] = _followed_by(writers, writer)
+        if writer != PLAIN and writer in writers and not changes:
+            return False
+        self.writers.setdefault(key, {})[device] = _followed_by(writers, writer)
         return True
 
     def retract(self, undo: int, key: str, device: str) -> bool:
-        """Forget a statement's write, unless another has followed it. Return whether its undo may change the value."""
+        """Forget a statement's last write, unless another has followed it. Return whether its undo may change the value."""
         writers = self.writers.get(key, {}).get(device, ())
         if undo not in writers:
             return True
         if writers[-1] != undo:
             return False
-        if kept := _with_final(writers[:-1], ()):
+        if kept := writers[:-1]:
             self.writers[key][device] = kept
         else:
             del self.writers[key][device]
@@ -77,8 +77,9 @@ class AttributeWatches:
         """Return the records that have replaced a value of this one, and whose own value is still there."""
         later = set[int]()
         for writers in {writers for by_device in self.writers.values() for writers in by_device.values()}:
-            if undo in writers and PLAIN not in (following := writers[writers.index(undo) + 1 :]):
-                later.update(following)
+            since_plain = list(takewhile(lambda writer: writer != PLAIN, reversed(writers)))
+            if undo in since_plain:
+                later.update(writer for writer in since_plain[: since_plain.index(undo)] if writer > undo)
         return sorted(later)
 
     def forget(self, undos: Container[int]) -> None:

@@ -350,3 +350,13 @@ def test_shards_that_share_files_come_back_together(monkeypatch):
         insert(sql, [later := (20 * WEEK + 9, "m3", -1.0, "x")])
         sql(f"UNDO {number}")
         assert readings(sql) == [later if row[:2] == later[:2] else row for row in before]
+
+
+def test_an_attribute_that_a_device_confirms_during_a_load_stays(trial, sql):
+    load = Load(trial, "meters")
+    load.write(("meter", "model"), [(0, "a", "first"), (0, "b", "first")])
+    insert(sql, [(0, "a", "first")], "time, meter, model")
+    for model in ("second", "second", "third"):
+        load.write(("meter", "model"), [(0, "a", model), (0, "b", model)])
+    sql(f"UNDO {load.number}")
+    assert sql("SELECT DISTINCT model FROM meters WHERE meter <> 'c' ORDER BY 1") == [("first",), ("model b",)]
