@@ -73,16 +73,21 @@ class AttributeWatches:
                 del self.writers[key]
         return True
 
+    def _distinct(self) -> set[_Writers]:
+        return set[_Writers]().union(*map(dict.values, self.writers.values()))
+
     def later_records(self, undo: int) -> list[int]:
         """Return the records that have replaced a value of this one, and whose own value is still there."""
         later = set[int]()
-        for writers in {writers for by_device in self.writers.values() for writers in by_device.values()}:
+        for writers in self._distinct():
             since_plain = list(takewhile(lambda writer: writer != PLAIN, reversed(writers)))
             if undo in since_plain:
                 later.update(writer for writer in since_plain[: since_plain.index(undo)] if writer > undo)
         return sorted(later)
 
     def forget(self, undos: Container[int]) -> None:
+        if not any(writer in undos for writers in self._distinct() for writer in writers):
+            return
         remaining: Callable[[_Writers], _Writers] = Memo(partial(_with_final, ended=undos)).__getitem__
         by_key = {
             key: {device: kept for device, writers in by_device.items() if (kept := remaining(writers))}

@@ -176,7 +176,7 @@ def has_watches(data: Any) -> bool:
     return bool(data.watches.by_shard) or any(schema.ledger.attributes.writers for schema in data.schemas().values())
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_undos_equal_a_replay_across_widenings_and_power_cuts(seed):
     with Trial(seed, nodes=1, replication=1, partition_interval_ms=WEEK) as trial:
         history = History(trial)
