@@ -6,7 +6,7 @@ import json
 import shutil
 import time
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from statistics import median
 from typing import Any
 
@@ -26,7 +26,7 @@ from bench.harness.processes import Processes
 from bench.harness.report import print_heading, print_row
 from bench.harness.resources import MIB, cpu_ms, io_bytes, profiling
 from bench.harness.tablet_clients import TabletClient
-from bench.harness.thrift import execute_as_0_12
+from bench.harness.thrift import RequestFailed, execute_as_0_12
 from bench.large.contents import ExpectedContents
 from bench.large.data import REQUEST_ROWS, TABLES
 from bench.large.run import Run
@@ -61,7 +61,7 @@ class Operations:
 
     def restore(self) -> None:
         self._execute("DROP TABLE t")
-        execute_as_0_12(self._cluster.ports[0], "FULL MERGE")  # ends the undo, in a way that all releases accept
+        self._erase()
         self._finish_background_work()
         with self._measured("restore"):
             database = self._expected.table.database
@@ -122,7 +122,7 @@ class Operations:
         with self._measured("delete_device", awaits_compaction=True):
             self._execute(self._expected.delete_device())
             if self._options.quiet_s:
-                execute_as_0_12(self._cluster.ports[0], "FULL MERGE")
+                self._erase()
 
     def backup_again(self) -> None:
         with self._measured("backup_again"):
@@ -192,6 +192,12 @@ class Operations:
     def _execute(self, *statements: str) -> None:
         with closing(TabletClient(self._server(), self._expected.table.database)) as client:
             client.execute(*statements)
+
+    def _erase(self) -> None:
+        """End all undos, and apply the deletes to the files."""
+        with suppress(RequestFailed):  # a release before 0.9.0 has no undo
+            self._execute("PURGE UNDO")
+        execute_as_0_12(self._cluster.ports[0], "FULL MERGE")
 
     def _replicas(self) -> list[dict[str, Any]]:
         """Return nodetool's row for each replica of a data group."""

@@ -150,7 +150,7 @@ class Coordinator:
             continuous,
             rollup_guard.before_tree_ttl,
             delete_warning,
-            self._end_undo,
+            self._prepare_erasure,
             audit,
         )
         self._postgres_writer: PostgresWriter | None = None
@@ -282,8 +282,8 @@ class Coordinator:
     async def _kept_warning(self, user: str, account: str) -> WarningText:
         return await self.mqtt.keeper.dropped_account_warning(user, account)
 
-    async def _end_undo(self, deadline: Deadline) -> Completion:
-        return await self._undo_purger.purge_all(deadline)
+    async def _prepare_erasure(self, deadline: Deadline) -> Completion | None:
+        return await self._undo_purger.prepare_erasure(deadline)
 
     def _next_query_id(self) -> int:
         return self.port.service.next_query_id()

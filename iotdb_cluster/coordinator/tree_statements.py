@@ -72,7 +72,7 @@ class TreeStatements:
             [Session, st.SetTtl | st.UnsetTtl | st.SetStorageGroup], Awaitable[WarningText | None]
         ],
         delete_warning: Callable[[Session, st.Statement], Completion | None],
-        end_undo: Callable[[Deadline], Awaitable[Completion]],
+        prepare_erasure: Callable[[Deadline], Awaitable[Completion | None]],
         audit: AuditLog,
     ) -> None:
         self._node = node
@@ -86,7 +86,7 @@ class TreeStatements:
         self._continuous = continuous
         self._before_ttl_change = before_ttl_change  # returns any warning
         self._delete_warning = delete_warning
-        self._end_undo = end_undo
+        self._prepare_erasure = prepare_erasure
         self._audit = audit
         self._handlers: dict[type[st.Statement], Callable[[Any, Deadline], Awaitable[Completion | None]]] = {
             st.SetStorageGroup: self._create_database,
@@ -248,7 +248,7 @@ class TreeStatements:
             creation = self._create_together(statement, session.dialect, deadline)
             return await self._audit.run_statement(session, statement, creation)
         if isinstance(statement, st.Merge):
-            return await self._audit.run_statement(session, statement, self._merge(session, statement, deadline))
+            return await self._audit.run_statement(session, statement, self._merge(statement, deadline))
         if type(statement) in self._undoable_handlers:
             undo = UndoableStatement(self._node, session, text or _describe_call(statement))
             return await undo.complete(self._destroy(session, statement, undo, deadline))
@@ -365,11 +365,8 @@ class TreeStatements:
     async def _flush_statement(self, statement: st.Flush, deadline: Deadline) -> None:
         await self._maintenance.flush(statement.paths, deadline)
 
-    async def _merge(self, session: Session, statement: st.Merge, deadline: Deadline) -> Completion | None:
-        # FULL MERGE is how the administrator erases deleted values, so it must not leave them in copies.
-        state = self._node.meta.state
-        ends_undo = statement.full and session.user == state.auth.administrator and len(state.undo)
-        completion = await self._end_undo(deadline) if ends_undo else None
+    async def _merge(self, statement: st.Merge, deadline: Deadline) -> Completion | None:
+        completion = await self._prepare_erasure(deadline) if statement.full else None
         await self._maintenance.merge(statement.full, deadline)
         return completion
 

@@ -1088,6 +1088,16 @@ class NoteMergingRestore(_Command, tag="note_merging_restore"):
     database_id: int
 
 
+class BeginErasure(_Command, tag="begin_erasure"):
+    """Have each node remove all deleted values from its files, for FULL MERGE. Since level 12."""
+
+
+class EndErasure(_Command, tag="end_erasure"):
+    """Record that all nodes have done what the `BeginErasure` at the index `begun` has asked. Since level 12."""
+
+    begun: int
+
+
 UndoCommand: TypeAlias = DropUndoably | RecordChangedRows | BeginUndo | AdvanceUndo | EndUndo | NoteMergingRestore
 NodeCommand: TypeAlias = (
     IdentifyCluster | RegisterNode | JoinNode | LeaveNode | LeaveNodes | RemoveNode | FinishRollback
@@ -1189,4 +1199,6 @@ Command: TypeAlias = (
     | CredentialCommand
     | ScreenCommand
     | UndoCommand
+    | BeginErasure
+    | EndErasure
 )

@@ -63,6 +63,7 @@ class Features(NamedTuple):
     first_keys: bool  # a column that no rule of this level has added records the first MQTT key that it takes
     confirmed_edges: bool  # a site accepts another edge only after a statement at the center
     first_fills: bool  # a materialized view records that its first fill is running, so that queries wait for it
+    complete_erasure: bool  # FULL MERGE is in the meta state until all nodes have also rewritten their logs
     exact_undo: bool  # an undo knows the later statements and writes that concern its rows, and loads have records
 
 
@@ -95,6 +96,7 @@ FEATURE_LEVELS: Final = {
     "first_keys": 12,
     "confirmed_edges": 12,
     "first_fills": 12,
+    "complete_erasure": 12,
     "exact_undo": 12,
 }
 

@@ -57,6 +57,7 @@ CLUSTER_SPECIFIC = {
     "MetaState.backups": "vouches for the log positions in this cluster's snapshots",
     "MetaState.backup_schedule": "a restore copies it, paused, unless the target has a schedule of its own",
     "MetaState.partial_restores": "their data is incomplete",
+    "MetaState.pending_erasure": "concerns the files of this cluster's nodes",
     "MetaState.undo": "refers to copies on this cluster's nodes, and to data that backups leave out",
     "TableCatalog.revivable_ids": "an index of that",
     "MetaState.access_history": "serves only those records",

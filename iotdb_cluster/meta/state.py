@@ -117,6 +117,7 @@ class MetaState:
         self.partial_restores = PartialRestores()
         self.undo = UndoLog()
         self.access_history = AccessHistory()
+        self.pending_erasure = 0  # the index of a FULL MERGE that not all nodes have finished
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -514,6 +515,10 @@ class MetaState:
             self._change_backups(index, command)
         elif isinstance(command, commands.SetSystemMode):
             self._read_only = command.read_only
+        elif isinstance(command, commands.BeginErasure):
+            self.pending_erasure = index
+        elif isinstance(command, commands.EndErasure):
+            self.pending_erasure = 0 if self.pending_erasure == command.begun else self.pending_erasure
         else:
             self._bootstrap(index, command)
         return None
@@ -872,6 +877,7 @@ class MetaState:
                 **({"backup_schedule": msgspec.to_builtins(self.backup_schedule)} if self.backup_schedule else {}),
                 **({"partial_restores": self.partial_restores.dump()} if self.partial_restores.pending else {}),
                 **({"undo": self.undo.dump()} if self.undo.last_number else {}),
+                **({"erasure": self.pending_erasure} if self.pending_erasure else {}),
                 **({"access_history": self.access_history.dump()} if self.access_history else {}),
             },
             record_buffers,
@@ -916,6 +922,7 @@ class MetaState:
         state.backup_schedule = msgspec.convert(dumped.get("backup_schedule"), BackupSchedule | None)
         state.partial_restores = PartialRestores(dumped.get("partial_restores", ()))
         state.undo = UndoLog(dumped.get("undo"))
+        state.pending_erasure = dumped.get("erasure", 0)
         state.access_history = AccessHistory(dumped.get("access_history", ()))
 
         # This index is not stored either. Without it, links and grants would forget tables that an undo can bring back.

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from enum import StrEnum
 
 import msgspec
+from msgspec import structs
 
 from iotdb_cluster.meta.undo_records import UndoOrigin, UndoRecord, UndoState
 from iotdb_cluster.meta.undo_selections import Selection, enclosing
 
 ENDED_MAX = 100  # for each reason
 FINAL_SELECTIONS_MAX = 2_000  # beyond this, older ones are replaced by their bounds
+# A statement has its values after one of these. The dashes of a command's option begin no comment.
+_BEFORE_VALUES = re.compile(r"\b(?:set|where|values|select|with)\b|['$(]|/\*|(?<!\w )--|-- ", re.IGNORECASE)
 
 
 class EndReason(StrEnum):
@@ -42,6 +46,12 @@ _TEXTS = {
     EndReason.RESTORE: "the cluster was restored",
     EndReason.UNUSED: "it has changed nothing",
 }
+
+
+def _without_values(origin: UndoOrigin) -> UndoOrigin:
+    """Cut a statement's text after the name of its table."""
+    match = _BEFORE_VALUES.search(origin.text)
+    return origin if match is None else structs.replace(origin, text=f"{origin.text[: match.start()].strip()} ...")
 
 
 class EndedRecord(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -83,7 +93,7 @@ class Endings(msgspec.Struct, omit_defaults=True):
         if not final or reason is EndReason.UNUSED:
             return
         self.records += (
-            EndedRecord(record.number, record.origin, reason, record.databases, record.rows, ended_ms)
+            EndedRecord(record.number, _without_values(record.origin), reason, record.databases, record.rows, ended_ms)
             for record in final[-ENDED_MAX:]
         )
         surplus = {record.number for record in [item for item in self.records if item.reason is reason][:-ENDED_MAX]}

@@ -27,6 +27,7 @@ class TableStatement(msgspec.Struct, frozen=True):
 
     allowed: ClassVar[Allowed] = Allowed.WHILE_WRITABLE
     is_audited: ClassVar[bool] = True
+    has_values: ClassVar[bool] = False  # of fields or attributes, which the audit log masks
     # A refusal by these checks is not recorded as the statement's outcome. The others follow, the privilege first.
     checks_before_audit: ClassVar[tuple[Check, ...]] = (Check.MODE,)
     is_query: ClassVar[bool] = False  # it has a result set
@@ -268,6 +269,7 @@ class _OnSelectedDevices(StatementOnTable, frozen=True):
 
     accepts_tag_grants: ClassVar = True
     accepts_parameters: ClassVar = True
+    has_values: ClassVar = True
 
 
 class Update(_OnSelectedDevices, frozen=True):

@@ -29,6 +29,17 @@ class PurgeUndo(TableStatement, frozen=True):
         _require_administrator(caller)
 
 
+class PurgeUndoOn(TableStatement, frozen=True):
+    """PURGE UNDO ON, for a `table`, for all tables of a `database`, or for a `path` of the tree."""
+
+    database: str = ""
+    table: str | None = None
+    path: str = ""
+
+    def authorize(self, caller: Caller) -> None:
+        _require_administrator(caller)
+
+
 class ShowUndo(ReadOnlyStatement, frozen=True):
     def authorize(self, caller: Caller) -> None:
         _require_administrator(caller)

@@ -13,6 +13,7 @@ ROW = "site = 'gone' AND time = 5"
 
 
 def merge_and_back_up(plant: Plant) -> None:
+    plant.sql("PURGE UNDO")
     plant.execute("FULL MERGE")
     plant.simulation.run_until(5_000)
     plant.job("backup")
@@ -84,6 +85,7 @@ def test_backup_after_the_removal_of_a_mistake_reads_no_unchanged_file(statement
         unchanged = {path: data for path, data in plant.chunk_objects().items() if SECRET not in stored_doubles([data])}
         plant.sql(statement)
         plant.job("backup")  # the deletions are still pending
+        plant.sql("PURGE UNDO ON m")
         plant.execute("FULL MERGE")
         plant.simulation.run_until(5_000)
         rows = plant.rows()

@@ -159,7 +159,7 @@ def test_no_acknowledged_reading_is_lost(new_cluster: Callable[..., Processes], 
             cluster.wait()
             plant.wait_for_readings(accepting)
             plant.sql("FLUSH")
-            execute_as_0_12(cluster.ports[0], "MERGE")  # FULL MERGE would also end all undo
+            execute_as_0_12(cluster.ports[0], "MERGE")
             cluster.add()
             if nodes > 1:
                 cluster.kill(2)

@@ -34,6 +34,7 @@ from iotdb_cluster.cluster.log.segment import (
     open_segment,
     segment_numbers,
     segment_path,
+    zero_segment,
 )
 from iotdb_cluster.common.errors import CorruptData, SystemFault, check
 from iotdb_cluster.common.histogram import Stopwatch
@@ -143,6 +144,7 @@ class DurableLog:
         self._shrink_requested = False
         self._probe_requested = False  # a batch is due even if it is empty, to measure the disk
         self._is_renewing = False  # a damaged segment is being created again
+        self._is_zeroing = False  # a stale segment is being overwritten
         self._lost: Sequence[tuple[int, int]] = ()  # accepted losses: first and last sequence
         self._deletion_failed = False  # deleting another segment could then leave a gap in the numbers
         self._log_id = 0  # random, and the same in all segments, so that one of another log is noticed
@@ -377,9 +379,14 @@ class DurableLog:
 
     def pins_damaged_segment(self) -> list[int]:
         """Return the replicas with entries in a damaged segment, or before one: segments are freed in order."""
+        return self._pins_through(lambda segment: segment.is_damaged)
+
+    def _pins_through(self, must_be_freed: Callable[[Segment], bool]) -> list[int]:
         closed = list(self._in_use)[:-1]
-        while closed and not closed[-1].is_damaged:
+        while closed and not must_be_freed(closed[-1]):
             closed.pop()
+        if not closed:
+            return []
         numbers = {segment.number for segment in closed}
         return [
             replica
@@ -389,7 +396,9 @@ class DurableLog:
 
     def _must_leave_segment(self) -> bool:
         current = self._in_use[-1]
-        return current.is_damaged and current.first_sequence > 0 and not all(free.is_damaged for free in self._free)
+        if not current.needs_renewal or not current.first_sequence:
+            return False
+        return not all(free.is_damaged if current.is_damaged else free.needs_renewal for free in self._free)
 
     async def _renew_segment(self, damaged: Segment) -> None:
         try:
@@ -401,6 +410,40 @@ class DurableLog:
         else:
             damaged.file.close()
         self._is_renewing = False
+
+    # --- erasure ------------------------------------------------------------------------------------------------------
+    def mark_segments_stale(self) -> None:
+        """Have each present segment filled with zeros once it is free.
+
+        The caller must compact the replicas in `pins_stale_segment`, and `probe` while `has_stale_segments`.
+        """
+        for segment in self._segments.values():
+            segment.is_stale = True
+
+    @property
+    def writes_to_stale_segment(self) -> bool:
+        return self._in_use[-1].is_stale
+
+    @property
+    def has_stale_segments(self) -> bool:
+        """Whether a file may still have batches from before `mark_segments_stale`."""
+        is_unsettled = self._is_zeroing or self._is_renewing or self._deletion_failed
+        return is_unsettled or any(segment.needs_renewal for segment in self._segments.values())
+
+    def pins_stale_segment(self) -> list[int]:
+        """Return the replicas whose entries keep a stale segment from being freed."""
+        return self._pins_through(lambda segment: segment.is_stale)
+
+    async def _zero_segment(self, segment: Segment) -> None:
+        """Overwrite a segment in place, which needs no disk space. If that fails, it is created again."""
+        try:
+            await self._run_on_worker(Pool.UPKEEP, zero_segment, segment)
+            segment.is_stale = False
+        except OSError as exception:
+            logger.warning("cannot overwrite %s, so it will be replaced: %s", segment.path, exception)
+            segment.is_damaged = True
+        self._add_segment(segment)
+        self._is_zeroing = False
 
     # --- writing ------------------------------------------------------------------------------------------------------
     def submit(self, records: Sequence[Record], done: Callable[[], None]) -> None:
@@ -662,7 +705,7 @@ class DurableLog:
     # --- segments -----------------------------------------------------------------------------------------------------
     def _switch_segment(self) -> None:
         """Continue in the free segment with the lowest number, because only the highest one can be deleted."""
-        segment = min(self._free, key=lambda segment: (segment.is_damaged, segment.number))
+        segment = min(self._free, key=lambda segment: (segment.is_damaged, segment.is_stale, segment.number))
         self._free.remove(segment)
         self._in_use.append(segment)
         self._end = FIRST_BATCH_OFFSET
@@ -672,7 +715,7 @@ class DurableLog:
 
     def _spares_needed(self) -> int:
         """Return how many free segments it takes to have `spare_segments` of preallocated space (R)."""
-        must_leave = bool(self._in_use) and self._in_use[-1].is_damaged
+        must_leave = bool(self._in_use) and self._in_use[-1].needs_renewal
         return max(int(must_leave), self._options.spare_segments - self._is_nearly_empty())
 
     def _has_surplus(self, free_max: int) -> bool:
@@ -684,7 +727,7 @@ class DurableLog:
     def _should_switch_early(self) -> bool:
         """Return whether only the number or the contents of the current segment keep the log from shrinking."""
         smallest = max(1, self._options.spare_segments)
-        if len(self._in_use) > 1 or len(self._segments) <= smallest or self._deletion_failed:
+        if len(self._in_use) > 1 or len(self._segments) <= smallest or self._deletion_failed or self.has_stale_segments:
             return False
         is_used = not self._is_nearly_empty() and self._end > SWITCH_BYTES_MIN
         return is_used or self._in_use[0].number > smallest
@@ -728,6 +771,7 @@ class DurableLog:
         self._spares = None
         needed = self._spares_needed()
         damaged = next((segment for segment in self._free if segment.is_damaged), None)
+        stale = next((segment for segment in self._free if segment.is_stale and not segment.is_damaged), None)
         if damaged is not None and self._spare_timer is None:
             self._free.remove(self._segments.pop(damaged.number))
             self._is_renewing = True
@@ -736,6 +780,10 @@ class DurableLog:
             segment = self._segments.pop(max(self._segments))
             self._free.remove(segment)
             self._spares = asyncio.ensure_future(self._delete_segment(segment))
+        elif stale is not None:
+            self._free.remove(self._segments.pop(stale.number))
+            self._is_zeroing = True
+            self._spares = asyncio.ensure_future(self._zero_segment(stale))
         elif len(self._free) >= needed:
             self.lacks_spares = False
         elif self._spare_timer is None:
@@ -756,7 +804,10 @@ class DurableLog:
         self.lacks_spares = True
 
     def _try_spares(self) -> None:
-        self._spares = self._spare_timer = None
+        self._spare_timer = None
+        if self._is_zeroing:  # the next batch tries again
+            return
+        self._spares = None
         if self._running and not self._closing:
             self._adjust_spares()
 

@@ -39,6 +39,11 @@ class Segment:
     log_id: int
     first_sequence: int = 0
     is_damaged: bool = False  # its file is corrupt or lost, so it is to be freed and created again
+    is_stale: bool = False  # it may have erased values, so it is to be freed and filled with zeros
+
+    @property
+    def needs_renewal(self) -> bool:
+        return self.is_damaged or self.is_stale
 
 
 def segment_path(directory: str, number: int) -> str:
@@ -56,6 +61,23 @@ def segment_numbers(files: FileSystem, directory: str) -> list[int]:
     return sorted(number for name in files.list(directory) if (number := segment_number(name)) is not None)
 
 
+def _write_zeros(file: File, offset: int, size: int) -> None:
+    """Fill a file with zeros from `offset` to `size`. The caller must sync the last of them."""
+    zeros = bytes(min(size, MIB))
+    while offset < size:
+        length = min(MIB - offset % MIB, size - offset)
+        file.write(offset, zeros[:length])
+        offset += length
+        if offset % (4 * MIB) == 0:
+            file.sync()  # in portions, so that the log's own syncs do not wait for all of it
+
+
+def zero_segment(segment: Segment) -> None:
+    """Durably overwrite the batches of a free segment. Recovery ignores them, also if this is interrupted."""
+    _write_zeros(segment.file, FIRST_BATCH_OFFSET, segment.size)
+    segment.file.sync()
+
+
 def create_segment(files: FileSystem, directory: str, number: int, size: int, log_id: int) -> Segment:
     """Durably create a segment filled with zeros. On OSError, the temporary file is removed."""
     path = segment_path(directory, number)
@@ -63,13 +85,7 @@ def create_segment(files: FileSystem, directory: str, number: int, size: int, lo
     file = files.open(temporary, create=True)
     try:
         file.truncate(0)
-        zeros = bytes(min(size, MIB))
-        offset = 0
-        while offset < size:
-            file.write(offset, zeros[: size - offset])
-            offset += len(zeros)
-            if offset % (4 * MIB) == 0:
-                file.sync()  # in portions, so that the log's own syncs do not wait for all of it
+        _write_zeros(file, 0, size)
         header = _HEADER.pack(_MAGIC, VERSION, log_id, size)
         file.write(0, header + _CRC.pack(crc32c(header)))
         file.sync()

@@ -94,7 +94,7 @@ class Maintenance:
         admission = AdmissionControl(
             node.settings, node.memory.memtables, node.id, gossip.free_bytes, partial(stores_view, node)
         )
-        self.compaction = Compaction(node, checkpointer, lambda: disk.free_bytes)
+        self.compaction = Compaction(node, machine, checkpointer, lambda: disk.free_bytes)
         writes = WriteServing(node, admission)
         ComparedInserts(node, writes)
         LoadComparisons(node)

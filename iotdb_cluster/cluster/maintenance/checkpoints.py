@@ -278,14 +278,13 @@ class Checkpointer:
         return all(not status.bytes or now - status.changed_ms > IDLE_FLUSH_MS for status in statuses)
 
     def _blocks_shrinking(self, group_id: int) -> bool:
-        """Return whether a group holds an old segment of a quiet log with entries that all its members have."""
-        group = self._node.driver.groups.get(group_id)
+        """Return whether a group needlessly holds a stale segment, or an old one of a quiet log."""
+        group, log = self._node.driver.groups.get(group_id), self._node.log
+        if group is None or self._status(group_id).low_water < group.log.first_index():
+            return False
         return (
-            group is not None
-            and self._log_is_quiet()
-            and self._node.log.pins_old_segment(group.replica)
-            and self._status(group_id).low_water >= group.log.first_index()
-        )
+            self._log_is_quiet() and log.pins_old_segment(group.replica)
+        ) or group.replica in log.pins_stale_segment()
 
     def _status(self, group_id: int) -> _GroupStatus:
         status = self._statuses.get(group_id)

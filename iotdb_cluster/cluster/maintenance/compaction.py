@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from functools import partial
 
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
+from iotdb_cluster.cluster.maintenance.erasure import Erasure
 from iotdb_cluster.cluster.maintenance.query_priority import QueryPriority
-from iotdb_cluster.cluster.replicas import NodeContext, mark_unreadable
+from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, mark_unreadable
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.cluster.transport.messages import MERGE, CompactionRequest
 from iotdb_cluster.common.errors import CorruptData, SystemFault
@@ -59,7 +60,9 @@ class _RunningJob:
 class Compaction:
     """Merges chunk files, and removes replaced ones once no reader uses them."""
 
-    def __init__(self, node: NodeContext, checkpoints: Checkpointer, free_bytes: Callable[[], int]) -> None:
+    def __init__(
+        self, node: NodeContext, meta: MetaMachine, checkpoints: Checkpointer, free_bytes: Callable[[], int]
+    ) -> None:
         """Register the MERGE handler. `free_bytes` returns the node's free disk space, as last measured."""
         self._free_bytes = free_bytes
         self._conversion_share = TimeShare(node.world.clock, CONVERSION_SHARE)
@@ -68,6 +71,7 @@ class Compaction:
         self._node = node
         self._checkpoints = checkpoints
         self._requested = asyncio.Event()
+        self._erasure = Erasure(node, meta, checkpoints, self._requested.set)
         self._request = MergeRequest.NONE
         self._requested_at_ms = 0
         self._is_applying_request = False
@@ -82,8 +86,9 @@ class Compaction:
 
     async def _run_round(self) -> None:
         """Run one compaction job of each group, and remove obsolete files."""
-        busy = False
         await self._apply_request()
+        await self._erasure.advance()
+        busy = self._erasure.is_pending
         for group_id, machine in list(self._node.machines.items()):
             with self._activity.attempt(f"group {group_id}"):
                 if self._node.machines.get(group_id) is machine and self._survey_shares[group_id].is_due:
@@ -197,7 +202,7 @@ class Compaction:
         self._survey_shares[group_id].charge(began_ms)
 
     async def _apply_request(self) -> None:
-        """Apply a MERGE statement. FULL MERGE flushes first, because compaction only covers files."""
+        """Apply a MERGE statement or, before cluster level 12, a FULL MERGE. That flushes first."""
         self._requested.clear()
         request, self._request = self._request, MergeRequest.NONE
         if not request:
@@ -293,9 +298,10 @@ class Compaction:
 
     def tasks(self) -> list[MergeInfo]:
         """Return this node's running merge and the requested merges that are waiting."""
-        merges: list[MergeInfo] = []
+        merges = self._erasure.tasks()
         if self._request or self._is_applying_request:  # not all shards know of it yet
             merges.append(MergeInfo("root", "root-all-waiting", self._requested_at_ms, "0%"))
+        since_ms = merges[0].created_ms if merges else self._requested_at_ms
         running = self._running
         if running is not None:
             job = running.job
@@ -307,7 +313,7 @@ class Compaction:
                 for shard in machine.data.store.compaction.pending_merges()
                 if running is None or shard != running.job.shard
             ]
-            merges += [self._merge_info(shard, "waiting", self._requested_at_ms, "0%") for shard in waiting]
+            merges += [self._merge_info(shard, "waiting", since_ms, "0%") for shard in waiting]
         return sorted(merges, key=lambda info: (info.database, info.task))
 
     def _merge_info(self, shard: ShardId, suffix: str, since_ms: int, progress: str) -> MergeInfo:

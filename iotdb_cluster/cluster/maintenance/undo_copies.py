@@ -139,6 +139,12 @@ class UndoCopies:
             for undo in list(filter(self._has_ended, sorted(self._sizes))):
                 await self._remove(undo)
 
+    async def remove_ended(self) -> bool:
+        """Remove the copies of ended records now, and return whether all are gone."""
+        await self.save()
+        await self._sweep()
+        return self._is_loaded and not any(map(self._has_ended, self._sizes))
+
     async def discard(self, undo: int) -> None:
         """Remove this node's copies of a record that goes on."""
         async with self._lock:
@@ -180,9 +186,7 @@ class UndoCopies:
 
     async def _settle(self, _: None, deadline: Deadline) -> None:
         await self._node.meta.barrier(deadline)
-        await self.save()
-        await self._sweep()
-        if not self._is_loaded or any(map(self._has_ended, self._sizes)):
+        if not await self.remove_ended():
             raise CallerError(Status.INTERNAL_SERVER_ERROR, f"files in {self.path} cannot be removed: check the disk")
 
     async def measure(self) -> dict[int, int]:

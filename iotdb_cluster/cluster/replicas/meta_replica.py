@@ -104,6 +104,14 @@ class MetaMachine:
         """Write a checkpoint file. Runs on a worker, and may raise OSError."""
         self._write(snapshot)
 
+    def remove_older_checkpoints(self, index: int) -> None:
+        """Durably remove the files, also unfinished ones, before a checkpoint in effect. Raises OSError. Blocks."""
+        for name in self._files.list(self._directory):
+            if name.startswith("meta-") and int(name[5:25]) < index:
+                with suppress(FileNotFoundError):  # another worker writes a checkpoint
+                    self._files.remove(f"{self._directory}/{name}")
+        self._files.sync_directory(self._directory)
+
     def verify_checkpoint(self) -> int:
         """Read the checkpoint in effect from the disk, and return its size. Raises CorruptData or OSError. Blocks."""
         if not (index := self.checkpointed):

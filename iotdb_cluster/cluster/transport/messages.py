@@ -670,6 +670,13 @@ class CompactionRequest(PeerMessage, frozen=True):
     full: bool
 
 
+class ErasureStatus(PeerMessage, frozen=True):
+    """How far a node is with the FULL MERGE whose meta index is `request`."""
+
+    request: int
+    stage: str
+
+
 class TracingRequest(PeerMessage, frozen=True):
     on: bool
 
@@ -687,6 +694,7 @@ class MetaIndex(PeerMessage, frozen=True):
 
 FLUSH = PeerMethod("flush", FlushRequest, NoneType)
 MERGE = PeerMethod("merge", CompactionRequest, NoneType)
+ERASURE_STATUS = PeerMethod("erasure status", NoneType, ErasureStatus)  # also makes the node begin; since level 12
 CLEAR_CACHE = PeerMethod("clear cache", NoneType, NoneType)
 TRACING = PeerMethod("tracing", TracingRequest, NoneType)
 SCHEMA_SNAPSHOT = PeerMethod("schema snapshot", NoneType, NoneType)

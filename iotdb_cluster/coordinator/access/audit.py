@@ -13,6 +13,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX
 from iotdb_cluster.common.nodetool import RefusedClient
 from iotdb_cluster.common.password_masking import without_passwords
+from iotdb_cluster.common.value_masking import error_without_values
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.sql.ast.statements import AlterTimeseries, CreateSeries, CreateTimeseries, Insert, Statement
 
@@ -56,11 +57,20 @@ class AuditLog:
         return await self.run_operation(session.user, session.client, statement.operation, fields, work)
 
     async def run_operation(
-        self, user: str, client: str, operation: str, details: Mapping[str, Any], work: Awaitable[T], *, text: str = ""
+        self,
+        user: str,
+        client: str,
+        operation: str,
+        details: Mapping[str, Any],
+        work: Awaitable[T],
+        *,
+        text: str = "",
+        has_values: bool = False,
     ) -> T:
         """Await an administrative operation, log its outcome and return its result.
 
         `text` is a statement of a kind that has no password. If it fails, it may have one by mistake, which is masked.
+        If it `has_values` of rows, its error is logged without the message.
         """
 
         def log(outcome: str) -> None:
@@ -69,7 +79,7 @@ class AuditLog:
                 facts["statement"] = shown if outcome == "done" else without_passwords(shown)
             self._log_operation(user, client, operation, facts, outcome)
 
-        return await _report_outcome(work, log)
+        return await _report_outcome(work, log, has_values=has_values)
 
     async def run_for_users(
         self, session: Session, operation: str, details: Mapping[str, Any], users: Sequence[str], work: Awaitable[T]
@@ -95,14 +105,14 @@ class AuditLog:
         logger.info("%s", text, extra={"facts": truncated})
 
 
-async def _report_outcome(work: Awaitable[T], report: Callable[[str], None]) -> T:
+async def _report_outcome(work: Awaitable[T], report: Callable[[str], None], *, has_values: bool = False) -> T:
     outcome = "ended"
     try:
         result = await work
         outcome = "done"
         return result
     except CallerError as error:
-        outcome = f"failed: {error.message}"
+        outcome = f"failed: {error_without_values(error) if has_values else error.message}"
         raise
     finally:
         report(outcome)

@@ -8,7 +8,9 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, messages
 from iotdb_cluster.common.cache import clear_caches
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
-from iotdb_cluster.meta import NodeRecord
+from iotdb_cluster.meta import NodeRecord, commands
+
+WAKE_UP_MS = 1_000
 
 
 async def call_members(
@@ -54,8 +56,14 @@ class ClusterMaintenance:
         await self._call_all_nodes(messages.FLUSH, messages.FlushRequest(database_ids), deadline)
 
     async def merge(self, full: bool, deadline: Deadline) -> None:
-        """Start merging files in the background."""
-        await self._call_all_nodes(messages.MERGE, messages.CompactionRequest(full), deadline)
+        """Start merging files in the background. A node that is down does its part of a full merge later."""
+        node = self._node
+        if full and node.meta.state.features.complete_erasure:
+            await node.meta.propose(commands.BeginErasure(), deadline)
+            await node.meta.barrier(deadline)
+            await node.poll(node.registered, messages.ERASURE_STATUS, WAKE_UP_MS)
+        else:
+            await self._call_all_nodes(messages.MERGE, messages.CompactionRequest(full), deadline)
 
     async def clear_caches(self, deadline: Deadline) -> None:
         await self._call_all_nodes(messages.CLEAR_CACHE, None, deadline)

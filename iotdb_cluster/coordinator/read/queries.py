@@ -18,8 +18,10 @@ from iotdb_cluster.common.errors import CallerError, Moved, StaleSchema, Status,
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX, KIB, SMALL_QUERY_BYTES
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.common.postgres.queries import BoundParameter
+from iotdb_cluster.common.value_masking import error_without_values
 from iotdb_cluster.coordinator.access.account_limits import query_ms_max, query_time_error
 from iotdb_cluster.coordinator.access.loads import records_loads
+from iotdb_cluster.coordinator.access.logged_text import logged_text
 from iotdb_cluster.coordinator.buffered_result import BufferedResult, non_null_points, result_header
 from iotdb_cluster.coordinator.read.active_query import ActiveQuery, Requeue
 from iotdb_cluster.coordinator.read.announced_addresses import announced_nodes
@@ -155,7 +157,7 @@ class QueryExecutor:
         self.protect_insert: InsertProtection | None = None  # set once the node is assembled
         self.tracing = False  # set by TRACING ON
         self.latencies = services.node.query_latencies
-        self.slow_log = SlowQueryLog(services.node.settings)
+        self.slow_log = SlowQueryLog(services.node.settings, self._logged_text)
         self.statistics = StatementStatistics(services.node)
 
     # --- the process list ---------------------------------------------------------------------------------------------
@@ -220,6 +222,9 @@ class QueryExecutor:
     def _timeout_ms(self, call: StatementCall) -> int:
         node = self._services.node
         return int(min(call.timeout_ms or node.settings.query_timeout_ms, query_ms_max(node, call.session)))
+
+    def _logged_text(self, session: Session, text: str) -> str:
+        return logged_text(self._services.node.meta.state.tables, session, text)
 
     def _record_local(self, call: StatementCall, duration_ms: float, rows: int) -> None:
         self.slow_log.record(call.session, call.text, duration_ms, rows)
@@ -328,7 +333,8 @@ class QueryExecutor:
         if isinstance(statement, Query) and statement.into and records_loads(self._services.node):
             entry.load = IntoLoad(self._services, call.session, call.text)
         if self.tracing:
-            entry.trace = QueryTrace(self._world.clock, call.query_id, call.session.user, call.text, deadline.waits)
+            text = self._logged_text(call.session, call.text)
+            entry.trace = QueryTrace(self._world.clock, call.query_id, call.session.user, text, deadline.waits)
         try:
             with self._scheduling(call, statement, entry):
                 runner, (source, first) = await self._start_with_retries(statement, entry, deadline, start)
@@ -340,7 +346,8 @@ class QueryExecutor:
                 call.rows_read.total or entry.killed or error.code == Status.TIME_OUT
             ):
                 entry.rows_read = None  # the text may be malformed, so that its literals cannot be told from names
-            outcome = "cancelled" if isinstance(error, asyncio.CancelledError) else f"failed ({error})"
+            is_cancelled = isinstance(error, asyncio.CancelledError)
+            outcome = "cancelled" if is_cancelled else f"failed ({error_without_values(error)})"
             self.unregister(call.query_id, None if isinstance(error, Deferred) else outcome)
             if entry.has_written and type(error) is CallerError:
                 text = f"{error.message} (SELECT INTO has already written some rows, which remain)"

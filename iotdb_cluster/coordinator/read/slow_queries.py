@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.common.limits import LOGGED_STATEMENT_CHARS_MAX
@@ -15,7 +16,9 @@ logger = logging.getLogger("iotdb_cluster.slow_sql")
 class SlowQueryLog:
     """Logs queries that take at least `slow_query_threshold`, not counting the time spent waiting for the client."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, mask: Callable[[Session, str], str]) -> None:
+        """`mask` removes the values from a statement."""
+        self._mask = mask
         self._settings = settings
         self.count = 0
 
@@ -24,7 +27,7 @@ class SlowQueryLog:
         if worked_ms < self._settings.slow_query_threshold_ms:
             return
         self.count += 1
-        text = " ".join(without_passwords(statement, LOGGED_STATEMENT_CHARS_MAX).split())
+        text = " ".join(self._mask(session, without_passwords(statement, LOGGED_STATEMENT_CHARS_MAX)).split())
         if len(statement) > LOGGED_STATEMENT_CHARS_MAX:
             text += " ..."
         facts = {

@@ -58,12 +58,24 @@ class DroppedColumnPurger:
 
     async def purge(self, table: Table, deadline: Deadline) -> None:
         """Free the space of a table's dropped columns now. A failure only delays that until the next sweep."""
-        node = self._node
         try:
-            owner = self._catalog.schema_location(self._catalog.table_storage(table.storage_path)).group
-            await node.send_to_leader(owner, PURGE_COLUMNS, PurgeColumns(owner, table.database, table.id), deadline)
+            await self._request(table, deadline)
         except CallerError as error:
             logger.info("the dropped columns of %s will be deleted later: %s", table.full_name, error.message)
+
+    async def purge_all(self, deadline: Deadline) -> None:
+        """Delete the values of all dropped columns that no undo needs. Raises CallerError."""
+        for table in self._tables_with_dropped_columns():
+            await self._request(table, deadline)
+
+    async def _request(self, table: Table, deadline: Deadline) -> None:
+        owner = self._catalog.schema_location(self._catalog.table_storage(table.storage_path)).group
+        await self._node.send_to_leader(owner, PURGE_COLUMNS, PurgeColumns(owner, table.database, table.id), deadline)
+
+    def _tables_with_dropped_columns(self) -> list[Table]:
+        state = self._node.meta.state
+        tables = () if state.restoring else state.tables.all_tables()
+        return [table for table in tables if table.has_storage and table.next_column_id > len(table.columns)]
 
     async def _serve(self, request: PurgeColumns, deadline: Deadline) -> None:
         await barrier_at_leader(self._node.driver, request.group, "strong", deadline)
@@ -73,13 +85,7 @@ class DroppedColumnPurger:
 
     async def _sweep(self) -> None:
         node = self._node
-        if node.meta.state.restoring:
-            return
-        tables = {
-            table.id: table
-            for table in node.meta.state.tables.all_tables()
-            if table.has_storage and table.next_column_id > len(table.columns)
-        }
+        tables = {table.id: table for table in self._tables_with_dropped_columns()}
         self._checked = {table_id: version for table_id, version in self._checked.items() if table_id in tables}
         for table in tables.values():
             await next_turn()

@@ -9,6 +9,7 @@ from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.audit import AuditLog
+from iotdb_cluster.coordinator.access.logged_text import logged_text
 from iotdb_cluster.coordinator.access.privileges import PrivilegeChecker
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
@@ -72,8 +73,11 @@ class StatementGuard:
         operation, details = statement.audit_operation, handler.describe(call, statement)
         if details.users:
             return await self._audit.run_for_users(session, operation, details.fields, details.users, run())
+        text, has_values = details.text, statement.has_values
+        if has_values:
+            text = logged_text(self._node.meta.state.tables, session, text)
         return await self._audit.run_operation(
-            session.user, session.client, operation, details.fields, run(), text=details.text
+            session.user, session.client, operation, details.fields, run(), text=text, has_values=has_values
         )
 
     def _require(self, session: Session, statement: TableStatement, checks: Iterable[Check]) -> None:

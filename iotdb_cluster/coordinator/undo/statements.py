@@ -18,7 +18,7 @@ from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandler
 from iotdb_cluster.coordinator.undo.checks import check_undo
 from iotdb_cluster.coordinator.undo.listing import database_names, list_statements
 from iotdb_cluster.coordinator.undo.progress import UndoServices
-from iotdb_cluster.coordinator.undo.purging import UndoPurger
+from iotdb_cluster.coordinator.undo.purging import UndoPurger, records_to_purge
 from iotdb_cluster.meta import commands, undo_interims
 from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, UndoRecord, UndoState, UndoSubject
 from iotdb_cluster.rpc.handler import Completion, ResultSet
@@ -53,6 +53,7 @@ class UndoStatements:
         handlers.add(st.Undo, self._undo)
         handlers.add(st.ShowUndo, self._show)
         handlers.add(st.PurgeUndo, self._purge)
+        handlers.add(st.PurgeUndoOn, self._purge_on)
 
     async def _undo(self, call: StatementCall, statement: st.Undo) -> Completion:
         node, call = self._node, replace(call, timeout_ms=call.timeout_ms or WAIT_MS)
@@ -128,13 +129,17 @@ class UndoStatements:
     async def _show(self, _: StatementCall, __: st.ShowUndo) -> ResultSet:
         return await list_statements(self._node)
 
+    async def _purge_on(self, _: StatementCall, statement: st.PurgeUndoOn) -> Completion:
+        records = records_to_purge(self._node.meta.state, statement)
+        return await self._purger.purge_endable(records, self._node.write_deadline())
+
     async def _purge(self, _: StatementCall, statement: st.PurgeUndo) -> Completion:
         node = self._node
         undo, deadline = node.meta.state.undo, node.write_deadline()
         if statement.number is None:
             if node.undo_space.short_nodes(node.settings):  # a purge for another reason must not waive later undos
                 node.undo_space.waived_until_ms = node.world.clock.monotonic_ms() + WAIVER_MINUTES * 60_000
-            return await self._purger.purge_all(deadline)
+            return await self._purger.purge_endable(undo.all(), deadline)
         record = undo.numbered(statement.number)
         if record.has_newer_rows and not statement.is_forced:
             raise semantic_error(

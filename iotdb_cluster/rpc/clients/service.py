@@ -25,6 +25,7 @@ from iotdb_cluster.common.limits import (
     RESPONSE_FRAME_BYTES_MAX,
 )
 from iotdb_cluster.common.password_masking import without_passwords
+from iotdb_cluster.common.value_masking import without_values
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.call_stats import CallStats, MethodStats
@@ -572,7 +573,8 @@ class ClientService:
             return _failure_reply(wire, message, method, request, status_of(error, connection.dialect(request)))
         except Exception as error:
             self.call_stats.of(message.name).record_failure(Status.INTERNAL_SERVER_ERROR)
-            operation = method.operation.format(without_passwords(getattr(request, "statement", None) or ""))
+            statement = without_passwords(getattr(request, "statement", None) or "")
+            operation = method.operation.format(without_values(statement, None))
             text = self.report_unexpected(error, operation)
             failure = CallerError(Status.INTERNAL_SERVER_ERROR, text)
             if message.name in WITHOUT_STATUS:

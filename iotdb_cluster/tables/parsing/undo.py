@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from lark.lexer import Token
 
+from iotdb_cluster.auth.table_privileges import ObjectName
+from iotdb_cluster.schema import join_path
+from iotdb_cluster.sql.names import node_named, unquote
 from iotdb_cluster.sql.source import abbreviate
 from iotdb_cluster.tables import undo_statements as st
 from iotdb_cluster.tables.errors import semantic_error
+from iotdb_cluster.tables.parsing.names import fold_name
 
 DIGITS_MAX = 18
 
@@ -30,3 +34,13 @@ class UndoRules:
 
     def purge_undo(self, number: Token | None = None, is_forced: bool = False) -> st.PurgeUndo:
         return st.PurgeUndo(None if number is None else _number(number), is_forced)
+
+    def purge_undo_on_table(self, table: ObjectName) -> st.PurgeUndoOn:
+        return st.PurgeUndoOn(table.database, table.table)
+
+    def purge_undo_on_database(self, first: Token, *nodes: Token) -> st.PurgeUndoOn:
+        if not nodes:
+            return st.PurgeUndoOn(fold_name(first))
+        if first.lower() != "root":
+            raise semantic_error("only a database of the tree has dots, as in root.plant: omit DATABASE for a table")
+        return st.PurgeUndoOn(path=join_path(["root", *(node_named(unquote(node)) for node in nodes)]))

@@ -75,6 +75,7 @@ EXPECTED = [
     Expected("COUNT DEVICES FROM missing", "SELECT"),
     Expected("UNDO 999999", ADMINISTRATOR, WRITABLE, "Undo"),
     Expected("PURGE UNDO 999999", ADMINISTRATOR, WRITABLE, "PurgeUndo"),
+    Expected("PURGE UNDO ON missing", ADMINISTRATOR, WRITABLE, "PurgeUndoOn"),
     Expected("SHOW UNDO", ADMINISTRATOR),
     # --- views
     Expected("CREATE VIEW v AS SELECT 1 +", "CREATE", WRITABLE, "CreateView"),

@@ -26,6 +26,7 @@ def test_values_are_erased_and_queries_are_traced(caplog: pytest.LogCaptureFixtu
             refuses(SqlSession(trial, user="anna"), statement, "Only the admin|MAINTAIN")
         assert SECRET in stored_doubles(data for _, data in files_below(trial.disk(1), "/data"))
 
+        sql("PURGE UNDO ON m")
         sql("/* erase */ full merge")
         while sql("SHOW MERGE"):
             trial.simulation.run_until(100)

@@ -78,7 +78,7 @@ def kept_files(trial: Trial, node: int) -> list[str]:
 
 
 def compact_everything(trial: Trial) -> None:
-    """Flush and rewrite all files, as FULL MERGE would, but without ending any undo."""
+    """Flush and rewrite all files, as FULL MERGE would, but leave the log as it is."""
     for node in trial.built():
         trial.run(node.context.send(node.context.id, MERGE, CompactionRequest(True), 1_000))
     trial.poll(lambda: not any(node.maintenance.compaction.tasks() for node in trial.built()))

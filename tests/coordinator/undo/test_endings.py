@@ -87,16 +87,14 @@ def test_a_frequent_job_displaces_its_own_small_statements(trial, sql, monkeypat
     assert readings(sql) == [(0, "a", 5.0, "ok"), *READINGS[1:]]
 
 
-def test_only_the_administrators_full_merge_ends_an_undo(trial, sql):
+def test_full_merge_ends_no_undo(trial, sql):
     sql("CREATE USER keeper 'secret-123456'")
     SqlSession(trial, tables=False)("GRANT MAINTAIN ON root.** TO USER keeper")
     number = slip(sql, "DROP TABLE meters")
     SqlSession(trial, tables=False, user="keeper", dialect=DEFAULT_DIALECT)("FULL MERGE")
+    assert f"kept for UNDO {number} (plant);" in sql.message("FULL MERGE")
     assert list(listed(sql)) == [number]
-    assert (
-        SqlSession(trial, tables=False, dialect=DEFAULT_DIALECT).message("FULL MERGE")
-        == "1 statement can no longer be undone."
-    )
+    assert sql.message("PURGE UNDO ON meters") == "1 statement can no longer be undone."
     assert ended(sql)[number] == "It is final, because the administrator has purged it."
     assert findings(trial) == []
 

@@ -4,7 +4,6 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
 from iotdb_cluster.meta.undo_records import UndoRecord
 from tests.coordinator.undo.support import (
     READINGS,
@@ -114,7 +113,7 @@ def test_statements_wait_for_a_waiver_while_a_disk_is_short():
         trial.poll(lambda: not data_files(trial))
 
 
-@pytest.mark.parametrize("ending", ["PURGE UNDO", "FULL MERGE"])
+@pytest.mark.parametrize("ending", ["PURGE UNDO", "PURGE UNDO ON DATABASE plant"])
 def test_erasure_removes_copies_dropped_columns_and_dropped_tables(trial, sql, ending):
     sql("CREATE TABLE old (kw DOUBLE)")
     sql("INSERT INTO old VALUES (1, 1)")
@@ -124,7 +123,7 @@ def test_erasure_removes_copies_dropped_columns_and_dropped_tables(trial, sql, e
         "DROP TABLE old",
     ):
         slip(sql, statement)
-    SqlSession(trial, tables=False, dialect=DEFAULT_DIALECT if ending == "FULL MERGE" else CURRENT_DIALECT)(ending)
+    SqlSession(trial, tables=False)(ending)
 
     assert (listed(sql), kept_files(trial, 1), trial.state().registry.all_set_aside()) == ({}, [], [])
     (schema,) = [schema for machine in trial.machines(1).values() for schema in machine.data.schemas().values()]

@@ -222,4 +222,5 @@ async def lose_undo_for_space(installation: Installation, rng: Random) -> None:
 
 @step(needs=Subject.UNDO, needs_upgrade=True)
 async def purge_undo(installation: Installation, _: Random) -> None:
+    await installation.edge.execute("PURGE UNDO ON DATABASE cold")
     await installation.edge.execute("PURGE UNDO")

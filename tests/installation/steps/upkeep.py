@@ -36,9 +36,7 @@ async def flush(installation: Installation, _: Random) -> None:
 @step(2)
 async def merge(installation: Installation, rng: Random) -> None:
     await installation.edge.execute("FLUSH")
-    statement = rng.choice(("MERGE", "FULL MERGE"))
-    # FULL MERGE would make the mistake of another step final.
-    await installation.edge.execute("MERGE" if Subject.UNDO in installation.round.changes else statement, tables=False)
+    await installation.edge.execute(rng.choice(("MERGE", "FULL MERGE")), tables=False)
 
 
 @step(needs=Subject.MEMBERS, nodes_min=2, is_simulated=True)
