@@ -58,6 +58,7 @@ PART_BYTES = 8 * MIB  # of compressed steps; a larger correction is committed in
 STAGE_BYTES = MIB  # of the steps in one entry, unless it has only one
 STEP_WAIT_MS = 1_000  # added to the write timeout for each step that is left
 COUNT_TIMEOUT_MS = 5_000  # for the row count of a range delete, including its waits for a worker and an engine
+COUNT_QUEUED_MS_MAX = 250  # the part of that time in which it may wait for other queries
 COUNTED_CONDITION_CHARS_MAX = 8_192  # a longer one takes much longer to translate than to delete by
 
 
@@ -84,7 +85,7 @@ class CorrectionStatements:
             readable = TableAccess(self._node, call.session).granted_devices(TablePrivilege.SELECT, table)
             if not readable.includes(granted_in(table)) or len(where) > COUNTED_CONDITION_CHARS_MAX:
                 return None
-        reads = await self._reads(call, now_ms)
+        reads = await self._reads(replace(call, queued_ms_max=COUNT_QUEUED_MS_MAX), now_ms)
         try:
             async with self._node.deadline(COUNT_TIMEOUT_MS).timeout():
                 return await reads.count(table, where)

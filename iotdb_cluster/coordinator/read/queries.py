@@ -100,6 +100,7 @@ class StatementCall:
     indexes: ReadIndexes | None = None  # those that were requested since the statement arrived
     parameters: tuple[BoundParameter, ...] = ()  # of a prepared statement of a table session
     around_write: Callable[[str], Awaitable[None]] | None = None  # see `ResendGuard.protect_insert`
+    queued_ms_max: int | None = None  # a query of tables that waits longer for its admission raises TimeoutError
 
 
 # `ResendGuard.protect_insert`, which is in a higher layer.

@@ -6,7 +6,7 @@ DuckDB, sqlglot and Arrow are imported on a worker thread: at startup if there a
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from sys import getsizeof
@@ -290,7 +290,8 @@ class TableQueries:
         """Wait for admission, and return the memory that an engine may use."""
         maximum = self._engines.memory_bytes_max
         minimum = max(runner.query.needed_bytes, min(maximum, STATEMENT_BYTES_PER_CHAR * len(call.text)))
-        return min((await self._queries.queue.acquire(runner.query, minimum, maximum)).size, maximum)
+        async with nullcontext() if call.queued_ms_max is None else self._node.deadline(call.queued_ms_max).timeout():
+            return min((await self._queries.queue.acquire(runner.query, minimum, maximum)).size, maximum)
 
     async def _lease(
         self, runner: QueryStepRunner, memory_bytes: int, connection: EngineConnection | None = None
