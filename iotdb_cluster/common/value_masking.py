@@ -17,7 +17,7 @@ from iotdb_cluster.common.password_masking import MASK
 PublicColumns: TypeAlias = Callable[[Sequence[str]], Container[str]]
 
 _SINGLE_QUOTED, _DOUBLE_QUOTED, _BACKQUOTED = map(unambiguous, "'\"`")
-_DURATION = r"(?:\d++(?:mo|ms|us|ns|[ywdhms]))++\b"
+_DURATION = r"(?>\d++(?:mo|ms|us|ns|[ywdhms]))++\b"
 _NUMBER = r"\d{4}[-/]\d\d?[-/]\d[\w:.+-]*+(?: \d\d?:[\w:.+-]*+)?|\.?\d(?>[eE][+-]\d|[\w.])*+"
 _WORD = r"[^\W\d]\w*+"
 
@@ -37,7 +37,7 @@ _TABLE_TOKEN = _tokens(
 )
 _TREE_TOKEN = _tokens(
     f"(?:{_SINGLE_QUOTED}|{_DOUBLE_QUOTED})",
-    rf"(?:{_WORD}|{_BACKQUOTED})(?:\.(?:\w++|\*++|{_BACKQUOTED}|{_DOUBLE_QUOTED}))*+",
+    rf"(?:{_WORD}|{_BACKQUOTED})(?>\.(?:\w++|\*++|{_BACKQUOTED}|{_DOUBLE_QUOTED}))*+",
     "(?!)",
 )
 _BEFORE_CONDITION = frozenset({"where", "and", "or", "on", "when", "having"})
