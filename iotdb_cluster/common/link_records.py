@@ -12,6 +12,7 @@ from iotdb_cluster.common.time_ranges import Intervals
 
 DELETES_PER_DAY: Final = 100_000  # the default limit for the rows that a site removes from one table
 DEFAULT_SITE_TAG: Final = "site"
+REVERSIBLE_BREAKS_MAX: Final = 16  # the latest breaks of a table, which an undo can still end
 
 
 class Connection(msgspec.Struct, frozen=True, array_like=True):
@@ -42,6 +43,7 @@ class LinkedTable(msgspec.Struct, frozen=True):
     * `breaks` counts the columns that were created under the name of a dropped one, and the drops among the tree
       `databases` that a view reads.
     * `center_version` identifies the center's copy. If it changes, all rows are compared again.
+    * `replacements` has the ids of the old and the new column for each of the latest breaks. Since level 12.
     """
 
     id: int
@@ -50,6 +52,7 @@ class LinkedTable(msgspec.Struct, frozen=True):
     breaks: int = 0
     center_version: str = ""
     databases: tuple[int, ...] = ()
+    replacements: tuple[tuple[int, int], ...] | UnsetType = UNSET
 
 
 class TableCopy(msgspec.Struct, frozen=True):
@@ -64,6 +67,10 @@ class TableCopy(msgspec.Struct, frozen=True):
     kept_deletes: Intervals = ()  # where a horizon has protected rows that the edge deleted
     kept_values: Intervals = ()  # where it has protected values that differ from the edge's
     revivals: int | UnsetType = UNSET  # of dropped columns, by UNDO; after each, all rows are compared
+    # What UNDO has merged into the table, since level 12: the ids of each interim column and of the one that is back,
+    # and the id of each interim table with this table's `breaks` at that time.
+    merged_columns: tuple[tuple[int, int], ...] | UnsetType = UNSET
+    merged_tables: tuple[tuple[int, int], ...] | UnsetType = UNSET
 
 
 class Link(msgspec.Struct, frozen=True):
@@ -120,6 +127,7 @@ class SiteTable(msgspec.Struct, frozen=True):
       can no longer remove earlier rows.
     * `removed` rows were removed on `day`, counted from 1970 in UTC. An administrator has `approved` more.
     * `held` rows, up to the time `held_until`, wait for that approval.
+    * `earlier` has the preceding sources with their horizons, the latest last. Since level 12.
     """
 
     name: str
@@ -131,6 +139,7 @@ class SiteTable(msgspec.Struct, frozen=True):
     held: int = 0
     held_until: int = INT64_MIN
     is_unproven: bool | UnsetType = UNSET  # the edge cannot say whether its deletes selected all `held` rows
+    earlier: tuple[tuple[str, int], ...] | UnsetType = UNSET
 
 
 class ColumnBindings(msgspec.Struct, frozen=True):

@@ -29,6 +29,7 @@ DECLARATIONS_MAX: Final = 256
 COLUMNS_MAX: Final = 65_535
 SELECTIONS_MAX: Final = 262_144
 UNSPECIFIED_RANGES_MAX: Final = 256
+MERGED_ORIGINS_MAX: Final = 64
 PROBLEMS_MAX: Final = 8
 PROBLEM_CHARS_MAX: Final = 400
 _CONNECTION_NUMBER_MAX = INT64_MAX // 2
@@ -67,6 +68,8 @@ class Declaration(_Message, frozen=True):
     columns: Annotated[tuple[DeclaredColumn, ...], msgspec.Meta(max_length=COLUMNS_MAX)]
     edge_table: Annotated[str, msgspec.Meta(max_length=128)] = ""  # the same for all links of one cluster's table
     keeps_future: bool = False  # a break also protects the rows that are later than the present
+    # Origins whose rows an undo has merged into this one, so that the changes between them are no breaks.
+    merged_origins: Annotated[tuple[Token, ...], msgspec.Meta(max_length=MERGED_ORIGINS_MAX)] = ()
 
 
 class SelectedRange(_Message, frozen=True):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 
-from msgspec import structs
+from msgspec import UNSET, structs
 
 from iotdb_cluster.common.findings import Finding
-from iotdb_cluster.common.link_records import Link, LinkedTable, Site
+from iotdb_cluster.common.link_records import REVERSIBLE_BREAKS_MAX, Link, LinkedTable, Site
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.links.messages import DeclaredColumn
 from iotdb_cluster.tables import changes
@@ -51,7 +51,9 @@ def misdirected_tables(tables: Sequence[Table], link: Link) -> dict[int, Finding
     }
 
 
-def updated_record(record: LinkedTable, table: Table, databases: Collection[int]) -> LinkedTable:
+def updated_record(
+    record: LinkedTable, table: Table, databases: Collection[int], *, lists_replacements: bool = False
+) -> LinkedTable:
     """Return a table's record with its new columns, and the `databases` that store its rows.
 
     Raises CallerError if a new column has the name under which a renamed one is sent.
@@ -60,6 +62,7 @@ def updated_record(record: LinkedTable, table: Table, databases: Collection[int]
     ids = {name: column_id for column_id, name in record.columns}
     present = {column.id: column for column in table.columns}
     breaks = record.breaks + (not set(record.databases) <= set(databases))
+    replacements = list(record.replacements or ()) if breaks == record.breaks else []
     for column in table.columns:
         if column.id in names:
             continue
@@ -69,8 +72,25 @@ def updated_record(record: LinkedTable, table: Table, databases: Collection[int]
                 raise semantic_error(f"{text}: give the new column '{column.name}' another name")
             del names[earlier]
             breaks += 1
+            replacements.append((earlier, column.id))
         names[column.id] = column.name
+    if lists_replacements:
+        record = structs.replace(record, replacements=tuple(replacements[-REVERSIBLE_BREAKS_MAX:]) or UNSET)
     return structs.replace(record, columns=tuple(names.items()), breaks=breaks, databases=tuple(sorted(databases)))
+
+
+def merged_origins(link: Link, record: LinkedTable) -> tuple[str, ...]:
+    """Return the earlier origins of a table whose rows it has again, because undos have merged them into it."""
+    copy = link.copy_of(record.id)
+    merged_columns = set(map(frozenset, copy.merged_columns or ()))
+    first = record.breaks
+    for columns in reversed(record.replacements or ()):
+        if frozenset(columns) not in merged_columns:
+            break
+        first -= 1
+    origins = [(record.id, breaks) for breaks in range(first, record.breaks)]
+    origins += [(table_id, 0) for table_id, breaks in copy.merged_tables or () if breaks >= first]
+    return tuple(f"{link.identity}/{table_id}/{breaks}" for table_id, breaks in origins)
 
 
 def columns_by_sent_name(record: LinkedTable, table: Table) -> dict[str, TableColumn]:

@@ -360,7 +360,7 @@ class RecordErasure(_Command, tag="record_erasure"):
 
 
 class RestoreErasure(_Command, tag="restore_erasure"):
-    """Record what expiry had erased of a restored database, as a dumped `TtlPolicy`."""
+    """Record what expiry erases of a database that is restored or held for an undo, as a dumped `TtlPolicy`."""
 
     database_id: int
     erased: Sequence[Any]
@@ -635,6 +635,16 @@ class RecordSiteSource(_Command, tag="record_site_source"):
     origin: str
     has_rows: bool
     now: int
+
+
+class EndSiteBreaks(_Command, tag="end_site_breaks"):
+    """Lower a table's horizon, because its source `origin` has all rows of some earlier ones. Since level 12."""
+
+    site: str
+    token: str
+    table: str
+    origin: str
+    merged_origins: tuple[str, ...]
 
 
 class BindSiteColumns(_Command, tag="bind_site_columns"):
@@ -1135,6 +1145,7 @@ SiteCommand: TypeAlias = (
     | AcceptNewEdge
     | AcceptConnection
     | RecordSiteSource
+    | EndSiteBreaks
     | BindSiteColumns
     | ChargeDeletes
     | ChargeUnprovenDeletes
@@ -1152,7 +1163,13 @@ SenderCommand: TypeAlias = (
     | MarkLinkIncomplete
 )
 ReceiverCommand: TypeAlias = (
-    AcceptConnection | RecordSiteSource | BindSiteColumns | ChargeDeletes | RecordSiteContact | RecordTableVersions
+    AcceptConnection
+    | RecordSiteSource
+    | EndSiteBreaks
+    | BindSiteColumns
+    | ChargeDeletes
+    | RecordSiteContact
+    | RecordTableVersions
 )
 ReceiverChange: TypeAlias = (
     CreateReceiver

@@ -15,7 +15,8 @@ from iotdb_cluster.common.time_ranges import coarsen, unite
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.named_records import NamedRecords
 from iotdb_cluster.meta.table_catalog import TableCatalog
-from iotdb_cluster.meta.table_copies import with_copy, with_revived_column, without_kept_rows
+from iotdb_cluster.meta.table_copies import with_copy, with_merge, with_revived_column, without_kept_rows
+from iotdb_cluster.meta.undo_records import TableMerge
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, unknown_database
 
@@ -87,6 +88,13 @@ class Links(NamedRecords[Link]):
         for link in self.all():
             if any(record.id == table_id for record in link.tables):
                 self._store(with_revived_column(link, table_id))
+
+    def record_merge(self, merge: TableMerge) -> None:
+        """Let the links end the breaks of an interim table or column, all of whose rows an undo has moved."""
+        for link in self.all():
+            for record in link.tables:
+                if record.id == merge.table_id:
+                    self._store(with_merge(link, merge, record.breaks))
 
     def names_to_restore(self, backup: Links, tables: Iterable[Table]) -> Iterator[tuple[int, LinkedTable]]:
         """Yield a link's id and record for each of a backup's `tables` that it sent under other names.
@@ -176,8 +184,10 @@ def _for_backup(link: Link) -> Link:
             f"run {alter}{login} PASSWORD '...' and {alter} RESUME, and otherwise drop it"
         )
     options = replace(link.options, proxy=link.options.proxy and without_password(link.options.proxy))
-    copies = tuple(replace(copy, revivals=msgspec.UNSET) for copy in link.copies or ()) or msgspec.UNSET
-    return replace(_without_identity(link), password=None, options=options, pause=pause, copies=copies)
+    unset = dict.fromkeys(("revivals", "merged_columns", "merged_tables"), msgspec.UNSET)
+    copies = tuple(replace(copy, **unset) for copy in link.copies or ()) or msgspec.UNSET
+    tables = tuple(replace(table, replacements=msgspec.UNSET) for table in link.tables)
+    return replace(_without_identity(link), password=None, options=options, pause=pause, tables=tables, copies=copies)
 
 
 def _creation(link: Link) -> tuple[str, str, str, int]:

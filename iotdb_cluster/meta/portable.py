@@ -79,6 +79,10 @@ CLUSTER_SPECIFIC = {
     "ContinuousQuery.id": "a position in this cluster's log",
     "Link.id": "a position in this cluster's log",
     "TableCopy.revivals": "a restored link compares all rows anyway",
+    **dict.fromkeys(
+        ("TableCopy.merged_columns", "TableCopy.merged_tables", "LinkedTable.replacements", "SiteTable.earlier"),
+        "the breaks before a restore are final",
+    ),
     "Link.password": "a restored copy of a cluster must not start sending",
     "Screen.is_paused": "a restored link of a screen is paused",
     "Link.pause": "a restored link is paused",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any
 
 import msgspec
@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.link_records import ColumnBindings, Connection, Site, SiteTable
+from iotdb_cluster.common.link_records import REVERSIBLE_BREAKS_MAX, ColumnBindings, Connection, Site, SiteTable
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.meta.named_records import NamedRecords
@@ -58,7 +58,8 @@ class Sites(NamedRecords[Site]):
     def for_backup(self) -> Sites:
         """Return the sites as a restore installs them."""
         copy = Sites()
-        copy._by_name = dict(self._by_name)
+        for site in self.all():
+            copy._store(replace(site, tables=tuple(replace(table, earlier=msgspec.UNSET) for table in site.tables)))
         copy.break_histories()
         return copy
 
@@ -107,7 +108,10 @@ class Sites(NamedRecords[Site]):
                 if isinstance(command, commands.BindSiteColumns):
                     return self._bind(site, command, catalog)
                 if isinstance(command, commands.RecordSiteSource):
-                    self._record_source(site, command)
+                    self._record_source(site, command, features)
+                elif isinstance(command, commands.EndSiteBreaks):
+                    if (table := site.table(command.table)) is not None and table.source == command.origin:
+                        self._store_table(site, without_breaks(table, command.merged_origins))
                 elif isinstance(command, commands.RecordTableVersions):
                     self._store(replace(site, versions=command.versions))
                 else:
@@ -177,7 +181,7 @@ class Sites(NamedRecords[Site]):
         )
         return True
 
-    def _record_source(self, site: Site, command: commands.RecordSiteSource) -> None:
+    def _record_source(self, site: Site, command: commands.RecordSiteSource, features: Features) -> None:
         table = site.table(command.table)
         if table is None:
             if len(site.tables) >= SITE_TABLES_MAX:
@@ -185,7 +189,9 @@ class Sites(NamedRecords[Site]):
             horizon = command.now if command.has_rows else INT64_MIN
             self._store_table(site, SiteTable(command.table, command.origin, horizon))
         elif table.source != command.origin:
-            self._store_table(site, replace(_with_break(table, command.now), source=command.origin))
+            earlier = (*(table.earlier or ()), (table.source, table.horizon))[-REVERSIBLE_BREAKS_MAX:]
+            broken = replace(_with_break(table, command.now), source=command.origin)
+            self._store_table(site, replace(broken, earlier=earlier) if features.exact_undo else broken)
 
     def _charge(self, site: Site, command: commands.ChargeDeletes) -> bool:
         table = site.table(command.table)
@@ -226,4 +232,12 @@ def _former_identities(site: Site, current: str) -> tuple[str, ...]:
 def _with_break(table: SiteTable, now: int) -> SiteTable:
     """Return the record with a horizon that protects all present rows, including those whose deletion is held."""
     horizon = max(table.horizon, now, min(table.held_until + 1, INT64_MAX))
-    return replace(table, horizon=horizon, approved=0, held=0, held_until=INT64_MIN)
+    return replace(table, horizon=horizon, approved=0, held=0, held_until=INT64_MIN, earlier=msgspec.UNSET)
+
+
+def without_breaks(table: SiteTable, merged_origins: Collection[str]) -> SiteTable:
+    """Return a record without its latest breaks, as far as the present source has the rows of those before them."""
+    earlier, horizon = list(table.earlier or ()), table.horizon
+    while earlier and (earlier[-1][0] in merged_origins or (merged_origins and earlier[-1][0] == table.source)):
+        _, horizon = earlier.pop()
+    return replace(table, horizon=horizon, earlier=tuple(earlier) or msgspec.UNSET)

@@ -8,9 +8,10 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from iotdb_cluster.common.limits import INT64_MIN
-from iotdb_cluster.common.link_records import Link, TableCopy
+from iotdb_cluster.common.link_records import REVERSIBLE_BREAKS_MAX, Link, TableCopy
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, subtract, unite
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.undo_records import TableMerge
 
 KEPT_RANGES_MAX = 64  # per table and kind; beyond that, the closest ones are merged
 
@@ -42,6 +43,19 @@ def with_copy(link: Link, command: commands.CopyCommand, tables: Collection[int]
 def with_revived_column(link: Link, table_id: int) -> Link:
     copy = link.copy_of(table_id)
     return replace(link, copies=_copies_with(link, replace(copy, revivals=(copy.revivals or 0) + 1)))
+
+
+def with_merge(link: Link, merge: TableMerge, breaks: int) -> Link:
+    """Record that a table with this number of breaks has all rows of an interim table or column."""
+    copy = link.copy_of(merge.table_id)
+    if merge.is_of_column:
+        pairs = (pair for pair in merge.column_ids if pair[0] != pair[1])
+        copy = replace(copy, merged_columns=(*(copy.merged_columns or ()), *pairs)[-REVERSIBLE_BREAKS_MAX:])
+    else:
+        inherited = [table_id for table_id, _ in link.copy_of(merge.source.id).merged_tables or ()]
+        added = ((table_id, breaks) for table_id in (*inherited, merge.source.id))
+        copy = replace(copy, merged_tables=(*(copy.merged_tables or ()), *added)[-REVERSIBLE_BREAKS_MAX:])
+    return replace(link, copies=_copies_with(link, copy))
 
 
 def _copies_with(link: Link, changed: TableCopy) -> tuple[TableCopy, ...]:

@@ -23,6 +23,7 @@ from iotdb_cluster.links.pages import OutdatedColumns
 from iotdb_cluster.links.rows import TableMapping
 from iotdb_cluster.links.schemas import check_declaration, copy_version, needed_change, table_creation
 from iotdb_cluster.meta import commands
+from iotdb_cluster.meta.sites import without_breaks
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables import statements as st
@@ -70,6 +71,11 @@ class Declarations:
             await node.meta.propose(source, node.write_deadline())
             if has_rows:
                 logger.warning("site %s sends %s from a new history; earlier rows stay", source.site, table.full_name)
+        if (record := current().table(table.name)) and without_breaks(record, declaration.merged_origins) != record:
+            merge = commands.EndSiteBreaks(
+                current().name, request.token, table.name, origin, declaration.merged_origins
+            )
+            await node.meta.propose(merge, node.write_deadline())
         site = current()
         if (record := site.table(table.name)) is None or record.source != origin:
             raise OutdatedColumns(table.full_name)

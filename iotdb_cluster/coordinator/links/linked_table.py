@@ -33,7 +33,7 @@ from iotdb_cluster.links.messages import (
 )
 from iotdb_cluster.links.pages import RowEncoder
 from iotdb_cluster.links.rows import TableMapping
-from iotdb_cluster.links.schemas import columns_by_sent_name, updated_record
+from iotdb_cluster.links.schemas import columns_by_sent_name, merged_origins, updated_record
 from iotdb_cluster.meta import MetaState, commands
 from iotdb_cluster.runtime.channels import ChannelError
 from iotdb_cluster.tables.catalog import Category, Table
@@ -89,6 +89,7 @@ class DeclaredTable:
         self.encoder = RowEncoder()
         self._sources = view_sources(node.meta.state, table)
         self._origin = ""
+        self._merges = self.copy.merged_columns, self.copy.merged_tables
         self.horizon = INT64_MIN
         self.source_horizon = INT64_MIN  # of a materialized view: the latest one of its linked sources
         self.holds_deletes = False
@@ -98,8 +99,16 @@ class DeclaredTable:
         """Adopt the table's present definition and name. Return whether they have changed."""
         tracked = tracked_table(self._node.meta.state, self._connection.link(), table)
         sources = view_sources(self._node.meta.state, table)
-        if (table, name, tracked, sources) == (self.table, self.name, self.tracked, self._sources):
+        merges = self.copy.merged_columns, self.copy.merged_tables
+        if (table, name, tracked, sources, merges) == (
+            self.table,
+            self.name,
+            self.tracked,
+            self._sources,
+            self._merges,
+        ):
             return False
+        self._merges = merges
         self._sources = sources
         self.table = table
         self.name = name
@@ -122,7 +131,8 @@ class DeclaredTable:
             raise semantic_error("the table receives the rows of sites, and cannot pass them on: link other tables")
         link = self._connection.link()
         record = next((item for item in link.tables if item.id == table.id), LinkedTable(table.id, self.name))
-        self._record = updated_record(structs.replace(record, name=self.name), table, self.tracked.databases)
+        arguments = structs.replace(record, name=self.name), table, self.tracked.databases
+        self._record = updated_record(*arguments, lists_replacements=node.meta.state.features.exact_undo)
         # A new column's name is fixed only once the center accepts it, so that a rename can resolve a conflict.
         accepted = set(record.columns)
         kept = tuple(column for column in self._record.columns if column in accepted)
@@ -135,7 +145,8 @@ class DeclaredTable:
             await self._change_copy(commands.RecordViewSources(link.id, table.id, self._sources))
         source_breaks = self.copy.source_breaks
         self._origin = f"{link.identity}/{table.id}/{self._record.breaks + source_breaks}"
-        return Declaration(self.key, self._origin, declared, edge_table=edge_table, keeps_future=source_breaks > 0)
+        merged = merged_origins(link, self._record)
+        return Declaration(self.key, self._origin, declared, edge_table, source_breaks > 0, merged)
 
     async def accept(self, response: Declared | Refusal) -> TableMapping:
         """Apply the center's response to the last declaration. Raises CallerError or TableRefused."""
