@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.time_ranges import Intervals, unite
 
 TagPath: TypeAlias = tuple[str | None, ...]  # the values of the first tags
 
@@ -37,6 +38,15 @@ class Cutoffs:
     def __or__(self, other: Cutoffs) -> Cutoffs:
         """Return the later time for each device."""
         return Cutoffs({path: max(self._of(path), other._of(path)) for path in self.by_path | other.by_path})
+
+    def __and__(self, other: Cutoffs) -> Cutoffs:
+        """Return the earlier time for each device."""
+        return Cutoffs({path: min(self._of(path), other._of(path)) for path in self.by_path | other.by_path})
+
+    def until(self, later: Cutoffs) -> Intervals:
+        """Return the times that lie, for some device, from this time up to that in `later`."""
+        pairs = {(self._of(path), later._of(path)) for path in self.by_path | later.by_path}
+        return unite([((low, end - 1),) for low, end in pairs if low < end])
 
     def shifted(self, duration: int) -> Cutoffs:
         if not duration:

@@ -627,10 +627,14 @@ class GracePeriod(Struct):
 
 
 class GracePeriods(Struct):
-    """The grace periods that have ended or would end, and the cluster's time."""
+    """The grace periods that have ended or would end, and the cluster's time.
+
+    Expired rows may still be kept for the undo of the statements `undo_numbers`.
+    """
 
     pending: list[GracePeriod]
     clock_ms: int
+    undo_numbers: list[int] | UnsetType = UNSET
 
 
 class ConnectedClient(Struct, frozen=True, gc=False):

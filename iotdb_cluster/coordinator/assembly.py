@@ -235,7 +235,9 @@ class Coordinator:
         self.link_services = linking = LinkServices(refreshing, writer, attributes, definitions)
         self.link_jobs = LinkJobs(linking)
         self.sites = SiteReceiver(linking)
-        self.undo_services = UndoServices(node, services.catalog, self.changes, self.writer, attributes, devices.queue)
+        self.undo_services = UndoServices(
+            node, services.catalog, self.changes, self.writer, attributes, devices.queue, refreshing
+        )
         UndoRunner(self.undo_services, scheduler)
         self._undo_purger = UndoPurger(node, dropped_columns)
         self._lines = LineWriter(node, self.privileges, writer, writes, FieldWidener(refreshing, definitions))

@@ -2,20 +2,27 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple, Protocol
+
+import msgspec
 
 from iotdb_cluster.common.limits import TTL_RULES_MAX
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.continuous import ContinuousQueries
+from iotdb_cluster.meta.databases import DatabaseRegistry
+from iotdb_cluster.meta.freezing_history import FreezingHistory, Moment
 from iotdb_cluster.meta.levels import Features
 from iotdb_cluster.meta.records import DatabaseRecord
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX, TtlRules
 from iotdb_cluster.meta.undo_log import UndoLog
+from iotdb_cluster.meta.undo_records import UndoState
+from iotdb_cluster.tables.catalog import Table
 
 STEP_MS_MIN = 60_000  # a smaller difference between the clock and the trusted time is ordinary
 HOLDS_MAX = 8  # per database, and for the clock; further changes extend the newest hold
@@ -61,12 +68,13 @@ class ExpiryGrace:
         self.holds: dict[int, list[TtlHold]] = {}  # by database id, like the next two
         self.erased: dict[int, TtlPolicy] = {}  # the points that expiry may have erased, as in `TtlPolicy.at`
         self.revealed: dict[int, int] = {}  # the log index at which a tree database's points last reappeared
+        self.history = FreezingHistory()
         self._rule_hold: TtlHold | None = None  # the last change to a rule that future databases inherit
         self._upgraded: list[int] = []  # databases whose earlier erasures are unknown
 
     def __bool__(self) -> bool:
         return self.trusted_ms is not None or any(
-            (self.holds, self.erased, self.revealed, self._rule_hold, self._upgraded)
+            (self.holds, self.erased, self.revealed, self._rule_hold, self._upgraded, self.history)
         )
 
     # --- reading ------------------------------------------------------------------------------------------------------
@@ -186,6 +194,7 @@ class ExpiryGrace:
             "revealed": list(map(list, sorted(self.revealed.items()))),
             "rule_hold": self._rule_hold and _dump_hold(self._rule_hold),
             "upgraded": self._upgraded,
+            **({"history": msgspec.to_builtins(self.history, order="sorted", str_keys=True)} if self.history else {}),
         }
 
     @classmethod
@@ -200,6 +209,7 @@ class ExpiryGrace:
             grace.revealed = dict(dumped["revealed"])
             grace._rule_hold = dumped["rule_hold"] and _load_hold(dumped["rule_hold"])
             grace._upgraded = list(dumped["upgraded"])
+            grace.history = msgspec.convert(dumped.get("history", {}), FreezingHistory, str_keys=True)
         return grace
 
 
@@ -238,6 +248,8 @@ class GraceState(Protocol):
 
     @property
     def features(self) -> Features: ...
+    @property
+    def registry(self) -> DatabaseRegistry: ...
     def database(self, identifier: int) -> DatabaseRecord | None: ...
     def databases(self, *, hidden: bool = False) -> list[DatabaseRecord]: ...
     def table_storage(self, path: str) -> DatabaseRecord | None: ...
@@ -259,19 +271,48 @@ def _changed_databases(state: GraceState, command: commands.Command) -> list[Dat
         return list(filter(None, [None if table is None else state.table_storage(table.storage_path)]))
     if isinstance(command, commands.SetPathTtl | commands.UnsetPathTtl):
         path = command.path.removesuffix(SUBTREE_SUFFIX) + "."
-        return [
-            item for item in state.databases() if path.startswith(f"{item.path}.") or item.path.startswith(path[:-1])
-        ]
+        dropped = state.registry.all_set_aside() if state.features.exact_undo else ()  # the rules apply after an undo
+        databases = [*state.databases(), *(item for item in dropped if not is_table_path(item.path))]
+        return [item for item in databases if path.startswith(f"{item.path}.") or item.path.startswith(path[:-1])]
     if isinstance(command, commands.SetTtl | commands.RestoreItems | commands.PublishTables | commands.PublishTree):
         return state.databases(hidden=not isinstance(command, commands.SetTtl))
     return []
 
 
+def _changed_view(state: GraceState, command: commands.Command) -> Table | None:
+    """Return the table that a command may define as a materialized view, or freeze without erasing source rows."""
+    if not isinstance(command, commands.ChangeTables):
+        return None
+    change, database = command.change, str(command.change.get("database"))
+    if change.get("keeps_rows") and isinstance(view_id := change.get("table_id"), int):
+        return state.tables.by_id(database, view_id)
+    return state.tables.get(database, str(change.get("table"))) if "rollup" in change else None
+
+
+def _undoable_ids(state: GraceState) -> list[int]:
+    records = state.undo.all() if state.features.exact_undo else ()
+    return [record.id for record in records if record.state is not UndoState.UNDONE]
+
+
+def _record_view_change(state: GraceState, index: int, old: Table | None, new: Table | None) -> None:
+    if new is None or new.rollup is None or not (undoable := _undoable_ids(state)):
+        return
+    if old is None or old.rollup is None or old.rollup.source_id != new.rollup.source_id:
+        state.grace.history.created[new.id] = Moment(index, new.rollup.stale_since_ms or 0)
+    elif not old.rollup.expired.covers(new.rollup.expired):
+        state.grace.history.add_cutoffs(index, undoable[-1], new.id, old.rollup.expired)
+
+
 @contextmanager
 def holding_shortened_ttls(state: GraceState, index: int, command: commands.Command) -> Iterator[None]:
-    """Start a grace period for each database whose TTLs the enclosed command shortens, or that it creates with one."""
+    """Start a grace period for each database whose TTLs the enclosed command shortens, or that it creates with one.
+
+    Record these and the other jumps in what is frozen for the undo of earlier statements.
+    """
     before = {database.id: state.ttl_policy(database) for database in _changed_databases(state, command)}
+    view = _changed_view(state, command)
     yield
+    _record_view_change(state, index, view, _changed_view(state, command))
     if state.features.creation_grace and (created := state.database(index)) is not None:  # its id is this index
         before[created.id] = TtlPolicy(created.path)
     for database_id, policy in before.items():
@@ -280,6 +321,8 @@ def holding_shortened_ttls(state: GraceState, index: int, command: commands.Comm
             state.grace.hold_if_shortened(database_id, policy, after)
             if not is_table_path(database.path) and after.outlasts(policy):
                 state.grace.revealed[database_id] = index
+            if policy.outlasts(after) and (undoable := _undoable_ids(state)):
+                state.grace.history.add_ttls(index, undoable[-1], database_id, policy)
     if isinstance(command, commands.SetPathTtl) and command.ttl_ms is not None:
         path = command.path + "."
         if not is_table_path(path) and not any(path.startswith(f"{item.path}.") for item in state.databases()):
@@ -302,6 +345,8 @@ def _advance(state: GraceState, index: int, command: commands.AdvanceGrace) -> N
     state.continuous.rewind(index, (now_ms + STEP_MS_MIN) * per_ms, min(previous_ms, now_ms) * per_ms)
     for database_id in grace.take_upgraded():
         _record(state, database_id, clock_ms)
+    if grace.history:
+        grace.history.forget_before(min(_undoable_ids(state), default=math.inf))
     if not depends_on_time(state):
         grace.release_all(index, None)
 

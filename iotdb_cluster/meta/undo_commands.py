@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import Any, Protocol
 
-from msgspec import UNSET
+from msgspec import UNSET, structs
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.table_paths import is_table_path
@@ -20,6 +20,7 @@ from iotdb_cluster.meta import (
     undo_interims,
     undo_order,
     undo_tables,
+    undo_views,
 )
 from iotdb_cluster.meta.grace import ExpiryGrace
 from iotdb_cluster.meta.grant_changes import GrantChange
@@ -237,7 +238,7 @@ def _begin(state: _State, index: int, record: UndoRecord, targets: Sequence[Colu
         state.undo.change(record, state=UndoState.RUNNING, attempt=index)
         return {"undo": record.id}
     merges: tuple[TableMerge | TreeMerge, ...] = ()
-    detail = record.detail
+    detail, reverted = record.detail, undo_views.reverted_subject(state, record)
     if isinstance(subject, DroppedTables):
         undo_tables.check_newest_drop(state, record, subject)
         merges = undo_tables.revive_tables(state, index, record.number, subject, targets)
@@ -248,9 +249,11 @@ def _begin(state: _State, index: int, record: UndoRecord, targets: Sequence[Colu
         merges = _revive_databases(state, index, record, subject)
     else:
         detail = undo_accounts.revive_account(state, subject)
-    progress = UndoState.RUNNING if merges else UndoState.UNDONE
+    if has_checks := bool(reverted.view_ids or reverted.database_ids):
+        reverted = structs.replace(reverted, note=detail)
+    progress = UndoState.RUNNING if merges or has_checks else UndoState.UNDONE
     holds_writers = any(isinstance(merge, TableMerge) for merge in merges)
-    changes = {"subject": Reverted(), "merges": merges, "holds_writers": holds_writers, "detail": detail}
+    changes = {"subject": reverted, "merges": merges, "holds_writers": holds_writers, "detail": detail}
     state.undo.change(record, state=progress, attempt=index, interims=(), **changes)
     _forget_ended_tables(state)
     return {"undo": record.id}
@@ -295,6 +298,8 @@ def _advance(state: _State, index: int, command: commands.AdvanceUndo) -> None:
         case commands.UndoEvent.COMPLETED:
             if state.features.exact_undo:
                 undo_heirs.redirect_records(state.undo, record)
+                for merge in record.table_merges:
+                    state.links.record_merge(merge)
             kept_tag = undo_tables.remove_interim_tags(state, state.links, record)
             changes = {"heirs": (), "merges": (), "holds_writers": False, "has_replaced_series": False}
             detail = " ".join(filter(None, (command.detail, kept_tag)))

@@ -32,6 +32,10 @@ class UndoOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
         was_step_reverted = now_ms < self.time_ms
         return self.end_ms - self.lead_ms * was_step_reverted <= trusted_ms
 
+    def started_ms(self, now_ms: int) -> int:
+        """Return the statement's time, without a step of the clock that has been reverted since."""
+        return self.time_ms if now_ms >= self.time_ms else min(now_ms, self.time_ms - self.lead_ms)
+
 
 class _Subject(msgspec.Struct, frozen=True, tag_field="kind", omit_defaults=True):
     """The base of the descriptions of what a statement has removed."""
@@ -126,7 +130,16 @@ class DroppedAccount(_Subject, frozen=True, tag="account"):
 
 
 class Reverted(_Subject, frozen=True, tag="reverted"):
-    """A drop whose definitions are back."""
+    """A drop whose definitions are back.
+
+    Since level 12, its undo then repairs the views that it has stopped or, if it `is_tree`, emptied, and counts what a
+    TTL hides in the databases that are back. `note` is for the response.
+    """
+
+    view_ids: tuple[int, ...] = ()
+    database_ids: tuple[int, ...] = ()
+    is_tree: bool = False
+    note: str = ""
 
 
 UndoSubject: TypeAlias = ChangedRows | DroppedTables | DroppedColumn | DroppedDatabases | DroppedAccount | Reverted

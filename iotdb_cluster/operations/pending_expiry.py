@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from msgspec import UNSET
 
+from iotdb_cluster.cluster.maintenance import UndoHolds
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status
@@ -132,4 +133,7 @@ class PendingExpiry:
         clock_ms = node.clock.wall_ms()
         if not request.dry_run:
             await node.meta.propose(commands.EndGrace(database_ids=database_ids, clock_ms=clock_ms), deadline)
-        return nodetool.GracePeriods(rows, clock_ms)
+        databases = [item for item in state.databases(hidden=True) if database_ids is None or item.id in database_ids]
+        holds = UndoHolds(node)
+        numbers = {number for database in databases for number in holds.numbers(database, clock_ms)}
+        return nodetool.GracePeriods(rows, clock_ms, sorted(numbers)[:NAMES_SHOWN_MAX] or UNSET)

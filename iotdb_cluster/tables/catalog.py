@@ -197,6 +197,11 @@ class Rollup(msgspec.Struct, frozen=True):
         return self.max_age or 0
 
     @property
+    def longest_window(self) -> int:
+        """The length of the longest sample window. Others can be a little longer."""
+        return max(last - first + 1 for first, last in zip(self.windows[::2], self.windows[1::2], strict=True))
+
+    @property
     def expired(self) -> Cutoffs:
         return Cutoffs({(): self.expired_before, **dict(self.expired_by_path)})
 

@@ -234,10 +234,14 @@ class RecordRefresh(CatalogChange, frozen=True):
 
 
 class RecordExpiry(CatalogChange, frozen=True):
-    """Freeze the rows of a materialized view whose source rows before `cutoffs` may be deleted. Since level 6."""
+    """Freeze the rows of a materialized view whose source rows before `cutoffs` may be deleted. Since level 6.
+
+    Unless expiry is the reason, it `keeps_rows`, so the undo of an earlier statement ignores it. Since level 12.
+    """
 
     table_id: int
     cutoffs: tuple[tuple[TagPath, int], ...]
+    keeps_rows: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class RecordMissed(CatalogChange, frozen=True):

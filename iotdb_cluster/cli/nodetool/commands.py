@@ -185,6 +185,11 @@ def erase_expired(client: NodetoolClient, path: str | None, dry_run: bool) -> No
         lines.append(f"{row.name}: the grace period of {_GRACE_CAUSES[row.cause]} {outcome}{ttl}")
     if lines:
         lines.append(f"The cluster's time is {datetime.fromtimestamp(response.clock_ms // 1000, UTC).isoformat()}.")
+    if response.undo_numbers:
+        lines.append(
+            "Expired rows that materialized views need for an undo are kept, as for statement "
+            f"{', '.join(map(str, response.undo_numbers))}. To erase them too, run PURGE UNDO."
+        )
     client.show(lines or ["Nothing is pending."])
 
 

@@ -14,16 +14,21 @@ from iotdb_cluster.cluster.maintenance.freezing import (
     without_erased_windows,
 )
 from iotdb_cluster.cluster.maintenance.scrub_duration import scrub_duration_findings
+from iotdb_cluster.cluster.maintenance.undo_holds import UndoHolds, ViewLineage, lineage_of, lineages
 
 __all__ = [
     "Checkpointer",
     "ContentDigests",
     "Maintenance",
     "SourceTtls",
+    "UndoHolds",
+    "ViewLineage",
     "corrupt_replica_error",
     "erased_cutoffs",
     "freeze_before_drop",
     "freeze_erased_windows",
+    "lineage_of",
+    "lineages",
     "scrub_duration_findings",
     "source_databases",
     "without_erased_windows",

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 
 from iotdb_cluster.cluster.maintenance.checkpoints import Checkpointer
 from iotdb_cluster.cluster.maintenance.freezing import unrecorded_expiry
+from iotdb_cluster.cluster.maintenance.undo_holds import UndoHolds
 from iotdb_cluster.cluster.maintenance.unsent_rows import UnsentRows
 from iotdb_cluster.cluster.multiraft import RaftGroup
 from iotdb_cluster.cluster.replicas import SETTLE_MS, Gossip, Health, NodeContext
@@ -156,6 +157,7 @@ class Expiry:
         self._unflushed: dict[int, dict[tuple[ShardId, int], float]] = {}
         self._node = node
         self._gossip = gossip
+        self._holds = UndoHolds(node)
         self._by_path: dict[int, dict[int, PathExpiry]] = {}  # by group that this node leads, and database id
         self._activity = node.runner.add(MaintenanceJob("expiry", self._run_round, EXPIRY_MS, share=0.5))
         node.calls.serve(EXPIRY_DELAYS, self._serve_delays)
@@ -187,7 +189,7 @@ class Expiry:
 
         clock_ms = self._erasure_time_ms(group)
         if clock_ms is None:
-            if self._policies():
+            if self._policies(self._node.clock.wall_ms()):
                 note_failure("a majority of the nodes has not confirmed the time")
         elif due := self._due_entries(group, clock_ms):
             await self._unsent_rows(group, clock_ms).record_gaps(due)
@@ -205,14 +207,14 @@ class Expiry:
             return clock_ms
         return None if state.grace.trusted_ms is None else node.clock.without_steps(state.grace, clock_ms)
 
-    def _policies(self) -> dict[int, TtlPolicy]:
+    def _policies(self, clock_ms: int) -> dict[int, TtlPolicy]:
         """Return the erasure policies of the databases that have one, by id."""
         state = self._node.meta.state
         return {
             database.id: policy
             for database in state.databases(hidden=True)
             if state.ttl_rules or database.ttl_ms is not None
-            if (policy := self._node.erasure_policy(database)).shortest is not None
+            if (policy := self._holds.policy(database, clock_ms)).shortest is not None
         }
 
     def _expiring_shards(self, group: RaftGroup, database_id: int, clock_ms: int, ttl_ms: int | None) -> list[ShardId]:
@@ -225,7 +227,8 @@ class Expiry:
     async def _flush_expired(self, group: RaftGroup) -> None:
         """Flush rows that have outlived their TTL in memory: only files are searched for expired points."""
         node, clock_ms = self._node, self._erasure_time_ms(group)
-        ttls = {key: ttl for key, policy in self._policies().items() if (ttl := policy.longest) is not None}
+        policies = {} if clock_ms is None else self._policies(clock_ms)
+        ttls = {key: ttl for key, policy in policies.items() if (ttl := policy.longest) is not None}
         earlier, waiting, due = self._unflushed[group.id], dict[tuple[ShardId, int], float](), set[ShardId]()
         self._unflushed[group.id] = waiting
         if clock_ms is None or not ttls:
@@ -246,7 +249,8 @@ class Expiry:
     async def _refresh_estimates(self, group: RaftGroup) -> None:
         """Update the estimates of reclaimable space for TTLs that cover only some devices."""
         clock_ms = self._erasure_time_ms(group)
-        policies = {key: policy for key, policy in self._policies().items() if policy.rules}
+        policies = {} if clock_ms is None else self._policies(clock_ms)
+        policies = {key: policy for key, policy in policies.items() if policy.rules}
         if not policies or clock_ms is None:
             self._by_path[group.id] = {}
             return
@@ -272,7 +276,7 @@ class Expiry:
 
     def _due_entries(self, group: RaftGroup, clock_ms: int) -> list[tuple[DatabaseRecord, Expire | ExpirePaths]]:
         """Return the entries that would free space, each with its database."""
-        state, policies = self._node.meta.state, self._policies()
+        state, policies = self._node.meta.state, self._policies(clock_ms)
         if state.restoring or not policies:
             return []
         unsent = self._unsent_rows(group, clock_ms)
@@ -308,7 +312,7 @@ class Expiry:
     async def _record_erasure(self, database_ids: set[int], clock_ms: int) -> None:
         """Record for these databases and their materialized views which points are about to be deleted."""
         node = self._node
-        for command in list(unrecorded_expiry(node, database_ids, clock_ms)):
+        for command in list(unrecorded_expiry(node, database_ids, clock_ms, self._holds.policy)):
             await node.meta.propose(command, node.deadline(PROPOSAL_MS))
 
     async def _expire(self, group: RaftGroup, clock_ms: int) -> None:
@@ -326,7 +330,7 @@ class Expiry:
             note_failure("the leader could not confirm the TTLs in time")
             return
         due = self._due_entries(group, clock_ms)
-        if any(unrecorded_expiry(self._node, {database.id for database, _ in due}, clock_ms)):
+        if any(unrecorded_expiry(self._node, {database.id for database, _ in due}, clock_ms, self._holds.policy)):
             note_failure("a view or a TTL has just changed")  # the next round records that
             return
         if self._unsent_rows(group, clock_ms).unrecorded_gaps(due):

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import cached_property
+
+from msgspec import UNSET
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -116,29 +118,37 @@ def _views_with_sources(state: MetaState) -> Iterator[tuple[Table, Table]]:
             yield view, source
 
 
-def _freezing_commands(view: Table, cutoffs: Cutoffs) -> Iterator[commands.Command]:
+def _freezing_commands(view: Table, cutoffs: Cutoffs, *, keeps_rows: bool = False) -> Iterator[commands.Command]:
     if view.rollup is not None and not view.rollup.expired.covers(cutoffs):
-        change = RecordExpiry(view.database, view.id, tuple(cutoffs.by_path.items()))
+        change = RecordExpiry(view.database, view.id, tuple(cutoffs.by_path.items()), keeps_rows or UNSET)
         yield commands.ChangeTables.of(change=change)
 
 
-def unrecorded_expiry(node: NodeContext, database_ids: Collection[int], now_ms: int) -> Iterator[commands.Command]:
+def unrecorded_expiry(
+    node: NodeContext, database_ids: Collection[int], now_ms: int, policy_of: Callable[[DatabaseRecord, int], TtlPolicy]
+) -> Iterator[commands.Command]:
     """Yield the meta commands that must precede the deletion of these databases' points that expired by `now_ms`.
 
     Without them, a present or future view would be computed from the remaining rows once the TTL is raised.
+    `policy_of(database, now_ms)` returns the TTLs of the deletion.
     """
     state, precision = node.meta.state, node.settings.timestamp_precision
     unrecorded = []
     for database in filter(None, map(state.database, sorted(database_ids))) if state.features.expiry_grace else ():
-        expired = state.grace.held_policy(database.id, state.ttl_policy(database)).at(now_ms)
-        if state.grace.erased.get(database.id, TtlPolicy(database.path)).outlasts(expired):
+        policy = policy_of(database, now_ms)
+        expired = state.grace.held_policy(database.id, state.ttl_policy(database)).longer(policy).at(now_ms)
+        if not state.grace.erased.get(database.id, TtlPolicy(database.path)).outlasts(expired):
+            continue
+        if policy.outlasts(node.erasure_policy(database)):  # the meta state cannot derive what an undo holds back
+            yield commands.RestoreErasure(database.id, expired.dump())
+        else:
             unrecorded.append(database.id)
     if unrecorded:
         yield commands.RecordErasure(database_ids=unrecorded, clock_ms=now_ms)
     for view, source in _views_with_sources(state):
         databases = source_databases(state, source)
         if any(database.id in database_ids for database in databases):
-            ttls = SourceTtls.of_policies(source, list(map(node.erasure_policy, databases)))
+            ttls = SourceTtls.of_policies(source, [policy_of(database, now_ms) for database in databases])
             yield from _freezing_commands(view, ttls.cutoffs(now_ms, precision))
 
 
@@ -192,5 +202,5 @@ async def freeze_before_drop(node: NodeContext, dropped: Iterable[Table | Databa
         # A wrong clock must not freeze windows that lie in the future.
         latest = from_ms(node.clock.without_steps(state.grace, now_ms), precision)
         cutoffs = Cutoffs({path: min(time, latest) for path, time in hidden.by_path.items()})
-        for command in _freezing_commands(view, cutoffs):
+        for command in _freezing_commands(view, cutoffs, keeps_rows=state.features.exact_undo):
             await node.meta.propose(command, deadline)

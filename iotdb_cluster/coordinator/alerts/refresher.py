@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 from iotdb_cluster.alerts.notices import Events
@@ -21,6 +22,7 @@ from iotdb_cluster.coordinator.alerts.exemptions import forget_obsolete_exemptio
 from iotdb_cluster.coordinator.alerts.outbox import Outbox
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, job_session
 from iotdb_cluster.coordinator.alerts.readings import ReadingSource
+from iotdb_cluster.coordinator.alerts.restored_rows import restored_rows
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.alerts.slices import SliceEvaluator
@@ -235,6 +237,8 @@ class AlertRefresher:
             self._note,
             self._confirm,
             self._counters,
+            self._labels,
+            partial(restored_rows, node, self.binding),
             self._uploading,
         )
         device_count = await self._search.device_count()

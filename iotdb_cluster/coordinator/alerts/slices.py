@@ -16,10 +16,11 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.episodes import EpisodeStore
+from iotdb_cluster.coordinator.alerts.restored_rows import RestoredRows, are_restored
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.sweep import Change, Evaluation, Sweep, SweepResult
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.table_sql.views.scopes import GroupScope
+from iotdb_cluster.table_sql.views.scopes import GroupScope, ViewLabels
 from iotdb_cluster.tables.catalog import AlertRule
 
 GROUP_DEVICES_MAX = tunable(10_000, tests=(2,))  # that are evaluated together
@@ -39,7 +40,7 @@ class SliceEvaluator:
     """Evaluates the slices of one round.
 
     `note` stores events, and `confirm` raises unless this node may still write. `uploading` has the devices whose late
-    rows have recently changed an episode, and which may send more.
+    rows have recently changed an episode, and which may send more. `restored` returns the rows of running undos.
     """
 
     _evaluation: Evaluation
@@ -51,6 +52,8 @@ class SliceEvaluator:
     _note: Callable[[Events], Awaitable[None]]
     _confirm: Callable[[], Awaitable[None]]
     _counters: Counter[str]
+    _labels: ViewLabels
+    _restored: Callable[[], list[RestoredRows]]
     uploading: set[str] = field(default_factory=set)
 
     async def evaluate(self, change: Change, scope: GroupScope, device_count: int, *, is_history: bool) -> None:
@@ -99,7 +102,8 @@ class SliceEvaluator:
         if not (len(old) or len(new)):
             return
         is_live = change.high >= self._evaluation.last
-        events = await self._evaluation.workers.run(self._events, group, old, new, is_live, is_history, pool=Pool.LONG)
+        arguments = group, old, new, is_live, is_history, self._restored()
+        events = await self._evaluation.workers.run(self._events, *arguments, pool=Pool.LONG)
         if events.are_found_closed.any():
             latest = await self._store.overlapping(scope, self._evaluation.last, TIME_MAX)
             await self._evaluation.workers.run(lambda: separate_keys(events, joined([latest, new])), pool=Pool.LONG)
@@ -110,12 +114,17 @@ class SliceEvaluator:
         self._counters["computed"] += int(new["is_stored"].sum())
         self._counters["written"] += await self._store.replace(scope, group, old, new, self._evaluation.rules.recent)
 
-    def _events(self, group: DeviceGroup, old: Spans, new: Spans, is_live: bool, is_history: bool) -> Events:
+    def _events(
+        self, group: DeviceGroup, old: Spans, new: Spans, is_live: bool, is_history: bool, restored: list[RestoredRows]
+    ) -> Events:
         episodes, earlier = new[new["is_stored"]], old[old["is_stored"]]
         if not is_live:
             still_open = set(_open_episodes(earlier))
             self.uploading.update(name for name, start in _open_episodes(episodes) if (name, start) not in still_open)
-        events = assign_notices(earlier, episodes, self._are_news(group, episodes, is_live, is_history))
+        are_news = self._are_news(group, episodes, is_live, is_history) & ~are_restored(
+            episodes, restored, self._labels
+        )
+        events = assign_notices(earlier, episodes, are_news)
         new[new["is_stored"]] = episodes
         return events
 

@@ -16,6 +16,7 @@ from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
 from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
 from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
+from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.sql.names import display_path
@@ -38,6 +39,7 @@ class UndoServices:
     writer: BlockWriter
     attributes: AttributeWriter
     queue: StatementQueue
+    refreshing: RefreshServices
 
     def table_at(self, path: str) -> Table | None:
         """Return the table whose hidden database has this path, unless it has been dropped."""

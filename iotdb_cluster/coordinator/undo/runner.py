@@ -10,14 +10,16 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler, RecurringJob
 from iotdb_cluster.coordinator.schema.catalog import database_ref
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
+from iotdb_cluster.coordinator.undo.expired_rows import note_expired_rows
 from iotdb_cluster.coordinator.undo.interim_tables import InterimMerge
 from iotdb_cluster.coordinator.undo.ledgers import LedgerUndo
 from iotdb_cluster.coordinator.undo.progress import Progress, UndoServices
 from iotdb_cluster.coordinator.undo.rows import RowRestorer
 from iotdb_cluster.coordinator.undo.sources import list_steps, stored_pages, tablets_of
+from iotdb_cluster.coordinator.undo.views import UndoneViews
 from iotdb_cluster.meta import commands, undo_order
 from iotdb_cluster.meta.commands import UndoEvent
-from iotdb_cluster.meta.undo_records import ChangedRows, TreeMerge, UndoRecord, UndoState
+from iotdb_cluster.meta.undo_records import ChangedRows, Reverted, TreeMerge, UndoRecord, UndoState
 from iotdb_cluster.meta.undo_tables import spare_suffix
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -98,9 +100,15 @@ class _Attempt:
 
     async def run(self) -> None:
         problems, notes = self._progress.problems, self._progress.notes
+        views = UndoneViews(self._progress.services, self._record, self._record.restored)
+        if isinstance(subject := self._record.subject, Reverted) and subject.note:
+            notes.add(subject.note)
         try:
             await self._merge_tables()
             await self._restore_rows()
+            await views.thaw(self._progress)
+            await views.await_alerts()
+            await note_expired_rows(self._progress, self._record)
         except CallerError as error:
             self._check()
             problems.add(f"It stopped early: {error.message.rstrip('.')}.")

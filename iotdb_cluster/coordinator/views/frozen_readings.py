@@ -83,7 +83,9 @@ class FrozenReadings:
         if self._reads.last_readings is None or node.world.clock.monotonic_ms() < self._merge_due_ms:
             return
         trusted_ms = node.clock.without_steps(node.meta.state.grace, node.clock.wall_ms())
-        cutoff = max(writer.expired.earliest, node.valid_from(trusted_ms, writer.binding.view.ttl_ms))
+        # The undo of a statement from before a FREEZE needs the readings that were the last frozen ones then.
+        frozen = node.meta.state.grace.history.cutoffs_since(0, writer.binding.view.id, writer.expired)
+        cutoff = max(frozen.earliest, node.valid_from(trusted_ms, writer.binding.view.ttl_ms))
         if (end := writer.windows.first_start_from(cutoff)) == self._merged_before or end <= MERGED_TIME + 1:
             return
         oldest = await self._reads.oldest_kept_time(MERGED_TIME + 1, end - 1)

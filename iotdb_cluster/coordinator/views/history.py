@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from msgspec import UNSET
+
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.transport import ROLLUP_STATUS, RefreshFailure
 from iotdb_cluster.common.errors import CallerError, Status
@@ -190,6 +192,7 @@ class HistoryStatements:
         if not warning:
             await self._wait(call, refresh_order(node, view))
         deadline = self._node.write_deadline()
-        await change_catalog(node, changes.RecordExpiry(view.database, view.id, (((), statement.before),)), deadline)
+        cutoffs, keeps_rows = (((), statement.before),), node.meta.state.features.exact_undo or UNSET
+        await change_catalog(node, changes.RecordExpiry(view.database, view.id, cutoffs, keeps_rows), deadline)
         await node.meta.settle(deadline)
         return Completion(self._frozen_text(view), warnings=present(warning))

@@ -9,6 +9,7 @@ import numpy as np
 from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import Session
@@ -22,9 +23,11 @@ class ScopedReader(ClusterTableReader):
     """A reader that resolves any name to one table. `bind_rollup` has checked the privileges on it.
 
     It lists only the devices in `scope`. `keys` has the table's column for each label that is a key of the view.
+    If it `ignores_ttls`, it also reads the rows that have expired but are not erased yet.
     """
 
     reads_unfilled_views = True
+    ignores_ttls = False
 
     def __init__(
         self,
@@ -50,6 +53,13 @@ class ScopedReader(ClusterTableReader):
         return cursor if self._settlement is None else self._settlement.cursor(request, cursor)
 
     def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
+        if not self.ignores_ttls:
+            return (yield from self._devices_in_scope(table, wanted))
+        listed = yield from self._devices_in_scope(structs.replace(table, ttl_ms=None), wanted)
+        sets = [structs.replace(members, visible_from=INT64_MIN) for members in listed.selection.sets]
+        return replace(listed, selection=replace(listed.selection, sets=sets))
+
+    def _devices_in_scope(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
         if self._settlement is not None:  # states are kept by device, and dropped by tags
             columns = {*wanted.columns, *(tag.name for tag in table.tags)}
             wanted = replace(wanted, columns=columns, short_form=ListForm.COMPLETE)

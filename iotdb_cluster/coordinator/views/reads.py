@@ -69,7 +69,8 @@ class RollupReads:
     """Runs the reads of one view as queries of its owner, at strong consistency. Create it on a worker.
 
     `latest_ms` is the highest wall-clock time at which a read has applied the TTLs. The rows have the columns of
-    `view`, which include any hidden ones. `last_readings` is set if the view keeps those of its counters.
+    `view`, which include any hidden ones. `last_readings` is set if the view keeps those of its counters. For
+    `ignores_ttls`, see `ScopedReader`.
     """
 
     def __init__(
@@ -83,6 +84,7 @@ class RollupReads:
         self._node, self._executor, self._queries = node, executor, queries
         self._next_query_id, self._binding = next_query_id, binding
         self.latest_ms = 0
+        self.ignores_ttls = False
         self._logged: set[str] = set()  # the warnings about the source's values, of which there are only a few texts
         client, database = f"materialized view {binding.view.full_name}", binding.view.database
         self._session = Session(
@@ -121,7 +123,9 @@ class RollupReads:
             return LastReadingsReader(
                 self._node, self._session, now_ms, table, source, self._key_columns(source), scope
             )
-        return ScopedReader(self._node, self._session, now_ms, table, self._key_columns(table), scope, settlement)
+        reader = ScopedReader(self._node, self._session, now_ms, table, self._key_columns(table), scope, settlement)
+        reader.ignores_ttls = self.ignores_ttls
+        return reader
 
     async def computed_rows(
         self,
@@ -156,7 +160,9 @@ class RollupReads:
         frozen_rows = partial(kept.frozen_rows, self._reader(kept.table, now_ms, scope), cutoffs=cutoffs_at(now_ms))
         source = self._binding.source
         keys = self._key_columns(source)
-        return CounterSourceReader(self._node, self._session, now_ms, source, keys, scope, frozen_rows)
+        reader = CounterSourceReader(self._node, self._session, now_ms, source, keys, scope, frozen_rows)
+        reader.ignores_ttls = self.ignores_ttls
+        return reader
 
     async def computed_readings(self, low: int, high: int, account: MemoryAccount, scope: GroupScope) -> list[RowBatch]:
         """Return the rows that the table of last readings needs in the windows [low, high]."""

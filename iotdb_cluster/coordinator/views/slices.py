@@ -102,7 +102,7 @@ class SliceWriter:
         """Return the times from which no window, and no row that it needs, had expired at the last confirmation."""
         return self._cutoffs_at(max(self._node.world.clock.wall_ms(), self.reads.latest_ms))
 
-    def _cutoffs_at(self, now_ms: int) -> Cutoffs:
+    def _cutoffs_at(self, now_ms: int, /) -> Cutoffs:
         node = self._node
         hidden = self.binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
         of_source = self.expired | hidden | Cutoffs.uniform(node.valid_from(now_ms, self.binding.source_ttl_ms))

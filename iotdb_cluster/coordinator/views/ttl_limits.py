@@ -10,14 +10,9 @@ from iotdb_cluster.tables.catalog import Rollup
 from iotdb_cluster.tables.errors import semantic_error
 
 
-def _window_length(rollup: Rollup) -> int:
-    """Return the length of the longest sample window. A window that is a little longer can leave a reported gap."""
-    return max(last - first + 1 for first, last in zip(rollup.windows[::2], rollup.windows[1::2], strict=True))
-
-
 def check_source_ttls(label: str, rollup: Rollup, ttls_ms: Iterable[int | None], precision: str) -> None:
     """Raise CallerError if one of a source's TTLs would freeze the windows of a view before they are complete."""
-    needed = _window_length(rollup) + 2 * rollup.lookback
+    needed = rollup.longest_window + 2 * rollup.lookback
     ttl_ms = min((ttl for ttl in ttls_ms if ttl is not None), default=None)
     if ttl_ms is None or from_ms(ttl_ms, precision) > needed:
         return
@@ -30,7 +25,7 @@ def check_source_ttls(label: str, rollup: Rollup, ttls_ms: Iterable[int | None],
 
 def check_own_ttl(rollup: Rollup, ttl_ms: int | None, precision: str) -> None:
     """Raise CallerError if the rows of a view would expire before their windows have ended."""
-    length = _window_length(rollup)
+    length = rollup.longest_window
     if ttl_ms is not None and 0 <= from_ms(ttl_ms, precision) < length:
         raise semantic_error(
             f"with a TTL of {duration_literal(ttl_ms, 'ms')}, each row of the view would expire before its window has "

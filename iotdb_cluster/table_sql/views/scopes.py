@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import pairwise, repeat
+from itertools import pairwise, product, repeat
 from urllib.parse import unquote
 
 import numpy as np
@@ -41,6 +41,11 @@ def _is_among(keys: pa.Array, wanted: Collection[str]) -> BoolArray:
     return _flags(pc.is_in(keys, value_set=array_of(list(wanted), ClientType.STRING)))
 
 
+def _projected(keys: Iterable[str], labels: Sequence[int], wanted: Sequence[int]) -> set[tuple[str, ...]]:
+    positions = list(map(labels.index, wanted))
+    return {tuple(map(key.split(SEPARATOR).__getitem__, positions)) for key in keys}
+
+
 @dataclass(frozen=True, slots=True)
 class LabelChoice:
     """A set of devices: those that have one of the listed `keys` for any of the combinations of labels."""
@@ -59,6 +64,14 @@ class LabelChoice:
             return EVERYTHING
         shared = {labels: keys | other.keys[labels] for labels, keys in self.keys.items() if labels in other.keys}
         return LabelChoice({**self.keys, **other.keys, **shared})
+
+    def may_meet(self, other: LabelChoice) -> bool:
+        """Return False only if no device can be in both sets."""
+        for (labels, keys), (other_labels, other_keys) in product(self.keys.items(), other.keys.items()):
+            shared = [label for label in labels if label in other_labels]
+            if not _projected(keys, labels, shared).isdisjoint(_projected(other_keys, other_labels, shared)):
+                return True
+        return False
 
     def matches(self, values: Mapping[int, pa.Array], count: int) -> BoolArray:
         """Return which of `count` devices with these values of the labels are chosen."""
@@ -84,16 +97,20 @@ NOTHING = LabelChoice({})
 
 @dataclass(frozen=True, slots=True)
 class GroupScope:
-    """The `chosen` groups of a view whose keys are at least `first`, less than any `stop`, and not `excluded`."""
+    """The `chosen` groups of a view whose keys are at least `first`, less than any `stop`, and not `excluded`.
+
+    The `spared` groups are left out too.
+    """
 
     chosen: LabelChoice = EVERYTHING
     first: str = ""
     stop: str | None = None
     excluded: frozenset[str] = frozenset()
+    spared: LabelChoice = NOTHING
 
     @property
     def is_all(self) -> bool:
-        return self.chosen.is_all and not self._tests_keys
+        return self.chosen.is_all and not self._tests_keys and not self.spared
 
     @property
     def _tests_keys(self) -> bool:
@@ -101,7 +118,7 @@ class GroupScope:
 
     def matches(self, values: Mapping[int, pa.Array], count: int) -> BoolArray:
         """Return which of `count` devices are in the scope. `values` has all labels that are keys, in their order."""
-        is_inside = self.chosen.matches(values, count)
+        is_inside = self.chosen.matches(values, count) & ~self.spared.matches(values, count)
         if self._tests_keys:
             keys = keys_of(list(values.values()))
             first, stop = array_of([self.first, self.stop], ClientType.STRING)

@@ -159,6 +159,7 @@ def test_expiry_while_a_view_is_stopped_survives_a_restore(trial: Trial, sql: Sq
     sql(CREATE_HOURLY.replace("GROUP", "WHERE note IS NULL GROUP"))
     sql("REFRESH MATERIALIZED VIEW hourly")
     sql("ALTER TABLE meters DROP COLUMN note")
+    sql("PURGE UNDO")  # or expiry would wait for that undo
     sql(f"ALTER TABLE meters SET PROPERTIES TTL={2 * HOUR}")
     wait_for_expiry(trial, sql)
     assert not run_job(trial, "backup", repository="/backup")["failure"]
