@@ -70,6 +70,18 @@ def test_a_merge_is_undone_before_the_delete_that_it_should_have_repaired() -> N
         assert "gone" not in str(plant.sql("SHOW DEVICES FROM m"))
 
 
+def test_the_undo_of_a_merge_keeps_the_rows_whose_cells_it_had_filled() -> None:
+    with Plant() as plant:
+        plant.sql("CREATE TABLE pumps (pump TAG, flow DOUBLE, rpm DOUBLE)")
+        plant.sql("INSERT INTO pumps (time, pump, flow, rpm) VALUES (1, 'p', 2, 900), (2, 'p', 3, 950)")
+        plant.job("backup")
+        plant.sql("UPDATE pumps SET flow = NULL WHERE time = 1")
+        plant.job("restore", database="plant", table="pumps", merge=True)
+        plant.sql(f"UNDO {max(listed(plant.sql))}")
+        assert plant.sql("SELECT time, flow, rpm FROM pumps ORDER BY time") == [(1, None, 900), (2, 3, 950)]
+        assert plant.sql("SELECT count(*) FROM pumps") == [(2,)]
+
+
 def test_a_merge_into_the_tree_is_undone() -> None:
     with Plant() as plant:
         plant.tree("INSERT INTO root.grid.d(time, amps, volts) VALUES (1, 1, 2), (2, 3, 4)")

@@ -66,7 +66,8 @@ def reverted_cells(
         is_added &= ~rows_with_other_series(reader, written, own)
     is_due &= ~is_added
     is_due[marker] = False
-    columns = [written.columns[marker] if number == marker else old for number, old in enumerate(earlier.columns)]
+    # A merge writes no marker for a row that exists, and a null in its place would remove the row.
+    columns = [stored[marker] if number == marker else old for number, old in enumerate(earlier.columns)]
     changed = blocks_of_cells(Tablet(earlier.devices, earlier.shape, earlier.times, columns), is_due, marker)
     return Reversion(changed, _cells(written, [marker], is_added) if is_added.any() else None)
 
