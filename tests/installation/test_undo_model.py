@@ -43,7 +43,6 @@ def test_a_table_that_was_renamed_into_place_must_leave_before_the_old_one_retur
         effects.drop_tables([METERS]),
         effects.rename_table(copy, "meters"),
     )
-    history.keep_separate([copy])
     drop = history.entries[2]
     assert not history.without(drop).has_unique_names
     history.append(Entry("", effects.rename_table(NEW_METERS, "aside")))
@@ -51,7 +50,7 @@ def test_a_table_that_was_renamed_into_place_must_leave_before_the_old_one_retur
 
 
 def test_a_merge_finds_no_empty_cell_without_the_delete() -> None:
-    history = _history(effects.delete(METERS, Selection()), effects.fill(METERS, [KW], {(0, "a"): {KW: 3}}, {}, 0))
+    history = _history(effects.delete(METERS, Selection()), effects.fill(METERS, {(0, "a"): {KW: 3}}, {}))
     assert _values(history.state) == [("meters", 0, 3)]
     assert _values(history.without(history.entries[1])) == [("meters", 0, 5), ("meters", 1, 7)]
 

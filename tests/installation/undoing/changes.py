@@ -8,13 +8,11 @@ from tests.installation.undoing.operator import DATABASE, TREE, Grant, Operator
 
 
 async def rename_table(operator: Operator, table: Table, name: str) -> None:
-    operator.history.keep_separate([table.named])
     statement = f"ALTER TABLE IF EXISTS {DATABASE}.{table.name} RENAME TO {name}"
     await operator.execute(statement, effects.rename_table(table.named, name))
 
 
 async def rename_column(operator: Operator, table: Table, column: Named, name: str) -> None:
-    operator.history.keep_separate([column])
     statement = f"ALTER TABLE {DATABASE}.{table.name} RENAME COLUMN IF EXISTS {column.name} TO {name}"
     await operator.execute(statement, effects.rename_column(table.named, column, name))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from copy import copy
 from typing import NamedTuple
 
 from tests.installation.model import Key
@@ -54,17 +55,15 @@ def write(target: Named, rows: Rows) -> Effect:
     return effect
 
 
-def fill(target: Named, columns: Sequence[Named], rows: Rows, attributes: Mapping[str, str], cutoff: int) -> Effect:
+def fill(target: Named, rows: Rows, attributes: Mapping[str, str]) -> Effect:
     """Return the effect of a restore or a merge, which changes no stored value."""
 
     def effect(state: State) -> None:
-        create(target, columns, cutoff)(state)
         table = state.table(target)
         table.attributes = {**attributes, **table.attributes}
         for key, values in rows.items():
-            table.rows[key] = {state.column(table, name): cell for name, cell in values.items()} | table.rows.get(
-                key, {}
-            )
+            saved = {state.column(table, name): cell for name, cell in values.items()}
+            table.rows[key] = saved | table.rows.get(key, {})
 
     return effect
 
@@ -149,3 +148,21 @@ def expire(target: Named, cutoff: int) -> Effect:
         table.cutoff = cutoff
 
     return effect
+
+
+def keep_and_put_back(cells: Sequence[tuple[Named, Key, Named]]) -> tuple[Effect, Effect]:
+    """Return two effects, of which the second gives some cells the values that the first has found."""
+    kept: list[Values | None] = []  # their rows
+
+    def keep(state: State) -> None:
+        kept[:] = [copy(state.table(target).rows.get(key)) for target, key, _ in cells]
+
+    def put_back(state: State) -> None:
+        for (target, key, column), row in zip(cells, kept, strict=True):
+            table = state.table(target)
+            value = (row or {}).get(state.column(table, column))
+            update(target, Selection(key[1], (key[0], key[0])), column, lambda _, value=value: value)(state)
+            if row is None and table.rows.get(key) == {}:
+                del table.rows[key]
+
+    return keep, put_back

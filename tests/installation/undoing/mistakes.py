@@ -129,8 +129,7 @@ async def rename(operator: Operator, rng: Random, table: Table) -> None:
     if rng.random() < 0.5:
         await changes.rename_table(operator, table, operator.unused_name("table"))
         return
-    lost = () if _may_be_merged(operator, table) else operator.lost_fields.get(table.name, ())
-    lost = [name for name in lost if name not in table.columns.values()]
+    lost = [name for name in operator.lost_fields.get(table.name, ()) if name not in table.columns.values()]
     await changes.rename_column(operator, table, rng.choice(table.fields), [*lost, operator.unused_name("field")][0])
 
 
@@ -161,10 +160,7 @@ async def expire(operator: Operator, rng: Random, table: Table) -> None:
 
 
 def _may_be_merged(operator: Operator, table: Table) -> bool:
-    """Return whether a table has the name of one whose drop can be undone.
-
-    The manual leaves open whether a new TTL of it, or a column that it renames to one of the other's, then applies.
-    """
+    """Return whether a table has the name of one whose drop can be undone. Which TTL would then apply is left open."""
     drops = [entry for entry in operator.history.entries if not entry.is_purged]
     return any(dropped.name == table.name for entry in drops for dropped in entry.dropped)
 

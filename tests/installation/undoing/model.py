@@ -72,7 +72,7 @@ class State:
 
     A table or column that was created for lack of a dropped one does not arise in a replay without that drop. Its
     statements then reach the older one, and `aliases` has its id. That does not apply to the `separate` ones, which the
-    operator has restored, renamed or given up. They can share a name with another for a while.
+    operator has restored, set aside or given up. They can share a name with another for a while.
     """
 
     is_tree: bool
@@ -146,7 +146,10 @@ Effect = Callable[[State], object]
 
 @dataclass(eq=False)
 class Entry:
-    """A statement, with the `numbers` under which it can be undone. A resent one has several."""
+    """A statement, with the `numbers` under which it can be undone. A resent one has several.
+
+    One that is a part of earlier statements has no effect of its own. If it is left out, its `absence` reverts that part.
+    """
 
     text: str
     effect: Effect
@@ -154,6 +157,7 @@ class Entry:
     dropped: tuple[Named, ...] = ()  # the tables or the column
     readable: set[tuple[int, str]] = field(default_factory=set)  # by the guest at that time: table ids and units
     is_purged: bool = False
+    absence: Effect | None = None
 
 
 class History:
@@ -170,16 +174,21 @@ class History:
     def keep_separate(self, objects: Iterable[Named]) -> None:
         self.state.separate.update(self.state.resolve(each.id) for each in objects)
 
-    def without(self, left_out: Entry) -> State:
+    def replay(self, effects: Iterable[Effect | None]) -> State:
         state = State(self.state.is_tree, set(self.state.separate), dict(self.state.aliases))
-        for entry in self.entries:
-            if entry is not left_out:
-                entry.effect(state)
+        for effect in filter(None, effects):
+            effect(state)
         return state
 
-    def remove(self, entry: Entry) -> None:
+    def without(self, left_out: Entry) -> State:
+        return self.replay(entry.absence if entry is left_out else entry.effect for entry in self.entries)
+
+    def remove(self, entry: Entry) -> int:
+        """Leave a statement out for good, and return its position."""
         self.state = self.without(entry)
-        self.entries.remove(entry)
+        position = self.entries.index(entry)
+        self.entries[position : position + 1] = [Entry(entry.text, entry.absence)] if entry.absence else []
+        return position
 
     def snapshot(self) -> dict[str, Table]:
         return {table.name: deepcopy(table) for table in self.state.tables.values()}

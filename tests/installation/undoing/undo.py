@@ -3,31 +3,36 @@
 from __future__ import annotations
 
 import re
+from random import Random
 
 from tests.installation.model import Violation
 from tests.installation.sessions import retry
-from tests.installation.undoing import changes
-from tests.installation.undoing.model import Entry, State
-from tests.installation.undoing.operator import GUEST, Operator
+from tests.installation.undoing import changes, effects, mistakes
+from tests.installation.undoing.model import Entry, Named, State
+from tests.installation.undoing.operator import DATABASE, GUEST, TREE, Operator
 from tests.installation.wire import RequestFailed
 
-REFUSALS_MAX = 5  # of one undo; each can name another obstacle
-FIRST_RUN = re.compile(r"first run ((?:UNDO \d+(?:, and |, | and )?)+)")
+REFUSALS_MAX = 6  # of one undo; each can name another obstacle
+UNDO_FIRST = re.compile(r"[Ff]irst run ((?:UNDO \d+(?: and )?)+)")
+RENAME_FIRST = re.compile(
+    rf"[Ff]irst run ALTER TABLE {DATABASE}\.(?P<table>\w+) RENAME (COLUMN (?P<column>\w+) )?TO (?P<name>\w+)"
+)
+NEWER_POINTS = "has other values for some of the dropped points"
 
 
-async def _send_undo(operator: Operator, number: int) -> tuple[bool, str]:
+async def _send_undo(operator: Operator, statement: str) -> tuple[bool, str]:
     """Return whether a statement is undone, and the response. An undo that is incomplete must succeed in the end."""
 
     async def attempt() -> tuple[bool, str]:
         try:
-            return True, await operator.response_to(f"UNDO {number}")
+            return True, await operator.response_to(statement)
         except RequestFailed as error:
             if not error.is_final or "UNDO can be repeated" in str(error):
                 raise
             return False, str(error)
 
     is_undone, response = await retry("UNDO", attempt)
-    operator.note(f"root: UNDO {number}: {response}")
+    operator.note(f"root: {statement}: {response}")
     return is_undone, response
 
 
@@ -43,58 +48,79 @@ async def _check_access(operator: Operator, entry: Entry, before: State) -> None
             raise Violation("an undo gives a user rows that it could not read", f"{name}: {leaked}")
 
 
-async def _try_undo(operator: Operator, entry: Entry) -> str:
+def _record_replacements(operator: Operator, position: int, before: State, numbers: list[int]) -> None:
+    """Record the writes since a drop that have replaced dropped values. An undo makes them a statement of their own."""
+    history = operator.history
+    older = history.replay(entry.effect for entry in history.entries[:position])
+    replaced = []
+    for table_id, key, column_id, value in before.cells():
+        table, column = older.tables.get(older.resolve(table_id)), older.resolve(column_id)
+        if table and column != column_id and table.rows.get(key, {}).get(column, value) != value:
+            replaced.append((table.named, key, Named(column, table.columns[column])))
+    keep, put_back = effects.keep_and_put_back(replaced)
+    history.entries.insert(position, Entry("", keep))
+    operator.record(Entry("the writes that have replaced dropped values", lambda _: None, numbers, absence=put_back))
+
+
+async def _try_undo(operator: Operator, entry: Entry, option: str = "") -> str:
     """Return the refusal of an undo, or an empty string if the statement is undone."""
     history, before = operator.history, operator.history.state
     while entry.numbers:
-        is_undone, response = await _send_undo(operator, entry.numbers[-1])
+        is_undone, response = await _send_undo(operator, f"UNDO {entry.numbers[-1]}{option}")
         if not is_undone:
             await operator.check("a refused undo changes something")
             return response
         entry.numbers.pop()
-    history.remove(entry)
+    position = history.remove(entry)
     if not history.state.has_unique_names:
         raise Violation("an undo succeeds although its name has been given to another table or column", entry.text)
     await operator.check("an undo differs from the history without its statement")
     await _check_access(operator, entry, before)
+    if entry.dropped and (numbers := await operator.new_numbers()):
+        _record_replacements(operator, position, before, numbers)
     return ""
 
 
-async def _vacate_names(operator: Operator, entry: Entry) -> bool:
-    """Rename what has the name of a dropped table or column now, and return whether there was any."""
-    wanted = operator.history.without(entry)
-    dropped = {wanted.resolve(each.id): each.name for each in entry.dropped}
-    has_renamed = False
-    for table in operator.tables:
-        if any(table.name == name for table_id, name in dropped.items() if table_id in wanted.tables):
-            await changes.rename_table(operator, table, operator.unused_name("aside"))
-            has_renamed = True
-        elif same := wanted.tables.get(table.id):
-            taken = {name for column_id, name in dropped.items() if column_id in same.columns}
-            for column in [column for column in table.fields if column.name in taken]:
-                await changes.rename_column(operator, table, column, operator.unused_name("aside"))
-                has_renamed = True
-    return has_renamed
+async def _undo_first(operator: Operator, entry: Entry, numbers: list[int]) -> bool:
+    for number in numbers:
+        for other in [other for other in operator.history.entries if number in other.numbers]:
+            if other.is_purged or other is entry:
+                raise Violation("a refusal names an undo that cannot help", number)
+            if not await _undo_with_advice(operator, other):
+                return False
+    return True
+
+
+async def _rename(operator: Operator, advice: re.Match[str], *, sets_aside: bool) -> None:
+    table = operator.table_named(advice["table"])
+    (column,) = operator.columns_of(table, [advice["column"]]) if advice["column"] else [None]
+    if sets_aside:
+        operator.history.keep_separate([column or table.named])
+    if column:
+        await changes.rename_column(operator, table, column, advice["name"])
+    else:
+        await changes.rename_table(operator, table, advice["name"])
 
 
 async def _follow_advice(operator: Operator, entry: Entry, refusal: str) -> bool:
-    """Do what a refusal names, except for FORCE, and return whether that was possible."""
-    if first_run := FIRST_RUN.search(refusal):
-        for number in map(int, re.findall(r"\d+", first_run[1])):
-            for other in [other for other in operator.history.entries if number in other.numbers]:
-                if other.is_purged or other is entry:
-                    raise Violation("a refusal names an undo that cannot help", refusal)
-                if not await _undo_with_advice(operator, other):
-                    return False
-        return True
-    if re.search(r"(?i)\brevoke\b", refusal) and operator.grants:
+    """Run the statements that a refusal names, except for FORCE, and return whether that was possible."""
+    if advice := UNDO_FIRST.search(refusal):
+        return await _undo_first(operator, entry, list(map(int, re.findall(r"\d+", advice[1]))))
+    if advice := RENAME_FIRST.search(refusal):
+        await _rename(operator, advice, sets_aside="To merge them" not in refusal)
+    elif f"First run DELETE DATABASE {TREE}" in refusal:
+        operator.history.keep_separate([operator.tables[0].named])
+        await mistakes.drop_table(operator, Random(0), operator.tables[0])
+    elif re.search(r"(?i)\brevoke\b", refusal) and operator.grants:
         while operator.grants:
             await changes.revoke(operator, operator.grants[-1])
-        return True
-    return bool(re.search(r"(?i)\brename\b", refusal)) and await _vacate_names(operator, entry)
+    else:
+        return False
+    return True
 
 
 async def _undo_with_advice(operator: Operator, entry: Entry) -> bool:
+    """Return whether a statement is undone. One that takes FORCE only to let newer points win counts as refused."""
     for _ in range(REFUSALS_MAX):
         if not (refusal := await _try_undo(operator, entry)):
             operator.counts["undone"] += 1
@@ -102,6 +128,8 @@ async def _undo_with_advice(operator: Operator, entry: Entry) -> bool:
         operator.counts["refusals"] += 1
         if not await _follow_advice(operator, entry, refusal):
             break
+    if NEWER_POINTS in refusal:
+        await _try_undo(operator, entry, " FORCE")
     return False
 
 

@@ -204,5 +204,7 @@ async def restore(operator: Operator, rng: Random) -> None:
     rows = {key: {columns[column]: cell for column, cell in values.items()} for key, values in saved.rows.items()}
     if not table:
         operator.history.keep_separate([target])
-    effect = effects.fill(target, list(columns.values()), rows, saved.attributes, saved.cutoff)
-    operator.record(Entry(f"the restore of {saved.name}", effect, await operator.new_numbers()))
+    # The undo of a merge leaves the columns that it has added, without values.
+    text = f"the restore of {saved.name}"
+    operator.history.append(Entry(text, effects.create(target, list(columns.values()), saved.cutoff)))
+    operator.record(Entry(text, effects.fill(target, rows, saved.attributes), await operator.new_numbers()))
