@@ -59,7 +59,7 @@ class AttributeWatches:
         return True
 
     def retract(self, undo: int, key: str, device: str) -> bool:
-        """Forget a statement's last write, unless another has followed it. Return whether its undo may change the value."""
+        """Forget a statement's last write unless another followed it. Return whether its undo may change the value."""
         writers = self.writers.get(key, {}).get(device, ())
         if undo not in writers:
             return True
