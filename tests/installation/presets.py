@@ -83,7 +83,7 @@ PRESETS = {
         {"center_nodes": (1,)},
     ),
     "undo": Preset(
-        "undo_correction undo_drop undo_account undo_in_tree lose_undo_for_space",
+        "undo_correction undo_drop undo_account undo_in_tree undo_in_any_order lose_undo_for_space",
         """backfill read flush merge merge_one_node crash blackout power_cut isolate outage flip_bits resize
         replace_node move_slot cut_line rename_column widen redraw_view""",
         {"center_nodes": (1,)},

@@ -22,6 +22,8 @@ from tests.installation.steps.registry import step
 from tests.installation.steps.side_tables import BOTH_ENDS
 from tests.installation.subjects import Subject
 from tests.installation.times import DAY
+from tests.installation.undoing.histories import CRASH_SHARE, clean_up, is_in_tree, run_history
+from tests.installation.undoing.operator import Operator
 from tests.installation.wire import RequestFailed
 
 REACTION_S_MAX = 8.0
@@ -218,6 +220,17 @@ async def lose_undo_for_space(installation: Installation, rng: Random) -> None:
         await asyncio.sleep(SPACE_NEWS_S)
     await _undo(installation, numbers["small"])
     await edge.execute("DROP DATABASE IF EXISTS scratch")
+
+
+@step(2, changes=Subject.UNDO | Subject.ACCOUNTS | Subject.BACKUP, needs=STEADY, needs_upgrade=True)
+async def undo_in_any_order(installation: Installation, rng: Random) -> None:
+    """Run a history of mistakes, repairs and undos on a database of its own."""
+    seed = rng.randrange(1_000_000)
+    operator = Operator(installation.edge, installation.note, installation.counts, is_tree=is_in_tree(seed))
+    # The faults of other steps strike early in a round, and would miss most moves.
+    may_crash = Subject.AVAILABILITY not in installation.round.changes and rng.random() < 0.5
+    await run_history(operator, seed, crash_share=CRASH_SHARE * may_crash)
+    await clean_up(operator)
 
 
 @step(needs=Subject.UNDO, needs_upgrade=True)

@@ -148,7 +148,7 @@ Effect = Callable[[State], object]
 class Entry:
     """A statement, with the `numbers` under which it can be undone. A resent one has several.
 
-    One that is a part of earlier statements has no effect of its own. If it is left out, its `absence` reverts that part.
+    One that is a part of earlier statements has no effect of its own. Once it is left out, `absence` reverts it.
     """
 
     text: str
