@@ -44,6 +44,8 @@ class Device:
         installation = self._installation
         if sent and self._firmware.corrects and installation.round.allows_overwrites and rng.random() < HABIT_SHARE:
             row = rng.choice((sent[-1], rng.choice(sent)))._replace(temp=rng.choice(TEMPS), door=rng.choice(DOORS))
+            if self._unit == "mqtt_rule":  # a rule takes another text for the name of another device
+                return row._replace(door=None)
         elif is_late:
             row = installation.late_row(rng, self._unit)
         else:
