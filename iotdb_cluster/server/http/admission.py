@@ -63,7 +63,7 @@ def workload_of_route(path: str, is_query: bool) -> HttpWorkload:
         return HttpWorkload.ADMINISTRATION
     if is_query:
         return HttpWorkload.QUERY
-    return HttpWorkload.STATEMENT if path.endswith("/nonQuery") else HttpWorkload.WRITE
+    return HttpWorkload.WRITE if path.endswith(("/insertTablet", "/insertRecords")) else HttpWorkload.STATEMENT
 
 
 def _classify(route: HttpWorkload, body: bytes) -> HttpWorkload:
