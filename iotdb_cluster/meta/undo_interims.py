@@ -145,6 +145,7 @@ def cannot_merge(record: UndoRecord, reason: str, rename: str) -> CallerError:
 # --- checking ---------------------------------------------------------------------------------------------------------
 
 _UNKNOWN_AGE = "was not created under that name after the drop, or has values from a backup"
+_LEFT_BEHIND = "What devices have written to it stays under the new name, so copy that before you drop it"
 
 
 def check_name_holders(state: UndoableState, record: UndoRecord, *, is_forced: bool) -> None:
@@ -169,13 +170,13 @@ def check_name_holders(state: UndoableState, record: UndoRecord, *, is_forced: b
                 raise refusal(reason, f"First run {table_rename(state, holder)}, {again}")
             if holder is not None and holder.id not in interim_ids:
                 reason = f"the present table '{holder.full_name}' {_UNKNOWN_AGE}, so it cannot be merged"
-                raise refusal(reason, f"First run {table_rename(state, holder)}, {again}")
+                raise refusal(reason, f"First run {table_rename(state, holder)}, {again}. {_LEFT_BEHIND}")
     elif isinstance(subject, DroppedColumn):
         owner = state.tables.by_id(subject.database, subject.table_id)
         column = None if owner is None else owner.by_name.get(subject.column.name)
         if owner is not None and column is not None and column.id not in interim_ids:
             reason = f"the present column '{column.name}' of '{owner.full_name}' {_UNKNOWN_AGE}, so it cannot be merged"
-            raise refusal(reason, f"First run {column_rename(owner, column)}, {again}")
+            raise refusal(reason, f"First run {column_rename(owner, column)}, {again}. {_LEFT_BEHIND}")
     elif isinstance(subject, DroppedDatabases) and not is_forced:
         for dropped in filter(None, map(state.registry.by_id, subject.database_ids)):
             if (successor := state.registry.successor_of(dropped.path)) and successor.id not in interim_ids:

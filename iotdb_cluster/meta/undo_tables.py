@@ -145,12 +145,23 @@ def _absorb_before_level_12(table: Table, interim: Table, number: int) -> _Absor
     return _Absorption(table, interim, tuple(column_ids.items()))
 
 
+def _advice_for_reader(view: Table) -> str:
+    """Return how to get a view out of the way of an undo. A new one would lack the rows that its source has lost."""
+    kind = view.noun.upper()
+    if view.rollup is None:
+        return f"First run DROP {kind} {view.sql_name}, and create it again after the undo"
+    return (
+        f"First run DROP {kind} {view.sql_name}, and then this UNDO again. To keep the rows of the {view.noun}, "
+        f"undo its drop afterwards, and run CREATE OR REPLACE {kind}"
+    )
+
+
 def _check_unread(state: UndoableState, interim: Table) -> None:
     for view in state.tables.all_tables():
         if interim.id in view.source_ids:
             raise undo_interims.refusal(
                 f"the {view.noun} '{view.full_name}' reads the new table '{interim.full_name}'",
-                f"First run DROP {view.noun.upper()} {view.sql_name}, and create it again after the undo",
+                _advice_for_reader(view),
             )
 
 
@@ -260,8 +271,7 @@ def _check_mergeable_column(
 ) -> None:
     subject = f"the new column '{interim.name}' of '{table.full_name}'"
     for view in _column_readers(state.tables, table, interim.id):
-        advice = f"First run DROP {view.noun.upper()} {view.sql_name}, and create it again after the undo"
-        raise undo_interims.refusal(f"the {view.noun} '{view.full_name}' reads {subject}", advice)
+        raise undo_interims.refusal(f"the {view.noun} '{view.full_name}' reads {subject}", _advice_for_reader(view))
     if interim.category is Category.TAG and _is_linked(state, links, table):
         reason = f"{subject} is a tag, by which the center of a link tells its devices apart"
         raise undo_interims.cannot_merge(record, reason, undo_interims.column_rename(table, interim))

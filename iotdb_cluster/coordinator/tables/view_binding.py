@@ -17,6 +17,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import MetaState
+from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, UndoState
 from iotdb_cluster.tables.catalog import UNNAMED_PREFIX, Rollup, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, table_error
 
@@ -75,6 +76,24 @@ def is_filling(state: MetaState, table: Table | None) -> bool:
     return bool(view and view.rollup and view.rollup.is_filling)
 
 
+def _advice_after_drop(state: MetaState, view: Table, rollup: Rollup) -> str:
+    """Return how to resume a view whose source or column is gone. A replacement would be in the way of an undo."""
+    if view.alert:
+        return _REPLACE_ALERT_ADVICE
+    column_ids = {number for _, number in rollup.source_columns}
+    for record in reversed(list(state.undo.all())):
+        match record.subject:
+            case DroppedTables(tables=tables):
+                is_cause = any(table.id == rollup.source_id for table in tables)
+            case DroppedColumn(table_id=table_id, column=column):
+                is_cause = table_id == rollup.source_id and column.id in column_ids
+            case _:
+                is_cause = False
+        if is_cause and record.state is UndoState.AVAILABLE:
+            return f"if that was a mistake, run UNDO {record.number}. Otherwise {_REPLACE_ADVICE}"
+    return _REPLACE_ADVICE
+
+
 def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
     """Resolve the newest definition of a view. Raises CallerError if it cannot be refreshed."""
     view, rollup = current_view(state, view.database, view.id)
@@ -83,13 +102,16 @@ def bind_rollup(state: MetaState, view: Table) -> RollupBinding:
     if (storage := state.table_storage(view.storage_path)) is None:
         raise RollupStopped(f"its restore did not complete: drop the {'alert' if view.alert else 'view'}")
     if source is None:
-        raise RollupStopped(f"its source was dropped, replaced or not restored: {advice}")
+        raise RollupStopped(
+            f"its source was dropped, replaced or not restored: {_advice_after_drop(state, view, rollup)}"
+        )
     if state.auth.password_of(owner) is None:
         raise RollupStopped(f"its owner was dropped: {advice}")
     if not state.auth.permits_table(owner, TablePrivilege.SELECT, ObjectName(source.database, source.name)):
         raise RollupStopped(f"its owner {owner} lacks the SELECT privilege on its source: grant it again")
     ids, names = [column.id for column in source.columns], {number: name for name, number in rollup.source_columns}
     if dropped := names.keys() - set(ids):
+        advice = _advice_after_drop(state, view, rollup)
         raise RollupStopped(f"the column '{names[min(dropped)]}' of its source was dropped: {advice}")
     inputs: list[object] = [rollup.revision]
     # A wider type can change the results for old rows too, as in a division of integers.

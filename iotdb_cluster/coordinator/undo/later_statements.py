@@ -30,6 +30,7 @@ from iotdb_cluster.tables.layout import field_id
 NUMBERS_SHOWN_MAX = 5
 TEXT_SHOWN_CHARS_MAX = 80
 _WRITES = Effect.LOADS, Effect.SETS_FIELDS, Effect.SETS_ATTRIBUTES
+_OVERWRITTEN_CELLS = ". Cells that were written again then keep their present values, and the old ones are lost"
 
 
 def _names_any(selection: Selection, column_ids: Iterable[int | None]) -> bool:
@@ -201,9 +202,12 @@ def _refusal(state: MetaState, record: UndoRecord, in_the_way: Sequence[LaterSta
     others = f", like {len(newest_first) - 1} more" if len(newest_first) > 1 else ""
     cause = f"nothing was changed: the later {_described(state, example)} {what}{others}"
     force = f"UNDO {record.number} FORCE"
+    effects = {item.effect for later in in_the_way for item in later.selections}
+    has_written = is_of_rows and not effects.isdisjoint((*_WRITES, Effect.MERGES))
+    loss = _OVERWRITTEN_CELLS if has_written else ""
     if not available:
         return semantic_error(
-            f"{cause}, and is final. {force} goes on without applying it to the values that come back. "
+            f"{cause}, and is final. {force} goes on without applying it to the values that come back{loss}. "
             "If it is meant for them, repeat it for these rows afterwards"
         )
     order = " and ".join(available[:NUMBERS_SHOWN_MAX]) + ", and so on" * (len(available) > NUMBERS_SHOWN_MAX)
@@ -213,5 +217,5 @@ def _refusal(state: MetaState, record: UndoRecord, in_the_way: Sequence[LaterSta
         return semantic_error(f"{cause}. To revert {it} too, first run {order}. {otherwise}")
     return semantic_error(
         f"{cause}, so first run {order}, and afterwards repeat what was right. "
-        f"{force} instead makes {it} final, without applying {it} to the values that come back"
+        f"{force} instead makes {it} final, without applying {it} to the values that come back{loss}"
     )

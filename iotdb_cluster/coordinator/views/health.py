@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from iotdb_cluster.cluster.maintenance import SourceTtls
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.cutoffs import Cutoffs
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import PER_MS, from_ms
 from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.time_ranges import Intervals
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 
 STUCK, INCOMPLETE = "STUCK", "INCOMPLETE"  # the states of a view with a defect
 RANGES_SHOWN_MAX = 5
+_OPEN_START_MAX = INT64_MIN + 2**56  # a range without a start begins with the first whole window
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -44,7 +46,10 @@ def time_text(time: int, precision: str) -> str:
 
 def ranges_text(ranges: Intervals, precision: str) -> str:
     """Describe the first few time ranges. The end of each is exclusive."""
-    texts = [f"{time_text(low, precision)} to {time_text(high + 1, precision)}" for low, high in ranges]
+    texts = [
+        f"{'the start' if low <= _OPEN_START_MAX else time_text(low, precision)} to {time_text(high + 1, precision)}"
+        for low, high in ranges
+    ]
     more = f" and in {len(texts) - RANGES_SHOWN_MAX} more ranges" if len(texts) > RANGES_SHOWN_MAX else ""
     return ", ".join(texts[:RANGES_SHOWN_MAX]) + more
 

@@ -46,7 +46,7 @@ def test_a_table_that_was_renamed_into_place_is_refused(sql, is_created_later):
     sql("INSERT INTO scaled VALUES (0, 'a', 7.0)")
     sql("ALTER TABLE scaled RENAME TO meters")
 
-    rename = advice(sql, f"UNDO {number} FORCE", "was not created under that name")
+    rename = advice(sql, f"UNDO {number} FORCE", "was not created under that name.*stays under the new name")
     assert rename == "ALTER TABLE plant.meters RENAME TO meters_new"
     sql(rename)
     sql(f"UNDO {number}")
@@ -159,6 +159,38 @@ def test_a_view_with_the_name_or_over_the_interim_table_is_named_with_its_remedy
     sql(advice(sql, f"UNDO {number}", "(has been taken since|reads the new table)"))
     sql(f"UNDO {number}")
     assert readings(sql) == READINGS
+
+
+@pytest.mark.parametrize("drop", ["DROP TABLE meters", "ALTER TABLE meters DROP COLUMN kw"])
+def test_the_advice_for_a_view_that_was_replaced_after_a_drop_keeps_its_history(trial, sql, drop):
+    sql(CREATE_HOURLY)
+    history = refreshed(sql)
+    sql(f"ALTER MATERIALIZED VIEW hourly FREEZE BEFORE {WEEK}")
+    sql(f"DELETE FROM meters WHERE time < {WEEK}")
+    number = slip(sql, drop)
+    refuses(sql, "REFRESH MATERIALIZED VIEW hourly", f"dropped.*if that was a mistake, run UNDO {number}\\. Otherwise")
+    send(trial, f"meters,meter=a kw=8.5 {5 * WEEK}")
+    replace = f"CREATE OR REPLACE MATERIALIZED VIEW hourly AS {HOURLY_QUERY}"
+    sql(replace)
+
+    view_drop = slip(sql, advice(sql, f"UNDO {number}", "undo its drop afterwards, and run CREATE OR REPLACE MAT"))
+    sql(f"UNDO {number}")
+    sql(f"UNDO {view_drop}")
+    refuses(sql, "REFRESH MATERIALIZED VIEW hourly", "(dropped|restored): the view keeps its rows")
+    sql(replace)
+    assert refreshed(sql) == [*history, (5 * WEEK, "a", 8.5)]
+
+
+def test_an_alert_over_an_interim_table_comes_back_as_advised(trial, sql):
+    number = slip(sql, "DROP TABLE meters")
+    send(trial, "meters,meter=a kw=8.5 -1")
+    sql("CREATE ALERT high ON meters WHEN kw > 5")
+    alert_drop = slip(sql, advice(sql, f"UNDO {number}", "undo its drop afterwards, and run CREATE OR REPLACE ALERT"))
+    sql(f"UNDO {number}")
+    sql(f"UNDO {alert_drop}")
+    sql("CREATE OR REPLACE ALERT high ON meters WHEN kw > 5")
+    sql("REFRESH ALERT high")
+    assert sql("SELECT time, meter FROM high") == [(-1, "a")]
 
 
 def test_a_column_that_came_with_an_interim_table_is_an_interim_column(trial, sql):

@@ -46,6 +46,19 @@ def test_a_later_statement_on_the_same_rows_goes_first(sql, first, second):
 
 
 @pytest.mark.parametrize(
+    "repair",
+    ["UPDATE meters SET kw = kw / 100", "INSERT INTO meters (time, meter, kw) SELECT time, meter, 7 FROM meters"],
+)
+def test_a_refusal_says_that_force_loses_what_a_wrong_repair_has_overwritten(sql, repair):
+    wrong = slip(sql, "UPDATE meters SET kw = kw * 1000")
+    sql(repair)
+    repaired = everything(sql)
+    refuses(sql, f"UNDO {wrong}", "FORCE .*keep their present values, and the old ones are lost")
+    sql(f"UNDO {wrong} FORCE")
+    assert everything(sql) == repaired
+
+
+@pytest.mark.parametrize(
     ("first", "second"),
     [
         ("DELETE FROM meters WHERE meter = 'a'", "UPDATE meters SET kw = kw * 1000 WHERE meter = 'b' AND kw > 0"),

@@ -6,8 +6,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec import structs
 
+from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.coordinator.jobs import scheduler
 from iotdb_cluster.coordinator.views import jobs, refresher
+from iotdb_cluster.coordinator.views.health import ranges_text
 from iotdb_cluster.coordinator.views.suspects import clear_empty_suspects, suspect_windows
 from iotdb_cluster.tables import changes
 from tests.coordinator.views.lone_node import START, analyzed, hours
@@ -119,3 +121,8 @@ def test_suspect_ranges_shrink_to_the_windows_between_their_rows(node, stored):
     assert suspect_windows(node, node.table()) == hours(
         *(hour for own in with_rows if own for hour in range(own[0], own[-1] + 1))
     )
+
+
+def test_a_range_without_a_start_is_not_shown_as_a_number():
+    assert ranges_text([(INT64_MIN + DAY, DAY - 1)], "ms") == "the start to 1970-01-02T00:00:00Z"
+    assert ranges_text([(-DAY, DAY - 1)], "ms") == "1969-12-31T00:00:00Z to 1970-01-02T00:00:00Z"
