@@ -5,6 +5,8 @@ A function that raises CallerError has changed nothing.
 
 from __future__ import annotations
 
+from msgspec import structs
+
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.common.limits import OPEN_STATEMENTS_MAX
 from iotdb_cluster.data.change_tracking import ChangeTrackers
@@ -77,12 +79,23 @@ def run_step(state: DatabaseState, header: EntryHeader, body: RunStep, index: in
         return
     if statement.steps:
         step = decode_step(statement.steps[0])
-        statement.intent = _execute_step(state, header, step, index, trackers)
         if isinstance(step, AttributeChanges) and step.undo:
-            state.ledger.add(step.undo, UndoableStep(StepKind.CHANGE_ATTRIBUTES, body.number, body.remaining), step)
+            kept = _without_skipped(state, step) if step.is_watched else step
+            state.ledger.add(step.undo, UndoableStep(StepKind.CHANGE_ATTRIBUTES, body.number, body.remaining), kept)
+        statement.intent = _execute_step(state, header, step, index, trackers)
         del statement.steps[0]
     if not statement.steps and statement.intent not in state.intents:
         state.end_statement(body.number)
+
+
+def _without_skipped(state: DatabaseState, step: AttributeChanges) -> AttributeChanges:
+    """Return the changes that a step is about to make. Its undo must not clear a value that was there already."""
+    devices = {}
+    for device, changes in step.devices.items():
+        stored = state.tree.attributes_of(device, step.measurement)
+        if stored is not None and (due := {key: pair for key, pair in changes.items() if stored.get(key) == pair[0]}):
+            devices[device] = due
+    return structs.replace(step, devices=devices)
 
 
 def _execute_step(

@@ -82,6 +82,23 @@ def test_the_undo_of_a_merge_keeps_the_rows_whose_cells_it_had_filled() -> None:
         assert plant.sql("SELECT count(*) FROM pumps") == [(2,)]
 
 
+@pytest.mark.parametrize("cleared", ["p", "none"])
+def test_the_undo_of_a_merge_clears_only_the_attributes_that_it_had_filled(cleared: str) -> None:
+    with Plant() as plant:
+        plant.sql("CREATE TABLE pumps (pump TAG, maker ATTRIBUTE, hall ATTRIBUTE, flow DOUBLE)")
+        rows = "(1, 'p', 'Acme', 'east', 2), (1, 'q', 'Acme', 'west', 3), (1, 'r', 'Best', 'west', 4)"
+        plant.sql(f"INSERT INTO pumps (time, pump, maker, hall, flow) VALUES {rows}")
+        plant.job("backup")
+        plant.sql(f"UPDATE pumps SET hall = NULL WHERE pump = '{cleared}'")
+        plant.sql("UPDATE pumps SET maker = 'New', hall = 'west' WHERE pump = 'r'")
+        plant.sql("DELETE FROM pumps WHERE pump = 'q'")
+        before = sorted(plant.sql("SHOW DEVICES FROM pumps"))
+        plant.job("restore", database="plant", table="pumps", merge=True)
+        assert ("p", "Acme", "east") in plant.sql("SHOW DEVICES FROM pumps")
+        plant.sql(f"UNDO {max(listed(plant.sql))}")
+        assert sorted(plant.sql("SHOW DEVICES FROM pumps")) == before
+
+
 def test_a_merge_into_the_tree_is_undone() -> None:
     with Plant() as plant:
         plant.tree("INSERT INTO root.grid.d(time, amps, volts) VALUES (1, 1, 2), (2, 3, 4)")
