@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from iotdb_cluster.tables.mqtt.values import ValueKind, exact_kind
+from iotdb_cluster.tables.mqtt.values import ValueKind, exact_kind, is_boolean_word
 
 # The last word or words of a key that names a device or a signal. The console's suggestions use the same ones.
 _DEVICE_KEY = re.compile(
@@ -34,4 +34,4 @@ def may_be_name(key: str, value: object) -> bool:
     if type(value) in (str, int) and names_a_device(key):
         return True
     is_word = exact_kind(value) is ValueKind.TEXT and _DATE_AND_TIME.match(str(value)) is None
-    return is_word and _MESSAGE_KEY.search(_words(key)) is None
+    return is_word and not is_boolean_word(str(value)) and _MESSAGE_KEY.search(_words(key)) is None

@@ -70,6 +70,11 @@ def exact_kind(value: object) -> ValueKind | None:
     return KINDS[type(value)]
 
 
+def is_boolean_word(text: str) -> bool:
+    """Return whether a BOOLEAN column would take a text, such as "ON"."""
+    return text.lower() in _BOOLEANS
+
+
 def to_text(value: Any) -> bytes | None:
     if type(value) is str:
         return value.encode()

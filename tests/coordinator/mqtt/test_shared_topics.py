@@ -157,6 +157,16 @@ def test_a_later_correction_replaces_its_value_unless_it_changes_a_text(trial: T
     assert fleet.rows("state, a") == [("estimated", 1)]
 
 
+@pytest.mark.parametrize(("first", "second"), [("ON", "OFF"), ("false", "True")])
+def test_a_switch_that_changes_within_the_same_time_is_no_other_device(cluster: Trial, first: str, second: str) -> None:
+    fleet = Fleet(cluster, "rule")
+    fleet.grant_all()
+    for node, state in (1, first), (1, second), (2, first), (3, second):
+        assert fleet.publish({"t": 1, "device": "m1", "state": state, "a": node}, node=node) == ["stored"]
+    assert fleet.publish({"t": 1, "device": "m2", "state": first, "a": 9}, node=2) == ["kept"]
+    assert fleet.rows("device, state, a") == [("m1", second, 3)]
+
+
 @pytest.mark.parametrize("levels", ["+", "#", "{site}/+", "{site}/#", "+/{field}"])
 def test_a_rule_whose_topics_would_share_their_series_is_refused(trial: Trial, levels: str) -> None:
     fleet = Fleet(trial, "lines")
