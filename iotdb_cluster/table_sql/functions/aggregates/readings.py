@@ -44,9 +44,9 @@ IMPOSSIBLE_READING_WARNING = WarningText(
 )
 IMPOSSIBLE_READING_ERROR = (
     "has a reading below 0 or above its rollover, or falls and is at once back near its level. For a meter that dips "
-    "or sends zeros, use sum(counter_diff(x, tolerance => t)) with t above the dip. If such falls are resets, or "
-    "negative readings are error codes, add strict => false. For a value that is no counter, use diff or delta. See "
-    "docs/counters.md#impossible-readings"
+    "or sends zeros, use sum(counter_diff(x, tolerance => t)) with t above the dip. If such falls are resets, as for "
+    "a count of each day or batch, add strict => false and no tolerance. To skip negative error codes, add both. For "
+    "a value that is no counter, use diff or delta. See docs/counters.md#impossible-readings"
 )
 COUNTER_AGGREGATES = frozenset(("increase", "rate", "irate"))
 _GROUPED_INCREASE = (
