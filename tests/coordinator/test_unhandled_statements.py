@@ -114,7 +114,7 @@ def test_an_influx_statement_without_a_handler_fails(trial: Trial, create_execut
 
 
 def test_a_command_of_the_postgres_port_without_a_handler_fails() -> None:
-    executor = SessionExecutor(*(MagicMock() for _ in range(5)))
+    executor = SessionExecutor(*(MagicMock() for _ in range(6)))
     portal = SimpleNamespace(statement=SimpleNamespace(command=object()), result=None)
     with pytest.raises(UnhandledStatement):
         asyncio.run(executor.start(portal, None))

@@ -102,7 +102,7 @@ def test_rows_that_were_deleted_on_purpose_stay_deleted(trial, sql, mistake, end
 def test_a_final_statement_that_depends_on_values_takes_force(sql):
     wrong = slip(sql, "DELETE FROM meters WHERE meter = 'c'")
     sql(f"PURGE UNDO {slip(sql, 'DELETE FROM meters WHERE kw < 0')}")
-    refuses(sql, f"UNDO {wrong}", rf"\(DELETE FROM meters WHERE kw < 0\).*is final. UNDO {wrong} FORCE")
+    refuses(sql, f"UNDO {wrong}", rf"\(DELETE FROM meters \.\.\.\).*is final. UNDO {wrong} FORCE")
     sql(f"UNDO {wrong} FORCE")
     assert readings(sql) == READINGS
 
