@@ -51,6 +51,7 @@ def write(target: Named, rows: Rows) -> Effect:
         table = state.table(target)
         for key, values in rows.items():
             table.rows.setdefault(key, {}).update({state.column(table, name): cell for name, cell in values.items()})
+        state.note_written(table, rows)
 
     return effect
 
@@ -64,6 +65,7 @@ def fill(target: Named, rows: Rows, attributes: Mapping[str, str]) -> Effect:
         for key, values in rows.items():
             saved = {state.column(table, name): cell for name, cell in values.items()}
             table.rows[key] = saved | table.rows.get(key, {})
+        state.note_written(table, rows)
 
     return effect
 

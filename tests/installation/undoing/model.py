@@ -57,13 +57,17 @@ class Table:
 
 @dataclass
 class View:
-    """A materialized view with hourly counts and sums. It keeps its `frozen` groups, those before `frozen_before`."""
+    """A materialized view with hourly counts and sums. It keeps its `frozen` groups, those before `frozen_before`.
+
+    These ignore a late row. An undo may count it after all, which gives one of the results in `with_late_rows`.
+    """
 
     table_id: int
     column_id: int
     is_dropped: bool = False
     frozen_before: int = 0
     frozen: Groups = field(default_factory=dict)
+    with_late_rows: list[Groups] = field(default_factory=list)
 
 
 @dataclass
@@ -127,14 +131,24 @@ class State:
         table = self.tables.get(self.view.table_id)
         return table if table and self.view.column_id in table.columns else None
 
-    def view_groups(self) -> Groups:
-        groups = dict(self.view.frozen)
+    def _source_groups(self) -> Groups:
+        groups: Groups = {}
         for (time, unit), values in self.view_source.rows.items():
-            if time >= self.view.frozen_before:
-                count, total = groups.get(group := (HOURS.start(time), unit), (0, None))
-                value = values.get(self.view.column_id)
-                groups[group] = count + 1, total if value is None else (total or 0) + value
+            count, total = groups.get(group := (HOURS.start(time), unit), (0, None))
+            value = values.get(self.view.column_id)
+            groups[group] = count + 1, total if value is None else (total or 0) + value
         return groups
+
+    def view_groups(self) -> Groups:
+        live = {
+            group: results for group, results in self._source_groups().items() if group[0] >= self.view.frozen_before
+        }
+        return self.view.frozen | live
+
+    def note_written(self, table: Table, keys: Iterable[Key]) -> None:
+        if table is self.view_source:
+            late = {(HOURS.start(time), unit) for time, unit in keys if time < self.view.frozen_before}
+            self.view.with_late_rows.append({group: self._source_groups()[group] for group in late})
 
     def freeze(self, before: int) -> None:
         self.view.frozen |= {group: results for group, results in self.view_groups().items() if group[0] < before}

@@ -188,7 +188,10 @@ class Operator:
         if self.history.state.view_source:
             await self.refresh_view()
             groups = {key: (row["readings"], row.get("total")) for key, row in (await self.read("hourly")).items()}
-            _compare(f"{promise} in the view", "hourly", groups, self.history.state.view_groups())
+            expected = self.history.state.view_groups()
+            for late in self.history.state.view.with_late_rows:
+                expected |= dict(late.items() & groups.items())
+            _compare(f"{promise} in the view", "hourly", groups, expected)
 
     async def refresh_view(self) -> None:
         await retry("REFRESH", partial(self.sessions.execute_once, f"REFRESH MATERIALIZED VIEW {DATABASE}.hourly"))
