@@ -30,6 +30,7 @@ from iotdb_cluster.storage.types import Position
 
 NOTES_BYTES_MAX = 4 * MIB  # in a group, once for plain inserts and once for statements that have a record
 WATCHED_DEVICES_MAX = 100_000  # in a group; with more, the watches of the oldest rows apply to all devices
+SEPARATE_WATCHES_MAX = 16  # a write within more is tested against their union, which may note further cells
 _DEVICE_END = np.dtype([("hash", "<u4"), ("time", "<i8")])
 
 _ShardKey: TypeAlias = tuple[int, int]
@@ -151,6 +152,17 @@ def _device_ends(earlier: bytes, blocks: Sequence[Block]) -> bytes:
     return merged.tobytes()
 
 
+def _enclosing(watches: Sequence[Watch]) -> list[Watch]:
+    """Return at most two watches that cover whatever one of these does."""
+    groups = ([watch for watch in watches if bool(watch.device_ends) is has_devices] for has_devices in (False, True))
+    enclosing = []
+    for group in filter(None, groups):
+        ends = b"".join(watch.device_ends for watch in group)
+        low, high = min(watch.low for watch in group), max(watch.high for watch in group)
+        enclosing.append(Watch(PLAIN, (), low, high, ends and _device_ends(ends, ())))
+    return enclosing
+
+
 class UndoWatches:
     """The watches and notes of a data group, by database id and shard key."""
 
@@ -227,16 +239,12 @@ class UndoWatches:
         writes_nulls: bool,
     ) -> None:
         hashes, times = tablet.devices.per_row(_hashes(tablet), len(tablet)), tablet.times.astype(np.int64)
-        is_covered = np.zeros(len(tablet), np.bool_)
-        touched = []
-        for watch in watches:
-            if (mask := watch.may_cover(hashes, times)).any():
-                is_covered |= mask
-                touched.append(watch)
-        for cells in selected_cells(tablet, is_covered, with_nulls=writes_nulls) if touched else ():
+        tested = watches if len(watches) <= SEPARATE_WATCHES_MAX else _enclosing(watches)
+        is_covered = np.logical_or.reduce([watch.may_cover(hashes, times) for watch in tested])
+        for cells in selected_cells(tablet, is_covered, with_nulls=writes_nulls) if is_covered.any() else ():
             added = 0 if (writer, cells.id) in shard.notes else cells.size
             if self._note_bytes[writer != PLAIN] + added > NOTES_BYTES_MAX:
-                for watch in touched:
+                for watch in [watch for watch in watches if watch.may_cover(hashes, times).any()]:
                     shard.watches[watch.undo] = replace(watch, unnoted_writers=(*watch.unnoted_writers, writer))
                 return
             self._note_bytes[writer != PLAIN] += added

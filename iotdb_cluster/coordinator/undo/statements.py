@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from iotdb_cluster.cluster.maintenance import freeze_erased_windows
@@ -16,10 +16,12 @@ from iotdb_cluster.coordinator.access.undoable import WAIVER_MINUTES
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
 from iotdb_cluster.coordinator.undo.checks import check_undo
+from iotdb_cluster.coordinator.undo.later_statements import NUMBERS_SHOWN_MAX
 from iotdb_cluster.coordinator.undo.listing import database_names, list_statements
 from iotdb_cluster.coordinator.undo.progress import UndoServices
 from iotdb_cluster.coordinator.undo.purging import UndoPurger, records_to_purge
 from iotdb_cluster.meta import commands, undo_interims
+from iotdb_cluster.meta.undo_endings import EndReason
 from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, UndoRecord, UndoState, UndoSubject
 from iotdb_cluster.rpc.handler import Completion, ResultSet
 from iotdb_cluster.tables import undo_statements as st
@@ -61,6 +63,7 @@ class UndoStatements:
         if before.state is UndoState.UNDONE:
             return Completion(f"Statement {before.number} has already been undone.")
         apart = [f"The {place}." for place, _ in undo_interims.renamed_interims(node.meta.state, before)[:1]]
+        earlier = node.meta.state.undo.all()
         await self._begin(call, statement)
         await node.meta.settle(node.write_deadline())  # writes and logins use their node's state without a barrier
         warnings = [await self._resume_readers(table) for table in self._revived_tables(before.subject)]
@@ -75,8 +78,24 @@ class UndoStatements:
         if record.state is not UndoState.UNDONE:
             text = f"statement {record.number} is not completely undone. {record.detail} UNDO can be repeated."
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, text)
-        sentences = f"Statement {record.number} is undone.", _extent(record), record.detail, *apart
+        sentences = (
+            f"Statement {record.number} is undone.",
+            _extent(record),
+            record.detail,
+            *apart,
+            self._overridden(earlier),
+        )
         return Completion(" ".join(filter(None, sentences)), warnings=present(*warnings, *silenced))
+
+    def _overridden(self, earlier: Sequence[UndoRecord]) -> str:
+        """Return a sentence on those of some records that FORCE has ended, or "" if there are none."""
+        forced = {
+            ended.number for ended in self._node.meta.state.undo.endings.records if ended.reason is EndReason.FORCE
+        }
+        if not (numbers := [str(record.number) for record in earlier if record.number in forced]):
+            return ""
+        shown = ", ".join(numbers[:NUMBERS_SHOWN_MAX]) + ", ..." * (len(numbers) > NUMBERS_SHOWN_MAX)
+        return f"What later statements ({shown}) have written or deleted stays so, and they are now final."
 
     async def _begin(self, call: StatementCall, statement: st.Undo) -> None:
         """Start an undo, or raise CallerError if it would not give the state without its statement."""

@@ -90,7 +90,8 @@ def test_rows_that_were_deleted_on_purpose_stay_deleted(trial, sql, mistake, end
     for number in meant if ending == "PURGE" else ():
         sql(f"PURGE UNDO {number}")
     trial.restart_all()
-    sql(f"UNDO {wrong} {ending * (ending == 'FORCE')}")
+    message = sql.message(f"UNDO {wrong} {ending * (ending == 'FORCE')}")
+    assert (f"later statements ({meant[0]}, {meant[1]})" in message) == (ending == "FORCE")
 
     assert readings(sql) == [(0, "a", None, "again"), *(row for row in READINGS if row[0] and row[1] != "b")]
     assert sorted(sql("SHOW DEVICES FROM meters")) == [("a", "model a"), ("c", None)]
@@ -172,6 +173,14 @@ def test_deletes_stay_undoable_when_their_database_is_merged_into_a_new_one(tria
     tree(f"UNDO {series}")
     assert tree("SELECT amps, volts FROM root.grid.a") == [(1, 2), (5, 6), (9, None), (9, None)]
     trial.poll(lambda: not trial.state().registry.all_set_aside())
+
+
+def test_a_later_equal_value_stays_among_many_statements_on_its_time(sql):
+    numbers = [slip(sql, f"UPDATE meters SET kw = {value} WHERE time = 0 AND meter < 'c'") for value in range(1, 21)]
+    insert(sql, [(0, "a", 20.0, None)])
+    for number in reversed(numbers):
+        sql(f"UNDO {number}")
+    assert readings(sql) == [(0, "a", 20.0, "ok"), *READINGS[1:]]
 
 
 def test_a_statement_cannot_overtake_a_running_undo(trial, sql, monkeypatch):
