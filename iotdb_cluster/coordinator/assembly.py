@@ -233,12 +233,10 @@ class Coordinator:
             devices.count_rows,
         )
         self.link_services = linking = LinkServices(refreshing, writer, attributes, definitions)
-        self.link_jobs = LinkJobs(linking)
-        self.sites = SiteReceiver(linking)
-        self.undo_services = UndoServices(
-            node, services.catalog, self.changes, self.writer, attributes, devices.queue, refreshing
-        )
-        UndoRunner(self.undo_services, scheduler)
+        self.link_jobs, self.sites = LinkJobs(linking), SiteReceiver(linking)
+        undoing = UndoServices(node, services.catalog, self.changes, self.writer, attributes, devices.queue, refreshing)
+        self.undo_services = undoing
+        UndoRunner(undoing, scheduler)
         self._undo_purger = UndoPurger(node, dropped_columns)
         self._lines = LineWriter(node, self.privileges, writer, writes, FieldWidener(refreshing, definitions))
         self.mqtt = MqttComponents(
@@ -259,7 +257,7 @@ class Coordinator:
                 LinkStatements(node, self.queries),
                 self._secrets,
                 ScreenStatements(node),
-                UndoStatements(self.undo_services, self.queries, self._undo_purger, saved_queries.review_readers),
+                UndoStatements(undoing, self.queries, self._undo_purger, saved_queries.review_readers),
             ]
         )
         return TableExecutors(

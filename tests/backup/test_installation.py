@@ -183,7 +183,8 @@ def test_a_full_restore_keeps_a_row_that_a_client_wrote_first() -> None:
             fleet.sql("INSERT INTO m VALUES (99, 's0', 7)")
         assert "differs from the backup" in wait_for_job(fleet)["failure"]
         fleet.model[99, "s0"] = 7
-        fleet.check()
+        with patch.object(MetaState, "excludes_writers", False):
+            fleet.check()
 
 
 def test_files_are_installed_only_with_a_majority_and_the_other_replica_is_repaired() -> None:

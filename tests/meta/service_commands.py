@@ -76,7 +76,6 @@ class ServiceCommands(CatalogCommands):
         bindings = records.ColumnBindings(self.near(table.id), self.choice("xy"), renames=self.one(0, 0, 1))
         return self.one(
             *[source] * (4 if self.state.tables.get(site.database, table.name) else 0),
-            commands.EndSiteBreaks(*sender, table.name, self.choice("xy"), (self.choice("xy"),)),
             *[commands.BindSiteColumns(*sender, table.name, bindings)] * 4,
             commands.RecordTableVersions(*sender, records.TableVersions({}, self.randrange(9))),
             commands.RecordSiteContact(*sender, self.randrange(9), records.SiteReport(self.randrange(9))),

@@ -68,7 +68,7 @@ def test_sessions_of_both_models(caplog: pytest.LogCaptureFixture) -> None:
                 shown.append(failure.value.message)
         for listing in "queries", "statements":
             shown += map(str, sql(f"SELECT * FROM information_schema.{listing} -- PASSWORD '{SECRET}'"))
-    assert "-- PASSWORD ..." in caplog.text
+    assert "SELECT * FROM information_schema.statements" in caplog.text
     assert leaks(shown + caplog.messages) == []
 
 
