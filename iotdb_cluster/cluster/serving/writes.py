@@ -96,7 +96,7 @@ class WriteServing:
             node.world.clock.monotonic_ms, _release, ROUND_BYTES_MAX, lambda: GATHER_ROUNDS, merges=False
         )
         node.proposals.propose_locally = self.propose_locally
-        node.calls.serve(messages.PROPOSE, partial(serve_entry, self._propose_entries))
+        node.calls.serve(messages.PROPOSE, self.propose)
         node.calls.serve(messages.PROPOSE_TOGETHER, partial(serve_entries, self._propose_entries))
         node.calls.serve(messages.LOOK_UP_SETS, self.look_up_sets)
         node.calls.serve(messages.AWAIT_DELETE, self.wait_retired)
@@ -119,6 +119,10 @@ class WriteServing:
             await wait_until_applied(self._node.driver, group, group.raw.last_index, deadline.within(CATCH_UP_MS_MAX))
         except CallerError as error:
             raise NotReady(error.message) if group.leads else group.not_leader() from None
+
+    async def propose(self, body: memoryview, deadline: Deadline) -> Any:
+        """Propose one log entry, and return its result once it is applied."""
+        return await serve_entry(self._propose_entries, body, deadline)
 
     async def _propose_entries(self, group_id: int, payloads: Sequence[bytes], deadline: Deadline) -> Outcomes:
         """Propose entries and return (result, error) for each. If this raises NotLeader, none was proposed."""

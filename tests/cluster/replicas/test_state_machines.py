@@ -326,6 +326,7 @@ class CheckpointHarness:
                 has_grown=False,
                 pins_old_segment=lambda _: False,
                 pins_damaged_segment=list,
+                pins_stale_segment=list,
                 shrink=lambda: None,
                 pins=lambda: self.pins,
             ),

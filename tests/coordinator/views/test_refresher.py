@@ -96,7 +96,12 @@ class StepView(MemoryView):
         super().__init__(node)
         plan = analyzed()[1]
         self.plan = SimpleNamespace(
-            windows=plan.windows, zone_rules=plan.zone_rules, hold=None, counters=None, is_window_local=False
+            windows=plan.windows,
+            zone_rules=plan.zone_rules,
+            hold=None,
+            counters=None,
+            is_window_local=False,
+            has_counter_function=False,
         )
         self.meters = METERS
         self.groups = Groups(node)
