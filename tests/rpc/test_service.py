@@ -507,10 +507,10 @@ async def test_unexpected_exception_is_logged_and_returns_500(
     client = await served.connect(wire)
     served.handler.fail = ValueError("wrong 5")
     with caplog.at_level(logging.ERROR):
-        response = await client.call("executeStatement", query(client, "SELECT `{}` WHERE s = 'text'"))
+        response = await client.call("executeStatement", query(client, "SELECT `{}`, 'text'"))
         assert response.status.code == 500
         assert response.status.message == (
-            '[INTERNAL_SERVER_ERROR] Exception occurred while executing "SELECT `{}` WHERE s = ***". ValueError: wrong 5'
+            '[INTERNAL_SERVER_ERROR] Exception occurred while executing "SELECT `{}`, ***". ValueError: wrong 5'
         )
         assert (await client.call("insertRecord", record(client))).code == 500
     logged = [(entry.name, entry.exc_info is not None) for entry in caplog.records]
