@@ -99,6 +99,18 @@ def test_the_undo_of_a_merge_clears_only_the_attributes_that_it_had_filled(clear
         assert sorted(plant.sql("SHOW DEVICES FROM pumps")) == before
 
 
+def test_the_undo_of_a_merge_is_refused_if_later_writes_were_not_noted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("iotdb_cluster.data.undo_watches.NOTES_BYTES_MAX", 0)
+    with Plant() as plant:
+        plant.sql("INSERT INTO m VALUES (1, 'a', 5)")
+        plant.job("backup")
+        plant.sql(f"PURGE UNDO {slip(plant.sql, 'DELETE FROM m')}")
+        plant.job("restore", database="plant", merge=True)
+        plant.sql("INSERT INTO m VALUES (1, 'a', 5)")
+        refuses(plant.sql, f"UNDO {max(listed(plant.sql))}", "nothing was changed: so many rows have been written")
+        assert plant.rows() == {(1, "a"): 5}
+
+
 def test_a_merge_into_the_tree_is_undone() -> None:
     with Plant() as plant:
         plant.tree("INSERT INTO root.grid.d(time, amps, volts) VALUES (1, 1, 2), (2, 3, 4)")

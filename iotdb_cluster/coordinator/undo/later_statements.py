@@ -29,7 +29,7 @@ from iotdb_cluster.tables.layout import field_id
 
 NUMBERS_SHOWN_MAX = 5
 TEXT_SHOWN_CHARS_MAX = 80
-_WRITES = Effect.LOADS, Effect.SETS_FIELDS, Effect.SETS_ATTRIBUTES
+_WRITES = Effect.LOADS, Effect.MERGES, Effect.SETS_FIELDS, Effect.SETS_ATTRIBUTES
 _OVERWRITTEN_CELLS = ". Cells that were written again then keep their present values, and the old ones are lost"
 
 
@@ -203,7 +203,7 @@ def _refusal(state: MetaState, record: UndoRecord, in_the_way: Sequence[LaterSta
     cause = f"nothing was changed: the later {_described(state, example)} {what}{others}"
     force = f"UNDO {record.number} FORCE"
     effects = {item.effect for later in in_the_way for item in later.selections}
-    has_written = is_of_rows and not effects.isdisjoint((*_WRITES, Effect.MERGES))
+    has_written = is_of_rows and not effects.isdisjoint(_WRITES)
     loss = _OVERWRITTEN_CELLS if has_written else ""
     if not available:
         return semantic_error(
