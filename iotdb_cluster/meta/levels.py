@@ -65,6 +65,7 @@ class Features(NamedTuple):
     first_fills: bool  # a materialized view records that its first fill is running, so that queries wait for it
     complete_erasure: bool  # FULL MERGE is in the meta state until all nodes have also rewritten their logs
     exact_undo: bool  # an undo knows the later statements and writes that concern its rows, and loads have records
+    tag_searches: bool  # the schema slot selects the devices of a table by any of their tags
 
 
 FEATURE_LEVELS: Final = {
@@ -98,6 +99,7 @@ FEATURE_LEVELS: Final = {
     "first_fills": 12,
     "complete_erasure": 12,
     "exact_undo": 12,
+    "tag_searches": 12,
 }
 
 

@@ -116,8 +116,8 @@ class ListTableDevices:
     It starts after the device `after` of the first path. If there may be `counted_from` or more devices, and that is
     not 0, the response may have only their count. With `named`, the paths are the devices, and the page has the first.
     If it `prefers_cached`, a page that the node has cached is returned in place of a count while it is current.
-    `is_long` says that the whole list is too long to be held as strings. If there are `nodes`, only the devices whose
-    paths have one of them are listed. If it `is_sample`, the page has only a few hundred devices.
+    `is_long` says that the whole list is too long to be held as strings. `tags` has path nodes by the position of a
+    tag; devices with other ones may be left out. If it `is_sample`, the page has only a few hundred devices.
     """
 
     storage_path: str
@@ -127,7 +127,7 @@ class ListTableDevices:
     named: bool = False
     prefers_cached: bool = False
     is_long: bool = False
-    nodes: tuple[str, ...] = ()
+    tags: tuple[tuple[int, tuple[str, ...]], ...] = ()
     is_sample: bool = False
 
 

@@ -68,6 +68,7 @@ class SchemaTree(SchemaView):
         if self._snapshot is None:
             view = self._snapshot = TreeSnapshot(self._path)
             view._index, view._tag_keys = self._index.snapshot(), self._tag_keys.copy()
+            view._tag_index = self._tag_index
             view._series_count = self._series_count
             view._selection_cache = self._selection_cache
             view.version = self.version
@@ -103,6 +104,8 @@ class SchemaTree(SchemaView):
     def _put(self, device: str, name: str, declaration: SeriesDeclaration, labels: Labels | None) -> Series:
         self._begin_change()
         measurements, label_set = self._index.get(device)
+        if measurements is NO_MEASUREMENTS:
+            self._tag_index.add([device])
         if measurements.items.get(name) != declaration:
             measurements = self._change_set(measurements, {intern(name): declaration}, 1)
         if label_set.items.get(name) != labels:
@@ -158,6 +161,8 @@ class SchemaTree(SchemaView):
             }
             if missing:
                 self._begin_change()
+                if old is NO_MEASUREMENTS:
+                    self._tag_index.add(list(members))
                 new = self._change_set(old, missing, len(members))
                 for device, labels in members.items():
                     self._index.put(device, new, labels)
@@ -211,6 +216,7 @@ class SchemaTree(SchemaView):
             self._change_labels(labels, names, len(members))
             for device in members:
                 self._index.put(device, NO_MEASUREMENTS, NO_LABELS)
+            self._tag_index.count_removed(len(members))
         return sum(map(len, by_content.values()))
 
     def _delete_from(self, page: DeviceIndexPage, matched: list[MatchedMeasurements]) -> None:
@@ -220,6 +226,8 @@ class SchemaTree(SchemaView):
             names = dict.fromkeys([name for name, _ in key[0].items])
             sets[key] = self._change_set(key[1], names, users)
             labels[key] = self._change_labels(key[2], names, users)
+            if sets[key] is NO_MEASUREMENTS:
+                self._tag_index.count_removed(users)
         self._index.put_scanned(
             DeviceIndexPage(page.paths, list(map(sets.__getitem__, devices)), list(map(labels.__getitem__, devices)))
         )

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import heapq
-import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
 
 from iotdb_cluster.common.limits import TABLE_ATTRIBUTE_BYTES_MAX
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.schema.checkpoint import encode_schema
 from iotdb_cluster.schema.device_index import PAGE_DEVICES_MAX, DeviceIndex, DeviceIndexPage
 from iotdb_cluster.schema.device_patterns import (
@@ -26,11 +26,16 @@ from iotdb_cluster.schema.series import Series
 from iotdb_cluster.schema.series_declaration import DeclaredSeries, Pairs
 from iotdb_cluster.schema.series_filter import NO_FILTER, SeriesFilter
 from iotdb_cluster.schema.series_scan import MatchedMeasurements, SchemaSeriesScan, SelectedSet
+from iotdb_cluster.schema.tag_index import TagIndex, TagNodes, with_nodes
 
 CACHED_SELECTIONS_MAX = 16  # results of `select_sets` per version; each takes 8 bytes per device
 CACHED_DEVICES_MIN = 32  # smaller results are not worth caching
 STEP_PAGES = 4  # index pages per step of a delete, which then takes a few milliseconds
 DEVICES_PER_NODE = 8  # devices that are tested against a pattern in the time that returning one series takes
+UNINDEXED_DEVICES_MAX = tunable(64, tests=(0,))  # so few devices are tested for their tags without the index
+DEVICES_PER_LOOKUP = 4  # devices whose tags are tested in the time that one is found through the index
+SUBSTRINGS_MAX = 16  # for so few values of a tag, a page's text is searched before its paths are split
+LOOKUPS_PER_PAGE = 64
 
 
 class SchemaView:
@@ -43,6 +48,7 @@ class SchemaView:
         self._path = database
         self._nodes = split_path(database)
         self._index = DeviceIndex()
+        self._tag_index = TagIndex(database)
         self._series_count = 0
         self._tag_keys: Counter[str] = Counter()  # number of series with each tag key
         # shared with the snapshot of this version
@@ -106,16 +112,59 @@ class SchemaView:
         """Return an upper bound of the number of devices at or below these paths, without reading them."""
         return sum([self._index.count_candidates(DevicePattern(prefix, (), True)) for prefix in prefixes])
 
-    def pages_below(self, prefix: str, after: str = "", nodes: Sequence[str] = ()) -> Iterator[DeviceIndexPage]:
-        """Yield the devices at or below a path that sort after `after` and, if there are `nodes`, have one of them."""
-        substrings = [f".{node}" for node in nodes]
-        span = after and after + "\0", None
-        pages = self._index.scan(DevicePattern(prefix, (), True), span, substrings=substrings)
-        if not nodes:
-            return pages
-        search = re.compile(rf"(?:{'|'.join(map(re.escape, substrings))})(?![^.])").search
-        matching = (page.where(list(map(search, page.paths))) for page in pages)
-        return (page for page in matching if page.paths)
+    def pages_below(self, prefix: str, after: str = "") -> Iterator[DeviceIndexPage]:
+        """Yield the devices at or below a path that sort after `after`."""
+        return (page for _, page in self.search_devices([prefix], {}, after))
+
+    def prepare_search(self, prefixes: Sequence[str], nodes: TagNodes) -> int:
+        """Return the cost of `search_devices`, as a number of devices to test.
+
+        If the index of tags would help and is incomplete, this builds a few milliseconds more of it.
+        """
+        count = self.devices_below_max(prefixes)
+        if not nodes or count <= UNINDEXED_DEVICES_MAX:
+            return count
+        if not isinstance(self, TreeSnapshot):
+            self._tag_index.extend(sorted(nodes, reverse=True), self._index, self.version)  # later tags select more
+        estimate = self._tag_index.estimate_lines(nodes, self.version)
+        return count if estimate is None else min(count, DEVICES_PER_LOOKUP * estimate[0])
+
+    def search_devices(
+        self, prefixes: Sequence[str], nodes: TagNodes, after: str = ""
+    ) -> Iterator[tuple[int, DeviceIndexPage]]:
+        """Yield non-empty pages of the devices at or below the paths that have these nodes, with their path's number.
+
+        The devices of the first path start after `after`.
+        """
+        nodes = {position: frozenset(wanted) for position, wanted in nodes.items()}
+        indexed = None
+        estimate = self._tag_index.estimate_lines(nodes, self.version)
+        if estimate is not None and DEVICES_PER_LOOKUP * estimate[0] <= self.devices_below_max(prefixes):
+            indexed = self._tag_index.search(nodes, estimate[1], self.version)
+        for number, prefix in enumerate(prefixes):
+            pattern = DevicePattern(prefix, (), True)
+            low = after + "\0" if after and not number else ""
+            if indexed is None:
+                pages = self._scan_tags(pattern, low, nodes)
+            else:
+                pages = self._look_up([path for at in pattern.positions(indexed) if (path := indexed[at]) >= low])
+            yield from ((number, page) for page in pages if page.paths)
+
+    def _scan_tags(self, pattern: DevicePattern, low: str, nodes: TagNodes) -> Iterator[DeviceIndexPage]:
+        fewest = min(nodes.values(), key=len, default=())
+        substrings = [f".{node}" for node in fewest] if len(fewest) <= SUBSTRINGS_MAX else []
+        for page in self._index.scan(pattern, (low, None), substrings=substrings):
+            matching = page
+            for position, wanted in nodes.items():
+                matching = matching.where(with_nodes(matching.paths, len(self._nodes) + position, wanted))
+            yield matching
+
+    def _look_up(self, paths: list[str]) -> Iterator[DeviceIndexPage]:
+        """Yield those of these devices that exist."""
+        for start in range(0, len(paths), LOOKUPS_PER_PAGE):
+            part = paths[start : start + LOOKUPS_PER_PAGE]
+            sets, labels = zip(*map(self._index.get, part), strict=True)
+            yield DeviceIndexPage(part, list(sets), list(labels)).where([each.items for each in sets])
 
     def labels(self, device: str) -> LabelSet:
         """Return the tags and attributes of a device's series."""

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import string
 from collections.abc import Iterator, Sequence
+from urllib.parse import unquote
 
 import numpy as np
 
@@ -107,6 +108,12 @@ def attribute_key(attribute: TableColumn) -> str:
 
 def tag_node(value: str | None) -> str:
     return _node(None if value is None else value.encode())
+
+
+def tag_value(device: str, position: int) -> str | None:
+    """Return the value of a device's tag at this position."""
+    node = "".join(device.split(".")[STORAGE_NODES + position :][:1])
+    return unquote(node[1:]) if node.startswith("v") else None
 
 
 def has_tag(device: str, position: int) -> bool:

@@ -13,8 +13,8 @@ MEASUREMENTS = {"s": declaration_of(SeriesSpec.default("root.db.d.s", DataType.I
 NODES = ["a", "a-b", "ab", "b", "ü", "中", "c", "d"]
 
 
-def paths_of(tree, prefix="root.db", after="", nodes=()) -> list[str]:
-    return [path for page in tree.pages_below(prefix, after, nodes) for path in page.paths]
+def paths_of(tree, prefix="root.db", after="") -> list[str]:
+    return [path for page in tree.pages_below(prefix, after) for path in page.paths]
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -42,7 +42,8 @@ def test_a_packed_index_has_the_devices_of_a_model(seed: int, monkeypatch: pytes
         after, nodes = draw(), rng.sample(NODES, 2)
         below = sorted(path for path in model if f"{path}.".startswith(f"{prefix}.") and path > after)
         assert paths_of(tree, prefix, after) == below
-        assert paths_of(tree, nodes=nodes) == sorted(path for path in model if set(path.split(".")) & set(nodes))
+        searched = [path for _, page in tree.search_devices(["root.db"], {1: nodes}) for path in page.paths]
+        assert searched == sorted(path for path in model if set(path.split(".")[3:4]) & set(nodes))
         assert [bool(tree.measurements(path).items) for path in added] == [path in model for path in added]
         matched = [device for devices, _ in tree.select_sets(Glob.parse("root.db.*.a*.s")) for device in devices]
         assert matched == sorted(path for path in model if path.count(".") == 3 and path.split(".")[3][0] == "a")

@@ -86,8 +86,7 @@ def test_a_query_lists_the_devices_with_rows_in_its_range(sql: SqlSession, monke
     check()
 
 
-@pytest.mark.parametrize("sql", ["packed"], indirect=True)
-def test_a_long_list_is_searched_for_the_values_of_a_later_tag(
+def test_a_query_lists_only_the_devices_with_the_values_of_a_later_tag(
     sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     listed, build = [], listings.DevicePages.build
@@ -102,10 +101,13 @@ def test_a_long_list_is_searched_for_the_values_of_a_later_tag(
         assert Counter(found) == Counter(row for row in rows if row[2] in wanted)
         return len(listed[-1])
 
-    for _ in range(2):  # the second time, the first page of the whole list is cached
+    for _ in range(2):  # the second time, the index is complete and the lists are cached
         assert [devices_listed_for(value) for value in ("k10", "k1.x", "k1+", "ü", "", "k007", "k")] == [3] * 5 + [1, 0]
-        assert devices_listed_for("k1", "k299") == 12  # with those whose site is k1
-        assert devices_listed_for("common") == 427  # they do not fit in one page
+        assert devices_listed_for("k1", "k299") == 4
+        assert devices_listed_for("common") in (
+            103,
+            427,
+        )  # if they take several pages, all devices with rows may be listed
     sql.insert("m", COLUMNS, added := [(6, "u", "k007", "a", 2)])
     rows += added
     assert devices_listed_for("k007") == 2

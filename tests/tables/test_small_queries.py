@@ -94,7 +94,7 @@ def test_a_replica_that_lags_behind_its_read_index_is_not_read(trial, monkeypatc
             assert SqlSession(trial, reader)(f"SELECT time FROM m WHERE unit = '{unit}'") == [(time,)]
 
 
-def test_one_device_of_a_large_table_is_found_in_its_cached_list(trial, monkeypatch):
+def test_one_device_of_a_large_table_is_found_without_a_search_of_the_shards(trial, monkeypatch):
     set_fast_path(monkeypatch, works=True)
     monkeypatch.setattr(devices, "SEARCHED_DEVICES_MIN", 2)
     sql = SqlSession(trial)
@@ -104,10 +104,9 @@ def test_one_device_of_a_large_table_is_found_in_its_cached_list(trial, monkeypa
 
     with patch.object(statement_reads, "list_live_devices", side_effect=all_have_rows) as search:
         assert [sql(CURRENT) for _ in range(3)] == [[(3.0,)]] * 3
-        assert search.call_count == 1
         sql("INSERT INTO m VALUES (12, 's', 'a', 5.0)")
         assert [sql(CURRENT) for _ in range(3)] == [[(5.0,)]] * 3
-        assert search.call_count == 2
+        assert search.call_count == 0
 
 
 def test_the_read_indexes_of_a_parse_serve_one_query_that_had_already_arrived():

@@ -154,7 +154,7 @@ class DeviceStatements:
             if latest and clock.monotonic_ms() - began_ms > (limit_ms := query_ms_max(self._node, call.session)):
                 raise query_time_error(limit_ms)
             devices, next_request = await read_schema(
-                self._services, call.session, call.timeout_ms, listings.device_page(table, request), latest=latest
+                self._services, call.session, call.timeout_ms, listings.device_page(table, {}, request), latest=latest
             )
             if latest and table.attributes:
                 # An attribute that was dropped meanwhile reads as null, so a condition would select the wrong devices.

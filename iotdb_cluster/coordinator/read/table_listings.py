@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Hashable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, TypeAlias
@@ -27,8 +27,9 @@ from iotdb_cluster.tables.scans.schema_reads import NamedTableDevices, TableDevi
 
 LISTING_PAGE_CHARS = 4 * MIB
 SAMPLE_CHARS = 1_000  # a listing ends with a whole page of the schema's index
+_NODE_BYTES = 100  # an estimate for a tag value in a key of the cache
 
-TableListings: TypeAlias = Cache[tuple[int, tuple[str, ...], str, tuple[str, ...]], TableListing]
+TableListings: TypeAlias = Cache[Hashable, TableListing]
 
 
 async def list_live_devices(
@@ -68,11 +69,12 @@ def _merge_pages(pages: Sequence[DevicePage]) -> tuple[list[str], bool]:
 async def list_table_devices(routing: RoutingContext, cache: TableListings, request: ListTableDevices) -> TableListing:
     routing.require_complete_data()
     database = routing.catalog.table_storage(request.storage_path)
-    key = database.id, request.prefixes, request.after, request.nodes
+    tags = request.tags if routing.node.meta.state.features.tag_searches else ()
+    key = database.id, request.prefixes, request.after, tags
     is_cacheable = not (request.named or request.is_sample)
     cached = cache.get(key) if is_cacheable else None
     if cached is not None and request.prefers_cached and len(cached.devices) >= request.counted_from:
-        check = TableDevices(request.prefixes, cached.version, request.after, chars_max=0)
+        check = TableDevices(request.prefixes, cached.version, request.after, chars_max=0, tags=tags)
         if await routing.transport.read_schemas([database], check) == [None]:
             return cached
         cache.pop(key)
@@ -81,7 +83,7 @@ async def list_table_devices(routing: RoutingContext, cache: TableListings, requ
     read: SchemaRead[Any] = (
         NamedTableDevices(request.prefixes, LISTING_PAGE_CHARS)
         if request.named
-        else TableDevices(request.prefixes, version, request.after, chars_max, request.counted_from, request.nodes)
+        else TableDevices(request.prefixes, version, request.after, chars_max, request.counted_from, tags)
     )
     (response,) = await routing.transport.read_schemas([database], read)
     if cached is not None and response is None:
@@ -91,7 +93,7 @@ async def list_table_devices(routing: RoutingContext, cache: TableListings, requ
         listing = TableListing.of(database.id, request, response)
         if is_cacheable and not listing.unlisted_count:
             # The later pages of a list that exceeds the cache must not evict its first ones.
-            size = listing.size + listing.decoded_bytes
+            size = listing.size + listing.decoded_bytes + sum([_NODE_BYTES * len(nodes) for _, nodes in tags])
             cache.put(key, replace(listing, is_shared=True), size, evict_first=request.is_long and bool(request.after))
         return listing
 

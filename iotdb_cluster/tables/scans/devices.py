@@ -31,7 +31,8 @@ from iotdb_cluster.query.requests import (
     Steps,
 )
 from iotdb_cluster.runtime.cancellation import Abandoned, interruptible, is_inline
-from iotdb_cluster.schema import split_path
+from iotdb_cluster.schema import SchemaView, split_path
+from iotdb_cluster.schema.measurement_sets import LabelSet
 from iotdb_cluster.storage.rows.packed_names import PackedNames
 from iotdb_cluster.tables.arrays import array_of, integer_array, to_arrow
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn, TreeSource
@@ -43,10 +44,11 @@ from iotdb_cluster.tables.layout import (
     attribute_key,
     field_series,
     tag_node,
+    tag_value,
 )
-from iotdb_cluster.tables.scans.granted_pages import granted_page, granted_positions
+from iotdb_cluster.tables.scans.granted_pages import INLINE_GRANT_BYTES_MAX, granted_page, granted_positions
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListForm
-from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX
+from iotdb_cluster.tables.scans.schema_reads import DEVICES_INLINE_MAX, PATHS_INLINE_MAX, attributes_in
 from iotdb_cluster.tables.views import device_patterns, node_value, source_types
 
 PREFIXES_MAX = tunable(1_000, tests=(2,))  # combinations of leading tag values that may narrow a table's device listing
@@ -55,7 +57,7 @@ VIEW_PREFIXES_MAX = 32  # the same for a view
 SEARCHED_DEVICES_MIN = tunable(10_000, tests=(2,))
 # Devices without rows that a query accepts in order to use the cached list.
 IDLE_DEVICES_MAX = tunable(75_000, tests=(0,))
-SEARCHED_VALUES_MAX = tunable(16, tests=(1,))  # of a tag, for which the schema slot searches the paths of a long list
+SEARCHED_VALUES_MAX = tunable(1_000, tests=(1,))  # of a tag, by which the schema slot selects devices
 INLINE_LISTED_MAX = 120_000  # cached devices that a query on the event loop searches
 UNPACKED_DEVICES_MAX = tunable(300_000, tests=(2,))  # per GiB of the node; the names of a longer list are packed
 NAMED_DEVICES_MAX = tunable(5_000, tests=(3,))  # devices whose attributes are requested at once
@@ -88,6 +90,57 @@ def _prefixes(
     return sorted(prefixes, key=lambda prefix: prefix + separator), depth
 
 
+def _listing(table: Table, tags: Mapping[str, Collection[str]]) -> ListTableDevices:
+    """Return a request for the devices with these tag values, which may also list others."""
+    prefixes, depth = _prefixes(table.storage_path, table, tags, tag_node, PREFIXES_MAX)
+    searched = [
+        (position, tuple(sorted(map(tag_node, tags[tag.name]))))
+        for position, tag in enumerate(table.tags[depth:], depth)
+        if tag.name in tags and len(tags[tag.name]) <= SEARCHED_VALUES_MAX
+    ]
+    return ListTableDevices(table.storage_path, tuple(prefixes), tags=tuple(searched))
+
+
+def find_devices(
+    tree: SchemaView,
+    table: Table,
+    tags: Mapping[str, Collection[str]],
+    columns: Sequence[TableColumn],
+    devices_max: int,
+    granted: GrantedDevices | None = None,
+) -> dict[str, list[str | None]] | None:
+    """Return the paths of the devices with these tag values, each with its values of some tags and attributes.
+
+    `find_devices` is synchronous, and reads `tree`, a local replica of the schema of a table that is not a view. It
+    must run on the event loop. The order is that of `table_devices`, and the result holds while `tree.version` does.
+
+    Returns None if more than `devices_max` devices match, or if the search would hold the loop. That is so in a large
+    table until its index of tags is ready, which each call brings a step closer.
+    """
+    granted = granted_in(table) if granted is None else granted
+    if granted is not ALL_DEVICES:
+        if granted.size_bytes > INLINE_GRANT_BYTES_MAX:
+            return None
+        tags = granted.narrow(table, tags)
+    if any(len(values) > SEARCHED_VALUES_MAX for values in tags.values()):
+        return None
+    request = _listing(table, tags)
+    nodes = dict(request.tags)
+    if len(request.prefixes) > PATHS_INLINE_MAX or tree.prepare_search(request.prefixes, nodes) > DEVICES_INLINE_MAX:
+        return None
+    matches: list[tuple[str, LabelSet]] = []
+    for _, page in tree.search_devices(request.prefixes, nodes):
+        devices = zip(page.paths, page.labels, strict=True)
+        matches += devices if granted is ALL_DEVICES else [device for device in devices if granted.has(device[0])]
+        if len(matches) > devices_max:
+            return None
+    keys = [table.tags.index(each) if each.category is Category.TAG else attribute_key(each) for each in columns]
+    return {
+        path: [tag_value(path, key) if isinstance(key, int) else dict(attributes_in(labels)).get(key) for key in keys]
+        for path, labels in matches
+    }
+
+
 def table_devices(
     table: Table, wanted: DeviceFilter, visible_from: int, granted: GrantedDevices | None = None
 ) -> Steps[DeviceList]:
@@ -97,57 +150,48 @@ def table_devices(
         may_sample = wanted.short_form is ListForm.SAMPLE and len(pages.granted.alternatives) == 1
         short_form = ListForm.SAMPLE if may_sample else ListForm.COMPLETE
         wanted = replace(wanted, tags=pages.granted.narrow(table, wanted.tags), short_form=short_form)
-    paths, depth = _prefixes(table.storage_path, table, wanted.tags, tag_node, PREFIXES_MAX)
-    prefixes = tuple(paths)
-    is_narrowed = len(wanted.tags) > depth  # searching the list for the other tags costs less than finding live devices
-    page: TableListing = yield ListTableDevices(
-        table.storage_path,
-        prefixes,
-        counted_from=SEARCHED_DEVICES_MIN,
-        prefers_cached=is_narrowed or wanted.prefers_cached,
-    )
-    if page.unlisted_count and not is_narrowed and wanted.short_form is not ListForm.COMPLETE:
+    listing = _listing(table, wanted.tags)
+    prefixes = listing.prefixes
+    page: TableListing
+    if listing.tags:  # the devices with these tags are usually fewer than those with rows
+        page = yield listing
+        if page.next_request is None and len(page.devices) <= IDLE_DEVICES_MAX:
+            pages.add(page)
+            return pages.build(page.database_id, visible_from)
+    # The query searches the list itself for so many values, which costs less than finding the devices with rows.
+    has_long_choice = any(len(values) > SEARCHED_VALUES_MAX for values in wanted.tags.values())
+    prefers_cached = has_long_choice or wanted.prefers_cached
+    page = yield replace(listing, counted_from=SEARCHED_DEVICES_MIN, prefers_cached=prefers_cached)
+    if page.unlisted_count and not listing.tags and not has_long_choice and wanted.short_form is not ListForm.COMPLETE:
         if wanted.short_form is ListForm.SAMPLE:
             pages.add((yield ListTableDevices(table.storage_path, prefixes, is_sample=True)))
         else:
             pages.add(TableListing.of_paths(page.database_id, [EVERY_DEVICE]))
         return replace(pages.build(page.database_id, visible_from), form=wanted.short_form)
-    is_long = page.next_request.is_long if page.next_request else page.unlisted_count > grown(UNPACKED_DEVICES_MAX)
-    if is_long:
-        page = (yield from _search(table, prefixes, table.tags[depth:], wanted)) or page
     pages.add(page)
     request = page.next_request
     if count := page.unlisted_count:
         enough = count - max(count // 10, min(count * 3 // 4, IDLE_DEVICES_MAX))
         live = ListLiveDevices(page.database_id, prefixes, max(wanted.low, visible_from), wanted.high, "", enough)
         if not (yield from pages.add_live(live)):
-            request = ListTableDevices(table.storage_path, prefixes, is_long=is_long)
+            request = replace(listing, is_long=count > grown(UNPACKED_DEVICES_MAX))
     while request is not None:
         pages.add(page := (yield request))
         request = page.next_request
     return pages.build(page.database_id, visible_from)
 
 
-def _search(
-    table: Table, prefixes: tuple[str, ...], tags: Sequence[TableColumn], wanted: DeviceFilter
-) -> Steps[TableListing | None]:
-    """List the devices that have a wanted value of one of these tags. Return None unless they are few."""
-    for tag in reversed(tags):  # later tags usually have more distinct values
-        if 0 < len(values := wanted.tags.get(tag.name, ())) <= SEARCHED_VALUES_MAX:
-            nodes = tuple(sorted(map(tag_node, values)))
-            page: TableListing = yield ListTableDevices(table.storage_path, prefixes, nodes=nodes)
-            if page.next_request is None and len(page.devices) <= IDLE_DEVICES_MAX:
-                return page
-    return None
+def device_page(
+    table: Table, tags: Mapping[str, Collection[str]], request: ListTableDevices | None
+) -> Steps[tuple[DeviceList, ListTableDevices | None]]:
+    """Return a page of devices, with or without rows, and the request for the next. None requests the first.
 
-
-def device_page(table: Table, request: ListTableDevices | None) -> Steps[tuple[DeviceList, ListTableDevices | None]]:
-    """Return a page of all devices, with or without rows, and the request for the next. None requests the first."""
+    Devices with other values than `tags` may be left out.
+    """
     if table.view is not None:
-        return (yield from view_devices(table, table.view, {}, INT64_MIN)), None
+        return (yield from view_devices(table, table.view, tags, INT64_MIN)), None
     pages = DevicePages(table, table.by_name)
-    prefixes, _ = _prefixes(table.storage_path, table, pages.granted.narrow(table, {}), tag_node, PREFIXES_MAX)
-    page: TableListing = yield request or ListTableDevices(table.storage_path, tuple(prefixes))
+    page: TableListing = yield request or _listing(table, pages.granted.narrow(table, tags))
     pages.add(page)
     return pages.build(page.database_id, INT64_MIN), page.next_request
 

@@ -28,8 +28,8 @@ class TableDevices(SchemaRead[list[Any] | int | None], frozen=True):
     """Lists the devices at or below the paths for `TableListing.of`. Returns None if the version is still `cached`.
 
     The list starts after the device `after` of the first path, and ends after about `chars_max` characters. If there
-    may be `counted_from` or more devices, and that is not 0, the result is an upper bound of their number. If there are
-    `nodes`, only the devices whose paths have one of them are listed.
+    may be `counted_from` or more devices, and that is not 0, the result is an upper bound of their number. Since
+    cluster level 12, only the devices are listed whose `tags`, by position, have one of these path nodes.
     """
 
     paths: tuple[str, ...]
@@ -37,7 +37,7 @@ class TableDevices(SchemaRead[list[Any] | int | None], frozen=True):
     after: str = ""
     chars_max: int | None = None
     counted_from: int = 0
-    nodes: tuple[str, ...] = ()
+    tags: tuple[tuple[int, tuple[str, ...]], ...] = ()
 
     def _count_over_limit(self, tree: SchemaView) -> int:
         count = tree.devices_below_max(self.paths) if self.counted_from else 0
@@ -48,7 +48,7 @@ class TableDevices(SchemaRead[list[Any] | int | None], frozen=True):
             return False
         if self.cached == version or self._count_over_limit(tree):
             return True
-        return tree.devices_below_max(self.paths) <= DEVICES_INLINE_MAX
+        return tree.prepare_search(self.paths, dict(self.tags)) <= DEVICES_INLINE_MAX
 
     def run(self, tree: SchemaView, version: str) -> list[Any] | int | None:
         if count := self._count_over_limit(tree):
@@ -56,13 +56,12 @@ class TableDevices(SchemaRead[list[Any] | int | None], frozen=True):
         if self.cached == version:
             return None
         devices, labels, chars = list[str](), list[LabelSet](), 0
-        for index, prefix in enumerate(self.paths):
-            for page in tree.pages_below(prefix, "" if index else self.after, self.nodes):
-                devices += page.paths
-                labels += page.labels
-                chars += sum(map(len, page.paths)) + sum(map(_attribute_chars, set(page.labels)))
-                if self.chars_max is not None and chars >= self.chars_max:
-                    return [version, join_lines(devices), *_deduplicate_attributes(labels), index]
+        for index, page in tree.search_devices(self.paths, dict(self.tags), self.after):
+            devices += page.paths
+            labels += page.labels
+            chars += sum(map(len, page.paths)) + sum(map(_attribute_chars, set(page.labels)))
+            if self.chars_max is not None and chars >= self.chars_max:
+                return [version, join_lines(devices), *_deduplicate_attributes(labels), index]
         return [version, join_lines(devices), *_deduplicate_attributes(labels)]
 
 
@@ -100,19 +99,19 @@ class ChangedAttributes(SchemaRead[tuple[str, list[str]]], frozen=True):
 TableSchemaRead: TypeAlias = TableDevices | NamedTableDevices | ChangedAttributes
 
 
-def _attributes(labels: LabelSet) -> Pairs:
+def attributes_in(labels: LabelSet) -> Pairs:
     return labels.items.get(ROW_MARKER, ((), ()))[1]
 
 
 def _attribute_chars(labels: LabelSet) -> int:
-    return sum([len(value) for _, value in _attributes(labels)])
+    return sum([len(value) for _, value in attributes_in(labels)])
 
 
 def _deduplicate_attributes(labels: list[LabelSet]) -> tuple[list[int], list[Pairs]]:
     """Deduplicate device attributes. Return each device's index (empty if all are equal) and the distinct ones."""
     if labels and labels.count(labels[0]) == len(labels):
-        return [], [_attributes(labels[0])]
+        return [], [attributes_in(labels[0])]
     distinct: Memo[Pairs, int] = Memo(lambda _: len(distinct))
-    number_of: Memo[LabelSet, int] = Memo(lambda label_set: distinct[_attributes(label_set)])
+    number_of: Memo[LabelSet, int] = Memo(lambda label_set: distinct[attributes_in(label_set)])
     numbers = list(map(number_of.__getitem__, labels))
     return numbers if len(distinct) > 1 else [], list(distinct)

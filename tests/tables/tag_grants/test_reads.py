@@ -4,6 +4,8 @@ from unittest.mock import patch
 
 import pytest
 
+import pytest
+
 from iotdb_cluster.common.cache import clear_caches
 from iotdb_cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.table_sql.execute import plan_cache
@@ -17,17 +19,21 @@ OWN_UNIT = "GRANT SELECT ON DATABASE plant WHERE unit = current_user TO ROLE sta
 HOURLY = "CREATE MATERIALIZED VIEW {} AS SELECT date_bin(1h, time) AS time, {}, sum(v) AS v FROM rooms GROUP BY 1, 2"
 
 
-def test_limited_users_share_a_plan_but_no_devices(root: SqlSession, acme: SqlSession, bolt: SqlSession) -> None:
+@pytest.mark.parametrize(("values_max", "search_count"), [(0, 2), (1, 4)], ids=["one list", "a list for each user"])
+def test_limited_users_share_a_plan_but_no_devices(
+    root: SqlSession, acme: SqlSession, bolt: SqlSession, values_max: int, search_count: int
+) -> None:
     root(OWN_UNIT)
     clear_caches()
     with (
+        patch("iotdb_cluster.tables.scans.devices.SEARCHED_VALUES_MAX", values_max),
         patch.object(plan_cache, "late_translation", wraps=plan_cache.late_translation) as plans,
         patch.object(granted_pages, "granted_positions", wraps=granted_pages.granted_positions) as searches,
     ):
         for _ in range(3):
             results = [values(sql, "rooms WHERE upper(site) LIKE '%TH'") for sql in (root, acme, bolt)]
             assert results == [[1, 2, 3, 4], [1, 3], [2]]
-    assert (plans.call_count, searches.call_count) == (2, 2)
+    assert (plans.call_count, searches.call_count) == (2, search_count)  # a search is cached once its list is
     root("INSERT INTO rooms(time, unit, v) VALUES (1, 'bolt', 7)")
     assert values(bolt) == [2, 7]
 
