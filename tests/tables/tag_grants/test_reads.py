@@ -4,8 +4,6 @@ from unittest.mock import patch
 
 import pytest
 
-import pytest
-
 from iotdb_cluster.common.cache import clear_caches
 from iotdb_cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.table_sql.execute import plan_cache
