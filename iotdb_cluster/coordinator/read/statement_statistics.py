@@ -6,11 +6,15 @@ import re
 from collections import Counter
 from dataclasses import dataclass, field
 from itertools import islice
+from operator import itemgetter
+from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.cluster.transport.messages import StatementTotals
+from iotdb_cluster.common.cache import Cache, cached
 from iotdb_cluster.common.lexical_rules import COMMENTS, LINE_COMMENT, TREE, UNNESTED_COMMENT, opening, unambiguous
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.password_masking import without_passwords
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.rpc.handler import Session
@@ -19,6 +23,8 @@ SCANNED_CHARS_MAX = 4_000  # of a query, since this runs on the event loop
 SHAPE_CHARS_MAX = 1_000
 
 SHAPES_MAX = 500  # per node
+OUTLINES_BYTES_MAX = 2 * MIB
+OUTLINE_PIECE_BYTES = 150  # a slice with its bounds
 DATABASE_CHARS_MAX = 256  # a REST request can name a database that does not exist
 UNUSED_MS_MAX = 7 * DAY_MS  # a shape is forgotten after this time without a call
 COLLECT_TIMEOUT_MS = 1_000  # a node that does not respond within this time is left out
@@ -41,16 +47,36 @@ _TREE_TOKEN = re.compile(
     rf"|(?P<rest>{opening(TREE.quotes + COMMENTS)}.*)",
     re.DOTALL,
 )
-_REPLACEMENTS: dict[str | None, str] = {"literal": "?", "comment": " ", "rest": "..."}
+_REPLACEMENTS = {"literal": "?", "comment": " ", "rest": "..."}
 _LIST = re.compile(r"\?(?> ?, ?\?)++")
+_ZEROED_DIGITS = bytes.maketrans(b"123456789", b"000000000")
+# The patterns treat all digits alike, so texts that differ only in digits have their literals in the same places. An
+# outline is a format string with the replacements, and a function that returns the pieces of a text between them.
+_OUTLINES = Cache[tuple[bytes, bool], tuple[str, "itemgetter[Any]"]]("statement_outlines", bytes_max=OUTLINES_BYTES_MAX)
 
 
 def statement_shape(text: str, *, is_table_sql: bool) -> str:
     """Return a query with `?` for each literal or list of literals, and `...` for a part that is left out."""
-    pattern = _TABLE_TOKEN if is_table_sql else _TREE_TOKEN
-    shape = pattern.sub(lambda match: _REPLACEMENTS.get(match.lastgroup) or match[0], text[:SCANNED_CHARS_MAX])
+    scanned = text[:SCANNED_CHARS_MAX]
+    key = scanned.encode(errors="surrogatepass").translate(_ZEROED_DIGITS), is_table_sql
+    outline = _OUTLINES.get(key)
+    if outline is None:
+        template, pieces, start = "%s", [], 0
+        for token in (_TABLE_TOKEN if is_table_sql else _TREE_TOKEN).finditer(scanned):
+            if token.lastgroup:
+                template += _REPLACEMENTS[token.lastgroup] + "%s"
+                pieces.append(slice(start, token.start()))
+                start = token.end()
+        outline = template, itemgetter(*pieces, slice(start, None))
+        _OUTLINES.put(key, outline, len(key[0]) + OUTLINE_PIECE_BYTES * (len(pieces) + 3))
+    return _tidy_shape(outline[0] % outline[1](scanned), len(text) > SCANNED_CHARS_MAX)
+
+
+@cached("statement_shapes", SHAPES_MAX)
+def _tidy_shape(shape: str, is_cut: bool) -> str:
+    """Normalize the spaces and lists of a text without literals, mask its passwords, and limit its length."""
     shape = without_passwords(_LIST.sub("?", " ".join(shape.split())))  # one without quotes is no literal
-    if len(shape) > SHAPE_CHARS_MAX or len(text) > SCANNED_CHARS_MAX:
+    if len(shape) > SHAPE_CHARS_MAX or is_cut:
         return f"{shape[:SHAPE_CHARS_MAX].rstrip('.,? ')} ..."
     return shape
 

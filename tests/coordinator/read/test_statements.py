@@ -1,10 +1,13 @@
 """information_schema.statements: shapes without literals, their totals, privileges and limits."""
 
 import asyncio
+import random
+import re
 from collections.abc import Iterator
 
 import pytest
 
+from iotdb_cluster.common.cache import clear_caches
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.read import statement_statistics
 from iotdb_cluster.coordinator.read.statement_statistics import statement_shape
@@ -37,6 +40,26 @@ def test_shape_of_a_table_query_has_no_literals_or_comments(text: str, shape: st
 def test_shape_of_a_tree_query_has_no_strings_or_device_numbers() -> None:
     text = 'SELECT kw FROM root.plant.d17.`a b` WHERE note = "secret" AND kw > 1.5'
     assert statement_shape(text, is_table_sql=False) == "SELECT kw FROM root.plant.d?.? WHERE note = ? AND kw > ?"
+
+
+def test_texts_that_differ_only_in_digits_keep_the_digits_of_their_names() -> None:
+    for number in range(10, 100):
+        text = f"SELECT größe{number} % {number} FROM \"t {number}\" WHERE a = 'é{number}' -- {number}"
+        assert statement_shape(text, is_table_sql=True) == f'SELECT größe{number} % ? FROM "t {number}" WHERE a = ?'
+        assert statement_shape(text, is_table_sql=False) == "SELECT größe? % ? FROM ? WHERE a = ? ..."
+
+
+@pytest.mark.parametrize("is_table_sql", [False, True])
+def test_shape_does_not_depend_on_earlier_texts(is_table_sql: bool) -> None:
+    rng = random.Random(1)
+    tokens = [*"'\"`$\\.,-/* \n%seé\ud800٣", "1", "23", "2026-01-02", "true", "isk1_a2", "password"]
+    for _ in range(500):
+        first = "".join(rng.choices(tokens, k=rng.randrange(12)))
+        second = re.sub("[0-9]", lambda _: rng.choice("0129"), first)
+        statement_shape(first, is_table_sql=is_table_sql)
+        shape = statement_shape(second, is_table_sql=is_table_sql)
+        clear_caches()
+        assert statement_shape(second, is_table_sql=is_table_sql) == shape
 
 
 @pytest.fixture(scope="module")
