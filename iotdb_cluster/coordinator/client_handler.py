@@ -11,6 +11,7 @@ from typing import Any
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Block, Tablet
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.chart_requests import ChartCall, ChartQuery, ChartRequest
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeepOutcome, RejectedMessage, UnstoredMessage
@@ -71,6 +72,8 @@ from iotdb_cluster.tables.charts.reach import link_denial
 from iotdb_cluster.tables.parsing.parser import is_allowed_in_tree_session, is_long_running, is_query
 
 _LISTING = re.compile(r"\s*(?:show|count|desc|describe)\b", re.IGNORECASE)
+SESSION_ZONES_MAX = 256
+_session_zone = cached(None, SESSION_ZONES_MAX)(zone_info)
 
 
 @dataclass(eq=False, repr=False)
@@ -108,7 +111,7 @@ class CoordinatorHandler:
         return self._node.meta.state.excludes_writers
 
     def query_timeout_ms(self, statement: str = "") -> int:
-        return AWAIT_TIMEOUT_MS if is_long_running(statement) else self._node.settings.query_timeout_ms
+        return AWAIT_TIMEOUT_MS if statement and is_long_running(statement) else self._node.settings.query_timeout_ms
 
     def cancel(self, query_id: int) -> None:
         self._queries.kill(query_id)
@@ -131,7 +134,7 @@ class CoordinatorHandler:
     ) -> ResultSet | Completion | None:
         if session.screen is not None:
             raise link_denial()
-        call = StatementCall(session, statement, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
+        call = StatementCall(session, statement, _session_zone(session.zone), fetch_rows, timeout_ms, query_id)
         is_table_statement = session.tables or (session.dialect.ts_blocks and is_allowed_in_tree_session(statement))
         session.require_open()
         if session.is_trial and not (is_query(statement) or _LISTING.match(statement)):  # others may write, or wait
@@ -159,7 +162,7 @@ class CoordinatorHandler:
         query_id: int,
     ) -> ResultSet | Completion | None:
         prepared = session.named_statements().get(name)
-        call = StatementCall(session, prepared.text, zone_info(session.zone), fetch_rows, timeout_ms, query_id)
+        call = StatementCall(session, prepared.text, _session_zone(session.zone), fetch_rows, timeout_ms, query_id)
         result = await self._tables.execute_prepared(call, prepared, parameters, "any")
         if result is None or isinstance(result, Completion):
             return result

@@ -128,6 +128,8 @@ class TreeStatements:
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is a query statement.")
         if not statement.is_query:
             return await self.update(call.session, statement, call.text)
+        if isinstance(statement, Query):
+            return await self._queries.execute(call, statement)
         if isinstance(statement, st.Unsupported):
             raise CallerError(statement.code, statement.message)
         if isinstance(statement, st.ShowContinuousQueries | st.ShowTemplates):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Hashable
+from collections.abc import Callable, Hashable
 from itertools import islice
 from typing import Protocol
 
@@ -54,6 +54,7 @@ class ConnectionsByClient:
         self._clients: dict[Evictable, Hashable] = {}
         self._groups: dict[Hashable, OrderedDict[Evictable, float]] = {}
         self._by_count: dict[int, OrderedDict[Hashable, None]] = {}  # clients, the least recently active first
+        self._now_s: Callable[[], float] = _now_s
 
     def __len__(self) -> int:
         return len(self._clients)
@@ -66,8 +67,9 @@ class ConnectionsByClient:
 
     def add(self, connection: Evictable, client: Hashable) -> None:
         self._clients[connection] = client
+        self._now_s = asyncio.get_running_loop().time  # `touch` avoids the lookup, a system call before Python 3.12
         group = self._groups.setdefault(client, OrderedDict())
-        group[connection] = _now_s()
+        group[connection] = self._now_s()
         self._recount(client, len(group) - 1, len(group))
 
     def _recount(self, client: Hashable, before: int, after: int) -> None:
@@ -81,7 +83,7 @@ class ConnectionsByClient:
     def touch(self, connection: Evictable) -> None:
         if (client := self._clients.get(connection)) is not None:
             group = self._groups[client]
-            group[connection] = _now_s()
+            group[connection] = self._now_s()
             group.move_to_end(connection)
             self._by_count[len(group)].move_to_end(client)
 

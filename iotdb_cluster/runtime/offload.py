@@ -43,7 +43,7 @@ async def run_by_cost(
     workers: Offloader, cost: float, work: Callable[[*Args], T], *args: *Args, pool: Pool = Pool.SHORT
 ) -> T:
     """Return `work(*args)`, computed without suspending if its cost is at most 1, and otherwise in `pool`."""
-    if fits_inline(cost):
+    if cost <= 1:
         return work(*args)
     return await workers.run(work, *args, pool=pool)
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Iterable
+import types
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
 from itertools import count
 from typing import Any, TypeVar
 
@@ -77,6 +78,21 @@ async def shielded(work: Awaitable[T]) -> T:
     if not future.done():
         await asyncio.wait([future])
     return future.result()
+
+
+@types.coroutine
+def resumed(work: Coroutine[Any, Any, T], awaited: object) -> Generator[Any, None, T]:
+    """Return the result of a coroutine that this task has just started with `send`, and that has yielded `awaited`."""
+    while True:
+        try:
+            yield awaited
+        except BaseException as error:  # a cancellation, or the failure of the awaited future
+            try:
+                awaited = work.throw(error)
+            except StopIteration as stop:
+                return stop.value  # type: ignore[no-any-return]
+        else:
+            return (yield from work)  # type: ignore[no-any-return,misc]
 
 
 async def completes_within(work: Awaitable[object], timeout_ms: float) -> bool:

@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common import limits
 from iotdb_cluster.rpc.codec.idl import client as idl
-from iotdb_cluster.rpc.codec.structs import check_struct, decode, encode
-from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, MalformedMessage, Wire, read_checked, wire_of
+from iotdb_cluster.rpc.codec.structs import decode, encode
+from iotdb_cluster.rpc.codec.wire import BINARY, COMPACT, MalformedMessage, Wire, read_head
 from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 
 METHODS = (
@@ -71,7 +71,6 @@ def read(wire: Wire, name: str, data: bytes) -> Any:
 def test_valid_thrift_requests_round_trip(wire: Wire, name: str) -> None:
     request = requests()[name]
     data = encode(wire, arguments(name)(request))
-    assert check_struct(wire, arguments(name), data, 0) == len(data)
     assert decode(wire, arguments(name), data, 0).req == request
 
 
@@ -110,8 +109,7 @@ def test_random_arguments_decode_or_raise_malformed_message(data: bytes, name: s
 @given(data=st.binary(max_size=60))
 def test_random_message_header_decodes_or_raises_malformed_message(data: bytes) -> None:
     try:
-        detected = wire_of(data, 0)
-        read_checked(lambda: detected.message(data, 0))
+        read_head(data, 0)
     except MalformedMessage:
         return
 
@@ -212,11 +210,7 @@ def test_deeply_nested_thrift_message_is_rejected() -> None:
         )  # type: ignore[misc]
 
 
-def test_nesting_accepted_by_validator_can_be_decoded() -> None:
-    """Any nesting depth that the Thrift validator accepts can also be decoded.
-
-    The validator's depth limit must not exceed that of thriftpy2.
-    """
+def test_unknown_structs_are_skipped_up_to_the_nesting_limit() -> None:
     plain = encode(BINARY, idl().TSCloseSessionReq(1))[:-1]
     passed = 0
     for depth in range(55, 70):

@@ -7,7 +7,7 @@ maps the Thrift names to these functions.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol, TypeVar
 
@@ -23,6 +23,7 @@ from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.deliveries import Delivery
 from iotdb_cluster.rpc.handler import ClientHandler, ClientRoute, Completion, SeriesRequest, Session
 from iotdb_cluster.rpc.port_limits import RESERVED_CONNECTIONS
+from iotdb_cluster.runtime.tasks import resumed
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.runtime.world import Workers
 
@@ -147,11 +148,18 @@ def success_status(result: Completion | None = None) -> Any:
     return status(Status.SUCCESS, with_warnings(message, result.warnings))
 
 
-async def with_query_timeout(timeout_ms: int, call: Awaitable[T]) -> T:
-    """Await a call, and raise the client's query timeout error if it takes too long."""
+async def with_query_timeout(timeout_ms: int, call: Coroutine[Any, Any, T]) -> T:
+    """Await a call, and raise the client's query timeout error if it takes too long.
+
+    The timer starts when the call first waits, so a call that completes at once needs none.
+    """
     try:
+        try:
+            awaited = call.send(None)
+        except StopIteration as stop:
+            return stop.value  # type: ignore[no-any-return]
         async with asyncio.timeout(timeout_ms / 1000):
-            return await call
+            return await resumed(call, awaited)
     except TimeoutError:
         raise CallerError(Status.TIME_OUT, TIMED_OUT) from None
 

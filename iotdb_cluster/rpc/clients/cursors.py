@@ -11,6 +11,7 @@ from iotdb_cluster.common.limits import FETCH_ROWS_DEFAULT, FETCH_ROWS_MAX, RESP
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.rpc.clients.results import (
     SeriesPoints,
+    is_one_small_block,
     pack_aligned,
     pack_columns,
     pack_ts_block,
@@ -68,7 +69,8 @@ class ClientCursor:
         self._workers = workers
         self.header, self._visible_columns = result.header.by_name() if by_name else (result.header, [])
         self._width = self.header.width()
-        self._blobs = blob_columns(self.header) if dialect.extended_types else frozenset()
+        self._blobs = blob_columns(self.header) if self.header.type_names and dialect.extended_types else None
+        self._capacity = RESPONSE_BYTES_MAX - LIST_ITEMS_BYTES * self._width
         self._header_bytes = header_bytes(self.header)  # sent with the first block
         self._result: ResultSet | None = result
         self._rows: RowBatch | None = None
@@ -82,7 +84,7 @@ class ClientCursor:
     async def next_block(self, count: int) -> tuple[Any, bool]:
         """Return the next TSQueryDataSet or TSQueryNonAlignDataSet and whether it has rows. It is empty at the end."""
         if self.header.non_align:
-            return await self._next_columns(count, self._next_capacity())
+            return await self._next_columns(count)
         packed = await self._fetch_packed(count, pack_aligned)
         idl = client()
         if packed is None:
@@ -90,27 +92,22 @@ class ClientCursor:
             return idl.TSQueryDataSet(b"", empty, empty), False
         return idl.TSQueryDataSet(packed.time, packed.values, packed.bitmaps), True
 
-    async def next_ts_block(self, count: int) -> tuple[bytes, bool]:
-        """Return the next encoded TsBlock and whether it has rows."""
+    async def next_ts_block(self, count: int) -> tuple[list[bytes], bool]:
+        """Return a list with the next encoded TsBlock, which is empty at the end, and whether it has rows."""
         packed = await self._fetch_packed(count, pack_ts_block)
-        return (b"", False) if packed is None else (packed, True)
-
-    def _next_capacity(self) -> int:
-        """Return the bytes available for the next block. The first block shares its response with the header."""
-        capacity = RESPONSE_BYTES_MAX - self._header_bytes - LIST_ITEMS_BYTES * self._width
-        self._header_bytes = 0
-        return capacity
+        return ([], False) if packed is None else ([packed], True)
 
     async def _fetch_packed(self, count: int, pack: Callable[[RowBatch], T]) -> T | None:
         """Fetch the next rows and return them encoded by `pack`, or None at the end of the result."""
-        capacity = self._next_capacity()
+        capacity = self._capacity - self._header_bytes
+        self._header_bytes = 0
         rows = self._rows
         self._rows = None
         while rows is None and self._result is not None:
             rows = await self._result.fetch(count)
             if rows is None or self._result.done:
                 await self.close()
-            if rows is not None and len(rows) == 0:
+            if rows is not None and len(rows.times) == 0:
                 rows = None
             if rows is not None and self._visible_columns:
                 rows = RowBatch(rows.times, [rows.columns[index] for index in self._visible_columns])
@@ -127,11 +124,15 @@ class ClientCursor:
             len(rows.columns),
             self._width,
         )
+        if is_one_small_block(rows, count, capacity):
+            return pack(rows)
         cost = packing_cost(rows.columns)
         page, self._rows = await run_by_cost(self._workers, cost, split_rows, rows, count, capacity)
         return await run_by_cost(self._workers, cost, pack, page)
 
-    async def _next_columns(self, count: int, capacity: int) -> tuple[Any, bool]:
+    async def _next_columns(self, count: int) -> tuple[Any, bool]:
+        capacity = self._capacity - self._header_bytes
+        self._header_bytes = 0
         series = self._series
         self._series = None
         while series is None and self._result is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import cache
 from typing import Any
 
 from thriftpy2.thrift import TApplicationException
@@ -11,7 +12,7 @@ from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, is_transient, outcome_of
-from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.rpc.codec.idl import call_struct, client
 from iotdb_cluster.rpc.codec.structs import encode
 from iotdb_cluster.rpc.codec.wire import MessageHead, MessageKind, Wire
 from iotdb_cluster.rpc.handler import Redirect, Session
@@ -31,6 +32,12 @@ def status(
     idl = client()
     node = None if redirect is None else idl.EndPoint(redirect.host, redirect.port)
     return idl.TSStatus(int(code), message, parts, node)
+
+
+@cache
+def plain_success() -> Any:
+    """Return the TSStatus of a success without a message. It is shared, and must not be changed."""
+    return status(Status.SUCCESS)
 
 
 def _error_status(error: CallerError, dialect: Dialect) -> Any:
@@ -75,31 +82,35 @@ def unambiguous_error(error: CallerError, session: Session) -> CallerError:
 
 def reply_cost(success: Any) -> float:
     """Return the cost of encoding a result, for `run_by_cost`. It depends on the number of columns."""
-    width = len(getattr(success, "columns", None) or ())
-    for name in ("queryDataSet", "nonAlignQueryDataSet"):
-        if (block := getattr(success, name, None)) is not None:
-            width = max(width, len(block.valueList))
-    return width / INLINE_ITEMS_MAX
+    if not hasattr(success, "queryDataSet"):
+        return 0
+    block = success.queryDataSet or success.nonAlignQueryDataSet
+    return len(getattr(success, "columns", None) or (block.valueList if block else ())) / INLINE_ITEMS_MAX
 
 
 def reply(wire: Wire, message: MessageHead, success: Any) -> bytes:
     """Encode the reply to a call whose result is `success`."""
-    result = getattr(client().TSIService, message.name + "_result")(success)
+    result = call_struct(message.name, "result")(success)
     return wire.head(MessageKind.REPLY, message.name, message.seqid) + encode(wire, result)
 
 
 @cached("status_replies", STATUS_REPLIES_CACHED_MAX)
-def _status_result(wire: Wire, code: int, message: str | None, redirect: Redirect | None, with_part: bool) -> bytes:
+def _status_result(wire: Wire, message: str | None, redirect: Redirect | None, with_part: bool) -> bytes:
     parts = [status(Status.SUCCESS)] if with_part else None
-    result = client().TSIService.insertRecord_result(status(code, message, parts, redirect))
+    result = client().TSIService.insertRecord_result(status(Status.SUCCESS, message, parts, redirect))
     return encode(wire, result)
 
 
 def status_reply(
-    wire: Wire, message: MessageHead, redirect: Redirect | None = None, *, with_part: bool = False
+    wire: Wire,
+    message: MessageHead,
+    redirect: Redirect | None = None,
+    *,
+    with_part: bool = False,
+    text: str | None = EXECUTED,
 ) -> bytes:
     """Encode a successful TSStatus reply, using a cache. `with_part` adds one successful sub-status."""
-    body = _status_result(wire, int(Status.SUCCESS), EXECUTED, redirect, with_part)
+    body = _status_result(wire, text, redirect, with_part)
     return wire.head(MessageKind.REPLY, message.name, message.seqid) + body
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any
 
 import numpy as np
@@ -20,9 +21,13 @@ from iotdb_cluster.runtime.offload import INLINE_CONVERTED_MAX, INLINE_ITEMS_MAX
 INLINE_BYTES_MAX = 1 << 20  # a larger block is packed on a worker thread
 _LONG_STRING = 64  # bytes
 _FEW_STRINGS = 64
+_SMALL_BYTES_MAX = 8 * INLINE_CONVERTED_MAX  # too small for many strings, each of which has an offset of 8 bytes
+_TYPE, _VALUE_BYTES = attrgetter("type"), attrgetter("values.nbytes")
+_WIRE_TYPES = {kind: kind.wire_dtype for kind in DataType if kind is not DataType.TEXT}
+_WIRE_TIMES = DataType.INT64.wire_dtype
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class PackedDataSet:
     """The three parts of a TSQueryDataSet."""
 
@@ -44,10 +49,18 @@ def packing_cost(columns: Sequence[Column]) -> float:
     if len(columns) > INLINE_ITEMS_MAX:  # too many even to add up their sizes
         return UNBOUNDED_COST
     size = _bytes_at_most(columns)
-    if size <= 8 * INLINE_CONVERTED_MAX:  # too small for many strings, each of which has an offset of 8 bytes
+    if size <= _SMALL_BYTES_MAX:
         return size / INLINE_BYTES_MAX
     strings = sum(len(column) for column in columns if column.type is DataType.TEXT)
     return max(size / INLINE_BYTES_MAX, strings / INLINE_CONVERTED_MAX)
+
+
+def is_one_small_block(rows: RowBatch, count: int, capacity: int) -> bool:
+    """Return whether rows evidently need no `split_rows`, and can be packed on the event loop."""
+    length, width = len(rows.times), len(rows.columns)
+    if length > count or width > INLINE_ITEMS_MAX:
+        return False
+    return (length + 1) * (9 + width) + _bytes_at_most(rows.columns) <= min(capacity, _SMALL_BYTES_MAX)
 
 
 def pack_cells(column: Column) -> bytes:
@@ -55,7 +68,7 @@ def pack_cells(column: Column) -> bytes:
     values = column.values if column.valid is None else column.values[column.valid]
     if isinstance(values, TextColumn):
         return _pack_strings(values)
-    return np.ascontiguousarray(values, column.type.wire_dtype).tobytes()
+    return np.ascontiguousarray(values, _WIRE_TYPES[column.type]).tobytes()
 
 
 def _pack_strings(values: TextColumn) -> bytes:
@@ -83,13 +96,13 @@ def _pack_strings(values: TextColumn) -> bytes:
 
 
 def _pack_times(times: Int64Array) -> bytes:
-    return np.ascontiguousarray(times, ">i8").tobytes()
+    return np.ascontiguousarray(times, _WIRE_TIMES).tobytes()
 
 
 def pack_aligned(rows: RowBatch) -> PackedDataSet:
     """Pack all rows of the batch, which `split_rows` has limited to the size of a response."""
     values = [pack_cells(column) for column in rows.columns]
-    full_bitmap = _full_bitmap(len(rows))
+    full_bitmap = _full_bitmap(len(rows.times))
     bitmaps = [full_bitmap if column.valid is None else np.packbits(column.valid).tobytes() for column in rows.columns]
     return PackedDataSet(_pack_times(rows.times), values, bitmaps)
 
@@ -109,6 +122,7 @@ _BLOCK_ENCODINGS = {
     DataType.DOUBLE: 2,
     DataType.TEXT: 3,
 }
+_ENCODING_BY_TYPE = bytes.maketrans(bytes(_BLOCK_ENCODINGS), bytes(_BLOCK_ENCODINGS.values()))
 
 
 def pack_ts_block(rows: RowBatch) -> bytes:
@@ -118,10 +132,9 @@ def pack_ts_block(rows: RowBatch) -> bytes:
     times and of each column. The times and columns follow, each with a has-nulls flag (u8), a bitmap with 1 for null if
     the flag is set, and the non-null cells. Boolean columns have a bit for every row.
     """
-    kinds = [column.type for column in rows.columns]
-    head = bytes([*kinds]), len(rows).to_bytes(4, "big"), bytes([2, *(_BLOCK_ENCODINGS[kind] for kind in kinds)])
-    times = np.ascontiguousarray(rows.times, ">i8")
-    parts: list[Any] = [len(kinds).to_bytes(4, "big"), *head, b"\0", times]  # only `join` copies the arrays
+    kinds = bytes(map(_TYPE, rows.columns))
+    head = len(kinds).to_bytes(4), kinds, len(rows.times).to_bytes(4), b"\2", kinds.translate(_ENCODING_BY_TYPE), b"\0"
+    parts: list[Any] = [*head, np.ascontiguousarray(rows.times, _WIRE_TIMES)]  # only `join` copies the arrays
     for column in rows.columns:
         values = column.values
         if column.valid is None or column.valid.all():
@@ -137,7 +150,7 @@ def pack_ts_block(rows: RowBatch) -> bytes:
         elif column.type is DataType.BOOLEAN:
             parts.append(np.packbits(np.asarray(values, np.bool_)))
         else:
-            parts.append(np.ascontiguousarray(values, column.type.wire_dtype))
+            parts.append(np.ascontiguousarray(values, _WIRE_TYPES[column.type]))
     return b"".join(parts)
 
 
@@ -162,7 +175,7 @@ def _cell_bytes(column: Column) -> Int64Array:
 
 
 def _bytes_at_most(columns: Sequence[Column]) -> int:
-    return sum([column.values.nbytes for column in columns])
+    return sum(map(_VALUE_BYTES, columns))
 
 
 def rows_within(rows: RowBatch, capacity: int) -> int:

@@ -47,6 +47,7 @@ from iotdb_cluster.rpc.clients.replies import (
     PROTOCOL_ERROR,
     UNKNOWN_METHOD,
     exception_reply,
+    plain_success,
     reply,
     reply_cost,
     status_of,
@@ -54,10 +55,10 @@ from iotdb_cluster.rpc.clients.replies import (
 )
 from iotdb_cluster.rpc.clients.statement_calls import PYTHON_FETCH_TIMEOUT_MS
 from iotdb_cluster.rpc.codec.frames import HEAD_BYTES, FramedConnection, ReceiveBudget
-from iotdb_cluster.rpc.codec.idl import client
+from iotdb_cluster.rpc.codec.idl import call_struct, client
 from iotdb_cluster.rpc.codec.structs import decode
-from iotdb_cluster.rpc.codec.wire import Buffer, MalformedMessage, MessageHead, MessageKind, Wire, read_checked, wire_of
-from iotdb_cluster.rpc.deliveries import Delivery
+from iotdb_cluster.rpc.codec.wire import Buffer, MalformedMessage, MessageHead, MessageKind, Wire, read_head
+from iotdb_cluster.rpc.deliveries import Delivery, DeliveryState
 from iotdb_cluster.rpc.handler import ClientHandler, ClientRoute, Deferred, InsertKind, Redirect, Session
 from iotdb_cluster.rpc.ingest.decoder import HOT_CALLS, InsertDecoder
 from iotdb_cluster.rpc.ingest.values import InsertCall
@@ -97,8 +98,8 @@ class _Connection(FramedConnection):
         self._waiting_bytes = 0
         self._arrived: asyncio.Future[None] | None = None
         self._task: asyncio.Task[None] | None = None
-        self._in_query = False
-        self._query_id = 0  # the query that the current call works on, or 0
+        self.in_query = False  # the current call is cancelled if the client disconnects
+        self.query_id = 0  # the query that the current call works on, or 0
         self._delivery: Delivery | None = None  # of the latest statement's response
         self._ended_logins: list[LoginState] = []  # closed between two calls, because a call may be using their cursors
         self._ended_dialects: dict[int, Dialect] = {}  # by session id, until the next login
@@ -161,14 +162,14 @@ class _Connection(FramedConnection):
         return self._service.next_id("statement")
 
     def next_query_id(self) -> int:
-        self._query_id = self._service.next_query_id()
-        return self._query_id
+        self.query_id = self._service.next_query_id()
+        return self.query_id
 
     def first_session(self) -> Session | None:
         return next((login.session for login in self.logins.values()), None)
 
     def bind_query(self, query_id: int) -> None:
-        self._query_id = query_id
+        self.query_id = query_id
 
     def track_delivery(self) -> Delivery:
         self._delivery = Delivery(self._is_in_transit)
@@ -223,7 +224,9 @@ class _Connection(FramedConnection):
         self._service.session_limit.logged_in.touch(self)
         if self._delivery is not None:  # now, because the connection may end before this call is served
             self._delivery.mark_received()
-        if self._query_id and len(frame) <= CANCEL_BYTES_MAX:
+            if self._delivery.state is DeliveryState.RECEIVED:
+                self._delivery = None
+        if self.query_id and len(frame) <= CANCEL_BYTES_MAX:
             self._apply_cancellation(frame)
         self._waiting.append(frame)
         self._waiting_bytes += len(frame)
@@ -241,10 +244,10 @@ class _Connection(FramedConnection):
         self._waiting.clear()
         self._report_buffers()
         self._wake()
-        if self._task is not None and self._in_query:
+        if self._task is not None and self.in_query:
             self._task.cancel()  # its result is no longer needed; writes are completed
-        elif self._query_id:
-            self.handler.cancel(self._query_id)
+        elif self.query_id:
+            self.handler.cancel(self.query_id)
 
     def _apply_cancellation(self, frame: Buffer) -> None:
         """Apply the frame immediately if it is a cancelOperation. Its response still follows the cancelled query's.
@@ -252,15 +255,14 @@ class _Connection(FramedConnection):
         A client that still waits for the first rows does not know the query's id: 0 means the running query.
         """
         try:
-            wire = wire_of(frame, HEAD_BYTES)
-            message = read_checked(lambda: wire.message(frame, HEAD_BYTES))
+            wire, message = read_head(frame, HEAD_BYTES)
             if message.name != "cancelOperation":
                 return
-            request = decode(wire, client().TSIService.cancelOperation_args, frame, message.body).req
+            request = decode(wire, call_struct(message.name, "args"), frame, message.body).req
         except MalformedMessage:
             return  # the error is reported when the call is served
-        if request.sessionId in self.logins and request.queryId in (0, self._query_id):
-            self.handler.cancel(self._query_id)
+        if request.sessionId in self.logins and request.queryId in (0, self.query_id):
+            self.handler.cancel(self.query_id)
 
     def end_dropped_sessions(self) -> None:
         for login in [login for login in self.logins.values() if login.session.has_ended]:
@@ -268,7 +270,7 @@ class _Connection(FramedConnection):
             self._ended_logins.append(login)
             self._ended_dialects[login.session.id] = login.session.dialect
             self.refusal = SessionEnded(login.session.end_reason)
-            for query_id in (self._query_id, *login.cursors):
+            for query_id in (self.query_id, *login.cursors):
                 self.handler.cancel(query_id)
             self._wake()
 
@@ -289,26 +291,29 @@ class _Connection(FramedConnection):
             self._arrived.set_result(None)
 
     async def _serve_calls(self) -> None:
+        loop = asyncio.get_running_loop()  # before Python 3.12, each lookup makes a system call
         try:
             while not self.closed:
                 if self._ended_logins:
                     await self._close_ended_logins()
                     continue
                 if not self._waiting:
-                    self._arrived = asyncio.get_running_loop().create_future()
+                    self._arrived = loop.create_future()
                     await self._arrived
                     continue
                 frame = self._waiting.popleft()
                 size = len(frame)
                 self._waiting_bytes -= size
-                if not self._waiting:
+                if not self._waiting and not self._reading:
                     self.resume()
                 response = await self._service.respond(self, frame)
                 del frame
                 if size >= PROGRESS_BYTES:
                     self._service.buffers.end_request(self, size)
-                self._send_response(response)
-                if self.stalled:
+                self.send(response)
+                if self._delivery is not None:
+                    self._report_sent(self._delivery)
+                if self._writable is not None:
                     await self._drain_or_close()
         except MalformedMessage as error:
             self.end(str(error))
@@ -318,12 +323,11 @@ class _Connection(FramedConnection):
             self._service.buffers.forget(self)
             await self._service.on_disconnect(self)
 
-    def _send_response(self, response: bytes) -> None:
-        self.send(response)
-        if self._delivery is not None and not self.transport.is_closing():
-            self._delivery.mark_sent()
+    def _report_sent(self, delivery: Delivery) -> None:
+        if not self.transport.is_closing():
+            delivery.mark_sent()
             if self._waiting:  # the next call has already arrived, and may replace this delivery
-                self._delivery.mark_received()
+                delivery.mark_received()
 
     async def _drain_or_close(self) -> None:
         """Wait for the client to read its responses, and close the connection if it stalls."""
@@ -335,14 +339,6 @@ class _Connection(FramedConnection):
                 self._report_buffers()
         except TimeoutError:
             self.end(f"the client has not read its responses for {CLIENT_STALL_MS_MAX} ms")
-
-    async def run(self, method: ClientMethod, arguments: Any) -> Any:
-        """Run a method; if it is a query, it is cancelled when the client disconnects."""
-        self._in_query, self._query_id = method.is_query, 0
-        try:
-            return await method.run(self, arguments)
-        finally:
-            self._in_query, self._query_id = False, 0
 
     async def stop(self) -> None:
         """Close the connection, and cancel its current call and wait for its end."""
@@ -523,8 +519,7 @@ class ClientService:
 
     async def respond(self, connection: _Connection, frame: Buffer) -> bytes:
         """Serve the call in a frame and return the encoded reply. Raises MalformedMessage if it is not a call."""
-        wire = wire_of(frame, HEAD_BYTES)
-        message = read_checked(lambda: wire.message(frame, HEAD_BYTES))
+        wire, message = read_head(frame, HEAD_BYTES)
         if message.kind not in (MessageKind.CALL, MessageKind.ONEWAY):
             raise MalformedMessage(f"unexpected message kind {message.kind} from a client")
         clock, stats = self.world.clock, self.call_stats.of(message.name)
@@ -549,9 +544,6 @@ class ClientService:
         finally:
             stats.add(clock.monotonic_ms() - began_ms)
 
-    def _decode(self, frame: Buffer, read: Callable[[], Any]) -> Awaitable[Any]:
-        return run_by_cost(self.world.workers, len(frame) / FRAME_INLINE_BYTES_MAX, read)
-
     async def _call(
         self, connection: _Connection, method: ClientMethod, wire: Wire, message: MessageHead, frame: Buffer
     ) -> bytes:
@@ -559,12 +551,16 @@ class ClientService:
             raise MalformedMessage(
                 f"a call of {len(frame)} bytes exceeds the limit of {CALL_BYTES_MAX} (inserts may be longer)"
             )
-        form = method.named_template_form if connection.dialect(None).named_templates else ""
-        args_type = getattr(client().TSIService, f"{form or message.name}_args")
-        arguments = await self._decode(frame, lambda: decode(wire, args_type, frame, message.body))
+        is_named_form = method.named_template_form and connection.dialect(None).named_templates
+        args_type = call_struct(method.named_template_form if is_named_form else message.name, "args")
+        cost = len(frame) / FRAME_INLINE_BYTES_MAX
+        arguments = await run_by_cost(self.world.workers, cost, decode, wire, args_type, frame, message.body)
         request = getattr(arguments, "req", arguments)
+        connection.in_query = method.is_query
         try:
-            response = await connection.run(method, request)
+            response = await method.run(connection, request)
+            if response is plain_success():
+                return status_reply(wire, message, text=None)
             if response is None or isinstance(response, Redirect):  # a successful insert of strings
                 return status_reply(wire, message, response)
         except CallerError as error:
@@ -580,6 +576,8 @@ class ClientService:
             if message.name in WITHOUT_STATUS:
                 return exception_reply(wire, message, INTERNAL_ERROR, text)
             return _failure_reply(wire, message, method, request, status_of(failure, connection.dialect(request)))
+        finally:
+            connection.in_query, connection.query_id = False, 0
         if message.name == "openSession" and connection.logins:
             connection.frame_bytes_max = self.limits.frame_bytes_max
         encoded = await run_by_cost(self.world.workers, reply_cost(response), reply, wire, message, response)
@@ -602,7 +600,8 @@ class ClientService:
             refusal = connection.refusal or CallerError(Status.NOT_LOGIN, NOT_LOGGED_IN)
             self.call_stats.of(message.name).record_failure(refusal.code)
             return reply(wire, message, status_of(refusal, connection.dialect(None)))
-        insert = await self._decode(frame, lambda: self._decoder.decode(wire, message.name, frame, message.body))
+        cost, read = len(frame) / FRAME_INLINE_BYTES_MAX, self._decoder.decode
+        insert = await run_by_cost(self.world.workers, cost, read, wire, message.name, frame, message.body)
         try:
             if insert.deferred_work is not None:
                 await self.world.workers.run(insert.deferred_work, pool=Pool.SHORT)

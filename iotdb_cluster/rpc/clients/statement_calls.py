@@ -17,7 +17,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT, with_exact_patterns
 from iotdb_cluster.rpc.clients.calls import CallContext, login_of, success_status, timeout_ms_of, with_query_timeout
 from iotdb_cluster.rpc.clients.cursors import ClientCursor, LoginState, fetch_rows
 from iotdb_cluster.rpc.clients.parameters import decode_parameters
-from iotdb_cluster.rpc.clients.replies import EXECUTED, multiple_error_status, status
+from iotdb_cluster.rpc.clients.replies import EXECUTED, multiple_error_status, plain_success, status
 from iotdb_cluster.rpc.clients.typed_queries import raw_sql
 from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.handler import Completion, ResultSet, StatementKind
@@ -43,30 +43,26 @@ async def _first_response(
     """Build the response with a result's header and first block. The result set is closed if that fails."""
     cursor = ClientCursor(statement_id, result, caller.workers, login.session.dialect, by_name=not blocks)
     try:
-        block, has_rows = await (cursor.next_ts_block(rows) if blocks else cursor.next_block(rows))
-        if not blocks or not cursor.ended:
+        block, _ = await (cursor.next_ts_block(rows) if blocks else cursor.next_block(rows))
+        has_more = not cursor.ended
+        if has_more or not blocks:
             login.admit(query_id, cursor)
     except BaseException:
         await cursor.close()
         raise
     header = cursor.header
     message = with_warnings(header.undo or EXECUTED, header.warnings) if header.undo or header.warnings else None
+    columns = list(header.columns)
     names = header.type_names if login.session.dialect.extended_types else None
-    response = client().TSExecuteStatementResp(
-        status=status(Status.SUCCESS, message),
-        queryId=query_id,
-        columns=list(header.columns),
-        operationType=header.operation,
-        ignoreTimeStamp=header.ignore_time,
-        dataTypeList=list(names or [TYPE_NAMES[kind] for kind in header.types]),
-        columnNameIndexMap=None if header.name_index is None else dict(header.name_index),
-    )
+    types = list(names or map(TYPE_NAMES.__getitem__, header.types))
+    success = status(Status.SUCCESS, message) if message else plain_success()
+    response = client().TSExecuteStatementResp(success, query_id, columns, header.operation, header.ignore_time, types)
+    response.columnNameIndexMap = header.positions_by_name() if blocks else header.name_index
     if blocks:
-        response.columnNameIndexMap = dict(header.positions_by_name())
         response.columnIndex2TsBlockColumnIndexList = header.column_positions()
         response.ignoreTimeStamp = bool(header.ignore_time)
-        response.queryResult = [block] if has_rows else []
-        response.moreData = not cursor.ended
+        response.queryResult = block
+        response.moreData = has_more
         response.tableModel = login.session.tables and bool(header.ignore_time)
     elif header.non_align:
         response.nonAlignQueryDataSet = block
@@ -78,18 +74,18 @@ async def _first_response(
 def statement_handler(kind: StatementKind, *, blocks: bool = False) -> MethodHandler:
     """Return the handler of a call that executes statements of this kind."""
 
-    async def execute(caller: CallContext, req: Any) -> Any:
+    def execute(caller: CallContext, req: Any) -> Awaitable[Any]:
         login = _login(caller, req.sessionId, blocks)
         accepted_kind = "any" if login.session.dialect.ts_blocks else kind
         start = partial(caller.handler.execute, login.session, req.statement, accepted_kind)
-        return await _execute(caller, login, req, start, accepted_kind, blocks)
+        return _execute(caller, login, req, start, accepted_kind, blocks)
 
     return execute
 
 
-async def _execute(
+def _execute(
     caller: CallContext, login: LoginState, req: Any, start: StatementStart, kind: StatementKind, blocks: bool
-) -> Any:
+) -> Awaitable[Any]:
     query_id = caller.next_query_id()
     login.session.delivery = caller.track_delivery()
     rows, timeout_ms = fetch_rows(req.fetchSize), timeout_ms_of(caller, req.timeout)
@@ -107,7 +103,7 @@ async def _execute(
         return await (pending if kind == "query" else with_query_timeout(timeout_ms, pending))
 
     # Updates have the handler's own timeout: if they were cancelled here, their outcome would be unknown.
-    return await (with_query_timeout(timeout_ms, run()) if kind == "query" else run())
+    return with_query_timeout(timeout_ms, run()) if kind == "query" else run()
 
 
 async def prepare_statement(caller: CallContext, req: Any) -> Any:
@@ -184,9 +180,9 @@ def fetch_handler(*, blocks: bool = False) -> MethodHandler:
             raise
         if not has_rows:
             await login.close_query(req.queryId)
-        response = client().TSFetchResultsResp(status(Status.SUCCESS), has_rows, not cursor.header.non_align)
+        response = client().TSFetchResultsResp(plain_success(), has_rows, not cursor.header.non_align)
         if blocks:
-            response.queryResult = [block] if has_rows else []
+            response.queryResult = block
             response.moreData = has_rows and not cursor.ended
         elif cursor.header.non_align:
             response.nonAlignQueryDataSet = block
@@ -201,13 +197,13 @@ async def close_operation(caller: CallContext, req: Any) -> Any:
     login = login_of(caller, req.sessionId)
     if req.preparedStatementName and login.session.prepared is not None:
         login.session.prepared.discard(req.preparedStatementName)
-    if req.queryId is not None:
+    if req.queryId in login.cursors:
         await login.close_query(req.queryId)  # also without a statement id: the Go client never sends one
     if req.statementId is None:
         raise CallerError(Status.CLOSE_OPERATION_ERROR, "statement id not set by client.")
     if req.queryId is None:
         await login.close_statement(req.statementId)
-    return status(Status.SUCCESS)
+    return plain_success()
 
 
 async def cancel_operation(caller: CallContext, req: Any) -> Any:

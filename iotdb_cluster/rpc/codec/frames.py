@@ -155,6 +155,9 @@ class FramedConnection(asyncio.Protocol):
         self.received_bytes += len(data)
         offset = 0
         if not self._partial:
+            if 0 <= len(data) - HEAD_BYTES == int.from_bytes(data[:HEAD_BYTES]) <= self.frame_bytes_max:
+                self.frame_received(data)
+                return
             offset = self._deliver_complete(data)
             if offset == len(data) or self.closed:
                 return
@@ -171,7 +174,7 @@ class FramedConnection(asyncio.Protocol):
                 return end
             if stop > end:
                 break
-            self.frame_received(data if stop - offset == end else data[offset:stop])
+            self.frame_received(data[offset:stop])
             if self.closed:
                 return end
             offset = stop

@@ -1,6 +1,6 @@
 """Loads the IDL files of `thrift/`: `client()` and `node()` return modules with a class per struct.
 
-`client.thrift` is the service that stock clients talk to, `node.thrift` the one between nodes. Nothing is generated
+`client.thrift` is the service that stock clients talk to, `node.thrift` the one between nodes. No files are generated
 from them.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import cache
 from pathlib import Path
 from types import ModuleType
+from typing import Any, Literal
 
 import thriftpy2
 
@@ -21,6 +22,12 @@ DIRECTORY = _PACKAGE / "thrift" if (_PACKAGE / "thrift").is_dir() else _PACKAGE.
 def client() -> ModuleType:
     """Return the module of the client service. The first call takes 0.1 s to load it."""
     return thriftpy2.load(str(DIRECTORY / "client.thrift"), "iotdb_client_thrift")
+
+
+@cache
+def call_struct(method: str, part: Literal["args", "result"]) -> Any:
+    """Return the class of the arguments or of the result of one of the client service's methods."""
+    return getattr(client().TSIService, f"{method}_{part}")
 
 
 @cache

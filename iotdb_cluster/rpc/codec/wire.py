@@ -13,8 +13,9 @@ from __future__ import annotations
 import struct
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import ClassVar, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import ClassVar, Protocol, TypeAlias, TypeVar
 
+import msgspec
 import numpy as np
 
 from iotdb_cluster.common.limits import NESTING_DEPTH_MAX
@@ -30,6 +31,9 @@ TYPES = frozenset((BOOL, BYTE, DOUBLE, I16, I32, I64, STRING, STRUCT, MAP, SET, 
 _U32 = struct.Struct(">I").unpack_from
 _S32 = struct.Struct(">i").unpack_from
 _S64 = struct.Struct(">q").unpack_from
+_TWO_U32 = struct.Struct(">II").pack
+
+READ_ERRORS = (IndexError, struct.error, UnicodeDecodeError)
 
 
 class MalformedMessage(Exception):
@@ -45,7 +49,7 @@ class MessageKind:
     ONEWAY = 4
 
 
-class MessageHead(NamedTuple):
+class MessageHead(msgspec.Struct, frozen=True):
     """The head of a message; `body` is the offset of the arguments. `seqid` is unsigned."""
 
     kind: int
@@ -81,19 +85,26 @@ def read_checked(read: Callable[[], T]) -> T:
     """Return `read()`, converting reads beyond the frame and invalid UTF-8 into `MalformedMessage`."""
     try:
         return read()
-    except (IndexError, struct.error):
-        raise MalformedMessage("truncated message: a value extends beyond the end of the frame") from None
-    except UnicodeDecodeError as error:
-        raise MalformedMessage(f"a string in the message is not UTF-8: {error}") from None
+    except READ_ERRORS as error:
+        raise malformed(error) from None
 
 
-def wire_of(frame: Buffer, offset: int) -> Wire:
-    """Detect a message's protocol from its first byte."""
+def malformed(error: Exception) -> MalformedMessage:
+    """Convert one of the `READ_ERRORS`."""
+    if isinstance(error, UnicodeDecodeError):
+        return MalformedMessage(f"a string in the message is not UTF-8: {error}")
+    return MalformedMessage("truncated message: a value extends beyond the end of the frame")
+
+
+def read_head(frame: Buffer, offset: int) -> tuple[Wire, MessageHead]:
+    """Return a message's protocol, which its first byte tells, and its head. Raises MalformedMessage."""
     first = frame[offset] if offset < len(frame) else -1
-    if first == 0x80:
-        return BINARY
-    if first == 0x82:
-        return COMPACT
+    if first in (0x80, 0x82):
+        wire = BINARY if first == 0x80 else COMPACT
+        try:
+            return wire, wire.message(frame, offset)
+        except READ_ERRORS as error:
+            raise malformed(error) from None
     raise MalformedMessage(
         f"a frame of {len(frame) - offset} bytes is neither strict binary nor compact Thrift: it starts with {first}"
     )
@@ -193,7 +204,7 @@ class BinaryWire(_Protocol):
 
     def head(self, kind: int, name: str, seqid: int) -> bytes:
         text = name.encode()
-        return struct.pack(f">II{len(text)}sI", 0x80010000 | kind, len(text), text, seqid)
+        return _TWO_U32(0x80010000 | kind, len(text)) + text + seqid.to_bytes(4)
 
     def field(self, frame: Buffer, offset: int, last_field: int) -> tuple[int, int, int]:  # noqa: ARG002 - for Compact
         kind = frame[offset]
