@@ -328,7 +328,7 @@ def retire(state: DatabaseState, body: DeleteRetire, index: int) -> RemovedSerie
     intent = state.remove_intent(body.number) if body.high is None else state.intents.get(body.number)
     if intent is None or intent.delete.intent is not IntentKind.TIMESERIES:
         return RemovedSeries(0)
-    removed = sum(state.tree.delete(pattern, (body.low, body.high)) for pattern in intent.delete.patterns)
+    removed = state.tree.delete_all(intent.delete.patterns, (body.low, body.high))
     if body.high is None:
         state.tree.ensure_series(intent.delete.replacements)  # the undo checks which of them exist
     if removed or intent.delete.replacements:

@@ -112,19 +112,15 @@ def _content(undo: int, old: OldState) -> tuple[CopyHead, Iterator[bytes]]:
     if old is None or isinstance(old, AttributeChanges):
         return CopyHead(VERSION, attributes=old), iter(())
     if isinstance(old, SeriesBefore):
-        pages = chain.from_iterable(map(old.schema.declared_series, old.patterns))
-        return CopyHead(VERSION), map(msgspec.json.encode, pages)
+        return CopyHead(VERSION), map(msgspec.json.encode, old.schema.declared_series_of(old.patterns))
     if isinstance(old, RowsBefore):
         return CopyHead(VERSION), _deleted_rows(old) if old.deletes else _changed_cells(old)
     snapshot = old.reader.snapshot
     selection = Tombstone(NO_POSITION, old.delete.regex, old.delete.low, old.delete.high)
     linked = [info._replace(path=name) for info, name in needed_files(undo, old).items()]
-    tombstones = [
-        tombstone.to_json()
-        for tombstone in snapshot.tombstones
-        if linked and tombstone.low <= selection.high and tombstone.high >= selection.low
-    ]
-    unflushed = selected_tablets([ShardReader.unpinned(replace(snapshot, files=()))], selection)
+    earlier = tuple(filter(selection.may_overlap, snapshot.tombstones))
+    tombstones = [tombstone.to_json() for tombstone in earlier if linked]
+    unflushed = selected_tablets([ShardReader.unpinned(replace(snapshot, files=(), tombstones=earlier))], selection)
     return CopyHead(VERSION, selection.to_json(), linked, tombstones), map(encode_tablets, unflushed)
 
 

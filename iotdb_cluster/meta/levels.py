@@ -66,6 +66,7 @@ class Features(NamedTuple):
     complete_erasure: bool  # FULL MERGE is in the meta state until all nodes have also rewritten their logs
     exact_undo: bool  # an undo knows the later statements and writes that concern its rows, and loads have records
     tag_searches: bool  # the schema slot selects the devices of a table by any of their tags
+    long_device_deletes: bool  # replicas apply a delete of hundreds of named devices in a few milliseconds
 
 
 FEATURE_LEVELS: Final = {
@@ -100,6 +101,7 @@ FEATURE_LEVELS: Final = {
     "complete_erasure": 12,
     "exact_undo": 12,
     "tag_searches": 12,
+    "long_device_deletes": 12,
 }
 
 

@@ -7,7 +7,7 @@ expression.
 from __future__ import annotations
 
 import re
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import compress, repeat
 from typing import NamedTuple, TypeAlias
@@ -168,8 +168,16 @@ def split_prefix_pattern(pattern: PathPattern) -> list[tuple[DevicePattern, Name
     return alternatives
 
 
+def named_devices(patterns: Sequence[PathPattern]) -> list[str] | None:
+    """Return the sorted devices of a table that these patterns name, or None unless each is one whole device."""
+    devices = [pattern.table_device for pattern in patterns]
+    return sorted(dict.fromkeys(filter(None, devices))) if all(devices) else None
+
+
 def devices_reached(pattern: PathPattern, paths: list[str]) -> list[str]:
     """Return the devices among the sorted `paths` that can have a series matching the pattern."""
+    if (device := pattern.table_device) is not None:
+        return paths[bisect_left(paths, device) : bisect_right(paths, device)]
     return [paths[position] for devices, _ in split_prefix_pattern(pattern) for position in devices.positions(paths)]
 
 

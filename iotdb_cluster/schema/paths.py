@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from iotdb_cluster.common import limits
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.table_paths import is_table_path
 
 ROOT = "root"
 _ANY_NODE = r'(?:"(?:[^"\\]|\\.)*"|[^."]+)'
@@ -196,6 +197,12 @@ class PathPattern:
     def has_wildcard(self) -> bool:
         return any(self.is_wildcard(node) for node in self.nodes)
 
+    @property
+    def table_device(self) -> str | None:
+        """The path of a table's device, if the pattern matches exactly all series of that one device."""
+        path = ".".join(self.nodes[:-1])
+        return path if is_table_path(path) and not self.below and self.nodes[-1] == "*" and "*" not in path else None
+
     def is_wildcard(self, node: str) -> bool:
         """Return whether a node is a wildcard under this pattern's rules."""
         return node == "*" or (self.prefix_stars and node.endswith("*"))
@@ -223,6 +230,8 @@ class PathPattern:
 
     def regex(self) -> str:
         """Return a regular expression for `re.fullmatch` that accepts exactly the matching paths."""
+        if (device := self.table_device) is not None:  # the same text, faster
+            return rf"(?s:{re.escape(device)}\.{_ANY_NODE})"
         parts = []
         for node in self.nodes:
             if node == "*":

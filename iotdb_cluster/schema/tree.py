@@ -9,6 +9,7 @@ from sys import intern
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.schema.checkpoint import decode_schema
 from iotdb_cluster.schema.device_index import ALL_DEVICES, DeviceIndex, DeviceIndexPage, Span
+from iotdb_cluster.schema.device_patterns import named_devices
 from iotdb_cluster.schema.measurement_sets import (
     NO_LABELS,
     NO_MEASUREMENTS,
@@ -197,6 +198,14 @@ class SchemaTree(SchemaView):
         for page, matched in [matches for scan in self._scans(pattern) for matches in scan.pages(span)]:
             self._begin_change()
             self._delete_from(page, matched)
+        return before - self._series_count
+
+    def delete_all(self, patterns: Sequence[PathPattern], span: Span) -> int:
+        """`delete` the series of several patterns. Named devices need no scan."""
+        if span != ALL_DEVICES or (devices := named_devices(patterns)) is None:
+            return sum(self.delete(pattern, span) for pattern in patterns)
+        before = self._series_count
+        self.remove_devices(devices, with_labels=True)
         return before - self._series_count
 
     def remove_devices(self, devices: Iterable[str], *, with_labels: bool) -> int:

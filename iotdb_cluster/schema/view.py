@@ -15,6 +15,7 @@ from iotdb_cluster.schema.device_patterns import (
     ANY_NODE,
     DevicePattern,
     glob_nodes,
+    named_devices,
     split_prefix_pattern,
     split_series_pattern,
 )
@@ -147,7 +148,8 @@ class SchemaView:
             if indexed is None:
                 pages = self._scan_tags(pattern, low, nodes)
             else:
-                pages = self._look_up([path for at in pattern.positions(indexed) if (path := indexed[at]) >= low])
+                paths = [indexed[at] for at in pattern.positions(indexed) if indexed[at] >= low]
+                pages = self._look_up(paths, LOOKUPS_PER_PAGE)
             yield from ((number, page) for page in pages if page.paths)
 
     def _scan_tags(self, pattern: DevicePattern, low: str, nodes: TagNodes) -> Iterator[DeviceIndexPage]:
@@ -159,10 +161,10 @@ class SchemaView:
                 matching = matching.where(with_nodes(matching.paths, len(self._nodes) + position, wanted))
             yield matching
 
-    def _look_up(self, paths: list[str]) -> Iterator[DeviceIndexPage]:
+    def _look_up(self, paths: list[str], page_size: int) -> Iterator[DeviceIndexPage]:
         """Yield those of these devices that exist."""
-        for start in range(0, len(paths), LOOKUPS_PER_PAGE):
-            part = paths[start : start + LOOKUPS_PER_PAGE]
+        for start in range(0, len(paths), page_size):
+            part = paths[start : start + page_size]
             sets, labels = zip(*map(self._index.get, part), strict=True)
             yield DeviceIndexPage(part, list(sets), list(labels)).where([each.items for each in sets])
 
@@ -264,16 +266,13 @@ class SchemaView:
 
     def declared_series(self, pattern: PathPattern) -> Iterator[list[DeclaredSeries]]:
         """Yield all that is needed to create the matching series again, for a page of devices at a time."""
-        for scan in self._scans(pattern):
-            for page, matched in scan.pages():
-                by_set: dict[MatchedMeasurements, DeclaredSeries] = {}
-                for device, measurements, labels in zip(page.paths, matched, page.labels, strict=True):
-                    if (series := by_set.get(measurements)) is None:
-                        series = by_set[measurements] = DeclaredSeries(dict(measurements.items), [], {})
-                    series.devices.append(device)
-                    if own := {name: item for name, item in labels.items.items() if name in series.measurements}:
-                        series.labels[device] = own
-                yield [series for series in by_set.values() if series.measurements]
+        return (_declared(page, matched) for scan in self._scans(pattern) for page, matched in scan.pages())
+
+    def declared_series_of(self, patterns: Sequence[PathPattern]) -> Iterator[list[DeclaredSeries]]:
+        """Yield the `declared_series` of several patterns. Named devices share a page."""
+        if (devices := named_devices(patterns)) is None:
+            return chain.from_iterable(map(self.declared_series, patterns))
+        return (_declared(page, page.sets) for page in self._look_up(devices, PAGE_DEVICES_MAX))
 
     def paths_matched_by_alias(self, pattern: PathPattern) -> list[str]:
         """Return the real paths of the series that match by their alias. The last node must not be a wildcard."""
@@ -302,6 +301,8 @@ class SchemaView:
 
         None means that the step covers all remaining devices.
         """
+        if named_devices(patterns) is not None:
+            return None
         scanned = [devices for pattern in patterns for devices, _ in split_prefix_pattern(pattern)]
         if sum(map(self._index.count_candidates, scanned)) <= STEP_PAGES * PAGE_DEVICES_MAX:
             return None
@@ -312,6 +313,17 @@ class SchemaView:
 
 class TreeSnapshot(SchemaView):
     """An immutable schema."""
+
+
+def _declared(page: DeviceIndexPage, matched: Sequence[MatchedMeasurements | MeasurementSet]) -> list[DeclaredSeries]:
+    by_set: dict[MatchedMeasurements | MeasurementSet, DeclaredSeries] = {}
+    for device, measurements, labels in zip(page.paths, matched, page.labels, strict=True):
+        if (series := by_set.get(measurements)) is None:
+            series = by_set[measurements] = DeclaredSeries(dict(measurements.items), [], {})
+        series.devices.append(device)
+        if own := {name: item for name, item in labels.items.items() if name in series.measurements}:
+            series.labels[device] = own
+    return [series for series in by_set.values() if series.measurements]
 
 
 def _series(device: str, name: str, measurements: MeasurementSet, labels: LabelSet) -> Series | None:

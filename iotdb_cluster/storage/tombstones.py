@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import compress, repeat
@@ -11,16 +12,41 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.common.cache import Memo, cached
+from iotdb_cluster.common.cache import Cache, Memo, cached
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array
 from iotdb_cluster.common.errors import CorruptData
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.sparse_columns import SparseColumn
+from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 from iotdb_cluster.storage.row_keys import RowKeys
 from iotdb_cluster.storage.types import Position
 
 ALL_SERIES = "(?s:.*)"
 _TOKEN = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|\(\?s:|.", re.DOTALL)  # one token of a regular expression
 _LITERAL = re.compile(r"\\[^A-Za-z0-9]|[^][\\.^$*+?{}|()]")
+
+DEVICE_LISTS_BYTES_MAX = 32 * MIB  # per GiB of the node
+_NAME_BYTES = 60
+_DEVICE_START = "(?s:" + re.escape(TABLE_PATH_PREFIX)  # this and the next enclose the pattern for a table's device
+_DEVICE_END = r'\.(?:"(?:[^"\\]|\\.)*"|[^."]+))'
+_ESCAPED_LINES = re.compile(r"(?>[\w%:/,@=\n]+|\\[-.#+ ])*+")
+_device_lists = Cache[str, list[str]]("tombstone_devices", bytes_max=DEVICE_LISTS_BYTES_MAX, grows=True)
+
+
+def _listed_devices(pattern: str) -> list[str]:
+    """Return the sorted devices of a table if a pattern has one alternative for all series of each, and else []."""
+    if not pattern.startswith(_DEVICE_START) or not pattern.endswith(_DEVICE_END):
+        return []
+    if (devices := _device_lists.get(pattern)) is None:
+        lines = pattern[len(_DEVICE_START) : -len(_DEVICE_END)].replace(f"{_DEVICE_END}|{_DEVICE_START}", "\n")
+        names = lines.replace("\\", "").split("\n") if _ESCAPED_LINES.fullmatch(lines) and "\n" not in pattern else []
+        devices = sorted(dict.fromkeys([TABLE_PATH_PREFIX + name for name in names]))
+        _device_lists.put(pattern, devices, len(pattern) + len(lines) + _NAME_BYTES * (2 + len(devices)))
+    return devices
+
+
+def _is_listed(devices: list[str], device: str) -> bool:
+    return devices[min(bisect_left(devices, device), len(devices) - 1)] == device
 
 
 @cached("tombstone_patterns", 4096)
@@ -116,11 +142,27 @@ class Tombstone:
         """What distinguishes it from a shard's other tombstones. One log entry can add several with `rows`."""
         return self.position, self.pattern, self.rows
 
+    @property
+    def devices(self) -> list[str]:
+        """The sorted devices of a table, if the pattern is a list of those. It is then never compiled."""
+        return [] if self.pattern is None else _listed_devices(self.pattern)
+
+    def may_overlap(self, other: Tombstone) -> bool:
+        """Return False if no point can be hidden by both tombstones."""
+        if other.low > self.high or other.high < self.low:
+            return False
+        own, others = self.devices, other.devices
+        return not own or not others or (own[0] <= others[-1] and others[0] <= own[-1])
+
     def covers(self, path: str) -> bool:
+        if devices := self.devices:
+            return _is_listed(devices, path.rpartition(".")[0])
         return self.pattern is None or _compile(self.pattern).fullmatch(path) is not None
 
     def covers_each(self, devices: Sequence[str], measurement: str) -> BoolArray:
         """Return a mask of the devices whose series with this measurement matches the tombstone's pattern."""
+        if listed := self.devices:
+            return np.fromiter(map(_is_listed, repeat(listed), devices), np.bool_)
         pattern = ALL_SERIES if self.pattern is None else self.pattern
         # A DELETE by a later tag has no useful prefix, and a search costs far less than matching each path.
         text = "".join(devices) + measurement
@@ -132,11 +174,15 @@ class Tombstone:
     @property
     def prefixes(self) -> tuple[str, ...]:
         """The literal prefixes of the pattern. Every matching path starts with one of them."""
+        if devices := self.devices:
+            return tuple([f"{device}." for device in devices])
         return ("",) if self.pattern is None else _literals(self.pattern).prefixes
 
     def may_cover(self, measurement: str) -> bool:
         """Return False if the end of the pattern rules this measurement out for every device."""
-        return self.pattern is None or f".{measurement}".endswith(_literals(self.pattern).suffixes)
+        if self.pattern is None or self.devices:
+            return True
+        return f".{measurement}".endswith(_literals(self.pattern).suffixes)
 
     def to_json(self) -> list[Any]:
         return [*self.position, self.pattern, self.low, self.high, *([] if self.rows is None else [self.rows.encoded])]
@@ -145,7 +191,7 @@ class Tombstone:
     def from_json(cls, value: Sequence[Any]) -> Tombstone:
         epoch, index, pattern, low, high, *rows = value
         try:
-            if pattern is not None:
+            if pattern is not None and not _listed_devices(pattern):
                 _compile(pattern)
         except re.error as error:
             raise CorruptData(f"a tombstone has the pattern {pattern!r}: {error}") from error

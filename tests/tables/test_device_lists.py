@@ -1,8 +1,10 @@
 """Queries list only the devices with rows in their range, page by page, and survive the deletion of devices."""
 
+import random
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -13,6 +15,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.query.requests import Scan
 from iotdb_cluster.simulation.nodes import small_groups
+from iotdb_cluster.storage import tombstones
 from iotdb_cluster.tables.scans import devices as listings
 from tests.support.fast_path import set_fast_path
 from tests.support.packed_names import pack_all_names
@@ -21,6 +24,8 @@ from tests.support.simulated_sessions import ATTRIBUTE, FIELD, TAG, SqlSession
 
 STRING = ClientType.STRING
 COLUMNS = [("site", STRING, TAG), ("k", STRING, TAG), ("a", STRING, ATTRIBUTE), ("v", ClientType.INT64, FIELD)]
+SITES = ["s", "s-1", "s.1", "t #+", "ü"]
+KEYS = [*SITES, "", "n", "*", *(f"k{number}" for number in range(6))]
 
 
 @pytest.fixture(scope="module")
@@ -179,6 +184,71 @@ def test_show_update_and_delete_devices_process_all_pages(sql: SqlSession) -> No
     assert sql("COUNT DEVICES FROM m WHERE a <> 'gone'") == [(len(others),)]
     assert sql("DELETE DEVICES FROM m WHERE a = 'gone'") == [(str(200 - len(others)),)]
     assert sql("SHOW DEVICES FROM m") == others
+
+
+def device_condition(rng: random.Random, depth: int = 2) -> tuple[str, Callable[[Any], bool]]:
+    """Return a condition on the labels (site, k, a), and its model. No null is negated, so it counts as false."""
+    if depth and rng.random() < 0.7:
+        (left, first), (right, second) = device_condition(rng, depth - 1), device_condition(rng, depth - 1)
+        word, combine = rng.choice([("AND", all), ("AND", all), ("OR", any)])
+        text = f"{left} {word} {right}"
+        return text if word == "AND" else f"({text})", lambda device: combine([first(device), second(device)])
+    site, keys = rng.choice(SITES), rng.sample(KEYS, 4)
+    return rng.choice([
+        (f"site = '{site}'", lambda device: device[0] == site),
+        (f"'{keys[0]}' = k", lambda device: device[1] == keys[0]),
+        (f"k IN {tuple(keys)}", lambda device: device[1] in keys),
+        (f"NOT k IN {tuple(keys)}", lambda device: device[1] not in (*keys, None)),
+        ("k IS NULL", lambda device: device[1] is None),
+        ('k = "site"', lambda device: device[1] is not None and device[1] == device[0]),
+        (f"site < '{site}'", lambda device: device[0] is not None and device[0] < site),
+        ("a = 'a1'", lambda device: device[2] == "a1"),
+    ])  # fmt: skip
+
+
+@pytest.mark.parametrize("sql", ["strings"], indirect=True)
+@pytest.mark.parametrize("values_max", [0, 1_000], ids=["without the index", "with the index"])
+def test_statements_select_the_devices_of_a_model(
+    sql: SqlSession, monkeypatch: pytest.MonkeyPatch, values_max: int
+) -> None:
+    monkeypatch.setattr(listings, "SEARCHED_VALUES_MAX", values_max)
+    monkeypatch.setattr("iotdb_cluster.schema.view.DEVICES_PER_LOOKUP", 1)
+    monkeypatch.setattr("iotdb_cluster.coordinator.tables.steps.DEVICES_PER_DELETE", 15)
+    rng = random.Random(3)
+    notes = {(site, k): f"a{rng.randrange(3)}" for site in (*SITES, None) for k in (*KEYS, None)}
+    for time in 1, 2:  # one row is in a file, and one in memory
+        sql("FLUSH")
+        sql.insert("m", COLUMNS, [(time, *tags, note, time) for tags, note in notes.items()])
+
+    def rows_of(devices: Iterable[Any], where: str = "true") -> None:
+        expected = Counter((time, *tags, notes[tags]) for tags in devices for time in (1, 2))
+        assert Counter(sql(f"SELECT v, site, k, a FROM m WHERE {where}")) == expected, where
+
+    for step in range(16):
+        where, holds = device_condition(rng)
+        selected = [tags for tags, note in notes.items() if holds((*tags, note))]
+        rows_of(selected, where)
+        assert sql(f"COUNT DEVICES FROM m WHERE {where}") == [(len(selected),)], where
+        if step % 2:
+            sql(f"UPDATE m SET a = 'a{step % 3}' WHERE {where}")
+            notes |= dict.fromkeys(selected, f"a{step % 3}")
+        elif selected:
+            assert sql(f"DELETE DEVICES FROM m WHERE {where} AND a <> ''") == [(str(len(selected)),)]
+            rows_of(notes.keys() - set(selected))
+            sql(f"UNDO {max(row[0] for row in sql('SHOW UNDO'))}")
+        rows_of(notes)
+
+
+@pytest.mark.parametrize("sql", ["strings"], indirect=True)
+def test_statements_on_devices_neither_list_others_nor_compile_their_names(sql: SqlSession) -> None:
+    sql.insert("m", COLUMNS, churn(200))
+    with patch.object(listings.DevicePages, "add", autospec=True, side_effect=listings.DevicePages.add) as add:
+        sql("UPDATE m SET a = 'x' WHERE k = 'k007' AND a <> 'y'")
+    assert [len(call.args[1].devices) for call in add.call_args_list] == [1]
+    with patch.object(tombstones, "re") as expressions:
+        assert sql("DELETE DEVICES FROM m WHERE k < 'k150'") == [("150",)]
+        assert sql("SELECT count(DISTINCT k) FROM m") == [(50,)]
+    assert expressions.mock_calls == []
 
 
 def interfere(monkeypatch: pytest.MonkeyPatch, session: SqlSession, statements: list[list[str]]) -> None:

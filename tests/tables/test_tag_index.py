@@ -1,6 +1,7 @@
 """Searches by tag find the devices of a model, with and without the index, at a cost that the fleet does not change."""
 
 import random
+import re
 from collections.abc import Iterable, Sequence
 from typing import Any
 from unittest.mock import patch
@@ -9,8 +10,9 @@ import pytest
 
 from iotdb_cluster.common.cache import cache_statistics, clear_caches
 from iotdb_cluster.common.value_types import ClientType, DataType
-from iotdb_cluster.schema import SchemaTree, SchemaView, SeriesSpec, device_index, tag_index, view
+from iotdb_cluster.schema import PathPattern, SchemaTree, SchemaView, SeriesSpec, device_index, tag_index, view
 from iotdb_cluster.schema.series_declaration import declaration_of
+from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.granted_devices import GrantedDevices
 from iotdb_cluster.tables.layout import ROW_MARKER, attribute_key, device_of_tags, tag_node
@@ -110,6 +112,17 @@ def test_a_search_reads_no_page_once_the_index_is_built_and_deletes_release_it()
         assert (units(tree, granted), units(tree, granted, k=["k3"])) == (["u5", "u61"], ["u61"])
     tree.remove_devices(tree.all_devices().paths[:4_000], with_labels=True)
     assert cache_statistics()["tag_indexes"].bytes == 0
+
+
+@pytest.mark.parametrize("other", [None, "root.$7.*.vab.*", "root.$7.va*.*", "root.$7.va.r", "root.db.va.*"])
+def test_a_tombstone_of_named_devices_covers_what_its_regular_expression_matches(other: str | None) -> None:
+    values = [*VALUES, "a b#+", "=@,:/_", "\\|)", None]
+    paths = sorted({path_of((site, k)) for site in values for k in values})
+    patterns = [*map(device_pattern, paths[::3]), *([PathPattern.parse(other, below=False)] if other else [])]
+    tombstone = Tombstone((1, 1), regex := "|".join(pattern.regex() for pattern in patterns), 0, 1)
+    assert tombstone.devices == ([] if other else paths[::3])
+    expected = [re.fullmatch(regex, f"{path}.r") is not None for path in paths]
+    assert [tombstone.covers(f"{path}.r") for path in paths] == tombstone.covers_each(paths, "r").tolist() == expected
 
 
 def test_grants_on_different_tags_limit_a_search() -> None:

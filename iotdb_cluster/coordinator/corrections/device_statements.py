@@ -52,6 +52,7 @@ from iotdb_cluster.tables.errors import semantic_error, unknown_column
 from iotdb_cluster.tables.granted_devices import ALL_DEVICES, granted_in, restricted
 from iotdb_cluster.tables.layout import attribute_key
 from iotdb_cluster.tables.parsing.parser import parse_condition
+from iotdb_cluster.tables.writes.bounds import enclosing_tags
 from iotdb_cluster.tables.writes.corrections import RowCorrection
 from iotdb_cluster.tables.writes.deletes import deleted_ranges, device_pattern
 
@@ -144,9 +145,13 @@ class DeviceStatements:
             raise semantic_error(f"'{table.full_name}' has no devices: use SELECT")
         return await self._node.world.workers.run(import_module, _LISTING_MODULE, pool=Pool.LONG)  # loads Arrow
 
-    async def _list_devices(self, call: StatementCall, table: Table, *, latest: bool) -> AsyncIterator[DeviceList]:
-        """Yield all devices of a table page by page. An empty table yields one empty page."""
+    async def _list_devices(
+        self, call: StatementCall, table: Table, where: str | None, *, latest: bool
+    ) -> AsyncIterator[DeviceList]:
+        """Yield pages of devices, which include all that `where` selects. There is at least one page."""
         listings, request = await self._load_listing_module(table), None
+        context = ParseContext(call.zone, self._node.clock.wall_ms(), self._node.settings.timestamp_precision)
+        tags = await self._node.world.workers.run(enclosing_tags, table, where, context, pool=Pool.SHORT)
         clock = self._node.world.clock
         began_ms = clock.monotonic_ms()
         while True:
@@ -154,7 +159,7 @@ class DeviceStatements:
             if latest and clock.monotonic_ms() - began_ms > (limit_ms := query_ms_max(self._node, call.session)):
                 raise query_time_error(limit_ms)
             devices, next_request = await read_schema(
-                self._services, call.session, call.timeout_ms, listings.device_page(table, {}, request), latest=latest
+                self._services, call.session, call.timeout_ms, listings.device_page(table, tags, request), latest=latest
             )
             if latest and table.attributes:
                 # An attribute that was dropped meanwhile reads as null, so a condition would select the wrong devices.
@@ -172,7 +177,7 @@ class DeviceStatements:
     async def _select_devices(
         self, call: StatementCall, table: Table, where: str | None, *, latest: bool
     ) -> AsyncIterator[DeviceList]:
-        async for devices in self._list_devices(call, table, latest=latest):
+        async for devices in self._list_devices(call, table, where, latest=latest):
             if where is None:
                 yield devices
             else:
@@ -238,7 +243,7 @@ class DeviceStatements:
 
         async def plan() -> AsyncIterator[Iterable[StatementStep]]:
             nonlocal count
-            async for devices in self._list_devices(call, table, latest=True):
+            async for devices in self._list_devices(call, table, statement.where, latest=True):
                 selected, steps = await self._update_steps(call, devices, statement)
                 count += selected
                 yield steps
@@ -363,7 +368,8 @@ class DeviceStatements:
                 async for devices in self._select_devices(call, table, statement.where, latest=True):
                     count += len(devices)
                     patterns = map(device_pattern, devices.selection.devices)
-                    yield delete_steps(IntentKind.TIMESERIES, deleted.recorded(patterns))
+                    is_quick = self._node.meta.state.features.long_device_deletes
+                    yield delete_steps(IntentKind.TIMESERIES, deleted.recorded(patterns), are_devices=is_quick)
             else:
                 count = await self._count(call, table, statement.where, latest=True)
                 # A view can have readings of devices that the table lacks, as after a restore.

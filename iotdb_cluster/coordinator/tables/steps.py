@@ -14,12 +14,16 @@ from iotdb_cluster.data.statement_steps import AttributeChanges
 from iotdb_cluster.schema import PathPattern
 from iotdb_cluster.tables.layout import ROW_MARKER
 
+DEVICES_PER_DELETE = 500  # named devices per delete intent; each takes about 5 µs to apply
 DEVICES_PER_SLICE = 256  # devices whose attributes are converted to Python objects at a time
 
 
-def delete_steps(kind: IntentKind, patterns: Iterable[PathPattern], *times: Any) -> Iterator[DeleteIntent]:
+def delete_steps(
+    kind: IntentKind, patterns: Iterable[PathPattern], *times: Any, are_devices: bool = False
+) -> Iterator[DeleteIntent]:
+    """Yield the steps of a delete. If the patterns `are_devices`, each of them names one, and the steps are longer."""
     remaining = iter(patterns)
-    while batch := tuple(islice(remaining, PATTERNS_PER_DELETE)):
+    while batch := tuple(islice(remaining, DEVICES_PER_DELETE if are_devices else PATTERNS_PER_DELETE)):
         yield DeleteIntent(kind, batch, *times)
 
 

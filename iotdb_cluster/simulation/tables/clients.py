@@ -42,7 +42,7 @@ FINISHED_S = 30  # until abandoned work is completed or rolled back
 def small_steps() -> Iterator[None]:
     """Lower the limits, so that statements on tiny tables have several steps and entries."""
     with (
-        patch.multiple(steps, PATTERNS_PER_DELETE=2, ENTRY_BYTES=200),
+        patch.multiple(steps, PATTERNS_PER_DELETE=2, DEVICES_PER_DELETE=2, ENTRY_BYTES=200),
         patch.multiple(statement_queue, STEPS_PER_ENTRY=2),
         patch.multiple(corrections, PART_BYTES=400, STAGE_BYTES=300),
         patch.multiple(correction_reads, STEP_ROWS_MAX=4),

@@ -27,8 +27,8 @@ def selected_tablets(readers: Sequence[SnapshotReader], selection: Tombstone) ->
 
     Raises CorruptData.
     """
-    inventory = Inventory(readers, None if selection.rows is None else selection.rows.devices)
-    for group in inventory.groups(_may_match(inventory.names, selection)):
+    inventory = Inventory(readers, (selection.devices or None) if selection.rows is None else selection.rows.devices)
+    for group in inventory.groups(None if selection.devices else _may_match(inventory.names, selection)):
         group, covered = _covered_series(inventory.names, group, selection)
         if not group.keys:
             continue

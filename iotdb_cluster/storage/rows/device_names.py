@@ -175,7 +175,7 @@ class DeviceNames:
             return [listed if tombstone.covers(f".{measurement}") else NO_DEVICES for measurement in measurements]
 
         # Matching a pattern is expensive, so the devices are first narrowed down by its literal prefixes.
-        candidates = self._candidates_of(tombstone.pattern, tombstone.prefixes)
+        candidates = self._candidates_of(tombstone.pattern, tombstone)
         candidate_indexes = candidates.searchsorted(numbers)
         indexes = (
             np.flatnonzero(candidates.take(candidate_indexes, mode="clip") == numbers)
@@ -185,6 +185,8 @@ class DeviceNames:
         if not len(indexes):
             return [NO_DEVICES] * len(measurements)
 
+        if tombstone.devices:
+            return [indexes] * len(measurements)
         candidate_indexes, result = candidate_indexes[indexes], []
         for measurement in measurements:
             if not tombstone.may_cover(measurement):
@@ -210,16 +212,16 @@ class DeviceNames:
             result.append(indexes[states[candidate_indexes] == _COVERED])
         return result
 
-    def _candidates_of(self, pattern: str, prefixes: tuple[str, ...]) -> Int64Array:
+    def _candidates_of(self, pattern: str, tombstone: Tombstone) -> Int64Array:
+        """Return the numbers of the devices that may match. If the tombstone lists its devices, all of them do."""
         cached = _candidates.get((self.cache_key, pattern)) or _Candidates(0, NO_DEVICES)
         total = len(self)
         if cached.checked < total:
+            prefixes = () if (listed := tombstone.devices) else tombstone.prefixes
             # A prefix may reach into the measurement: then the device is one of its leading parts.
             leading = {prefix[:end] for prefix in prefixes for end, char in enumerate(prefix) if char == "."}
-            parts = [
-                *self._starting_with(prefixes, cached.checked, total),
-                np.fromiter(map(self.find, leading), np.int64),
-            ]
+            parts = [np.fromiter(map(self.find, listed or leading), np.int64)]
+            parts += self._starting_with(prefixes, cached.checked, total) if prefixes else ()
             added = np.sort(np.concatenate(parts))
             added = added[(added >= cached.checked) & (added < total) & (np.diff(added, prepend=-1) > 0)]
             cached = _Candidates(total, np.concatenate((cached.numbers, added)))

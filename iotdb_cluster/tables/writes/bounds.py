@@ -11,7 +11,7 @@ from iotdb_cluster.sql.times import ParseContext
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.parsing.lexer import TOKEN
 from iotdb_cluster.tables.parsing.parser import parse_condition
-from iotdb_cluster.tables.statements import Condition, Junction
+from iotdb_cluster.tables.statements import Condition, DeleteComparison, Junction
 from iotdb_cluster.tables.writes.deletes import deleted_ranges
 
 CONDITION_CHARS_MAX = 8_192  # a longer one has no bounds
@@ -37,16 +37,37 @@ def _conjuncts(condition: str) -> Iterator[str]:
     return (condition[start:end] for start, end in zip(starts, ends, strict=True))
 
 
-def enclosing_ranges(
-    table: Table, condition: str | None, context: ParseContext
-) -> dict[tuple[int, int], list[PathPattern]]:
-    """Return patterns by time range that have all rows that a condition can select, whatever their values."""
+def _bounding_condition(table: Table, condition: str | None, context: ParseContext) -> Junction:
+    """Return the conjuncts of a condition that only compare times and tags with constants."""
     parts: list[Condition] = []
     for text in _conjuncts(condition) if condition and len(condition) <= CONDITION_CHARS_MAX else ():
         with suppress(CallerError):  # it tests more than times and tags, and so bounds nothing
             deleted_ranges(table, part := parse_condition(text, context, table), context)
             parts.append(part)
+    return Junction(True, tuple(parts))
+
+
+def _tag_values(table: Table, condition: Condition) -> dict[str, set[str]]:
+    if isinstance(condition, DeleteComparison):
+        name, _, value = condition
+        return {name: {value}} if table.by_name[name] in table.tags and isinstance(value, str) else {}
+    parts = [_tag_values(table, part) for part in condition.parts]
+    by_tag = {tag.name: [part[tag.name] for part in parts if tag.name in part] for tag in table.tags}
+    if condition.is_and:
+        return {name: set.intersection(*values) for name, values in by_tag.items() if values}
+    return {name: set.union(*values) for name, values in by_tag.items() if len(values) == len(parts)}
+
+
+def enclosing_tags(table: Table, condition: str | None, context: ParseContext) -> dict[str, set[str]]:
+    """Return the values that some tags have in all devices that a condition can select."""
+    return _tag_values(table, _bounding_condition(table, condition, context))
+
+
+def enclosing_ranges(
+    table: Table, condition: str | None, context: ParseContext
+) -> dict[tuple[int, int], list[PathPattern]]:
+    """Return patterns by time range that have all rows that a condition can select, whatever their values."""
     try:
-        return deleted_ranges(table, Junction(True, tuple(parts)), context)
+        return deleted_ranges(table, _bounding_condition(table, condition, context), context)
     except CallerError:  # it has too many alternatives
         return {}
