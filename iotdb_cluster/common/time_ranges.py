@@ -37,6 +37,9 @@ def complement(part: Intervals) -> Intervals:
 
 
 def intersect(parts: Sequence[Intervals]) -> Intervals:
+    if len(parts) == 2 and len(parts[0]) == len(parts[1]) == 1:  # as in most conditions
+        low, high = max(parts[0][0][0], parts[1][0][0]), min(parts[0][0][1], parts[1][0][1])
+        return ((low, high),) if low <= high else ()
     return complement(unite([complement(part) for part in parts]))
 
 

@@ -43,6 +43,11 @@ def _comparison_intervals(op: str, time: int) -> Intervals:
 def time_intervals_of(node: Expression | None) -> tuple[Intervals, bool]:
     """Return (the intervals in which a condition can hold, whether they are equivalent to the whole condition)."""
     match node:
+        case Binary(op, TimeOperand(), right) if op in _REVERSED and (time := _timestamp(right)) is not None:
+            return _comparison_intervals(op, time), True
+        case Binary("&" | "|" as op, left, right):
+            (a, a_exact), (b, b_exact) = time_intervals_of(left), time_intervals_of(right)
+            return (intersect([a, b]) if op == "&" else unite([a, b])), a_exact and b_exact
         case Constant(ConstantKind.BOOLEAN, text):
             return (ALL_TIME if text.lower() == "true" else ()), True
         case Untyped(child):
@@ -50,11 +55,6 @@ def time_intervals_of(node: Expression | None) -> tuple[Intervals, bool]:
         case Unary("!", child):
             inside, exact = time_intervals_of(child)
             return (complement(inside), True) if exact else (ALL_TIME, False)
-        case Binary("&" | "|" as op, left, right):
-            (a, a_exact), (b, b_exact) = time_intervals_of(left), time_intervals_of(right)
-            return (intersect([a, b]) if op == "&" else unite([a, b])), a_exact and b_exact
-        case Binary(op, TimeOperand(), right) if op in _REVERSED and (time := _timestamp(right)) is not None:
-            return _comparison_intervals(op, time), True
         case Binary(op, left, TimeOperand()) if op in _REVERSED and (time := _timestamp(left)) is not None:
             return _comparison_intervals(_REVERSED[op], time), True
         case Between(TimeOperand(), low, high, negated):

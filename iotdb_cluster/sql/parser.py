@@ -80,7 +80,7 @@ def parse(
         source = ParseSource(text, context, dialect)
         statement = _parse(source)
         if statement.is_query:
-            cache.put(source, statement)
+            cache.put(source, statement, _parse)
     return statement
 
 

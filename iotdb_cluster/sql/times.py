@@ -88,6 +88,8 @@ def integer_of(text: str) -> int | None:
 
     A number of more than 40 digits becomes 10**40 with its sign: it is out of every range, and slow to convert.
     """
+    if len(text) <= _INT_DIGITS_MAX and text.isascii() and text.isdecimal():
+        return int(text)
     match = _INTEGER.fullmatch(text)
     if match is None:
         return None

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.dialects import DIALECTS, Dialect
+from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS, Dialect
 from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.sql.cache import StatementCache
@@ -50,6 +51,13 @@ FORMS = [  # % is replaced with a number
     "select s1 from root.a.d1 where time > %ms",
     "select s1 from root.a.d1 where time > % - 1d",
     "select s1 from root.a.d1 where time > now() and time < %",
+    "select s% from root.a.d% where time > now() - 1h30m and s1 is not null",
+    "select round(avg(s% * 1000), 1) as watts from root.a.d% where time between % and %",
+    "select s% + %, -s% from root.a where s2 = 'on' and s% = true",
+    "select avg(s%) from root.a.d% group by ([now() - 1d, now()), 1h)",
+    "select avg(s%) from root.a.d% group by ([0, now()), 1w)",
+    "select avg(s1) from root.a.d% group by ([%, now()), 1w)",
+    "select s%, now() from root.a where time in (now(), %)",
     "select s1 from root.a.d1 where time > 2020-01-01 and time < %",
     "select s1 from root.a.d1 where time > %.5",
     "select s1 from root.a.d1 where time > % limit % offset 3",
@@ -64,9 +72,9 @@ def filled(form: str, numbers: list[str]) -> str:
     return re.sub("%", lambda _: next(others), form)
 
 
-def outcome(read: Parse, text: str, dialect: Dialect) -> object:
+def outcome(read: Parse, text: str, dialect: Dialect, context: ParseContext = CONTEXT) -> object:
     try:
-        return read(text, CONTEXT, dialect)
+        return read(text, context, dialect)
     except CallerError as error:
         return error.code, error.message
 
@@ -80,8 +88,24 @@ def test_cached_statement_with_other_numbers_matches_full_parse(
 ) -> None:
     first = filled(form, [str(1_600_000_000_000 + index) for index in range(6)])
     then = filled(form, numbers)
-    for text in (first, then, first):
-        assert outcome(parse, text, dialect) == outcome(parse_by_grammar, text, dialect)
+    for step, text in enumerate((first, then, first)):
+        context = replace(CONTEXT, now_ms=CONTEXT.now_ms + step * 3_000_000_007)
+        assert outcome(parse, text, dialect, context) == outcome(parse_by_grammar, text, dialect, context)
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        "select round(avg(s% * 1000), 1) as watts from root.a.d% where time between now() - 1d and now()",
+        "select max_value(kw) from root.plant.press group by ([now() - 1d, now()), 1h)",
+    ],
+)
+def test_a_panel_with_now_is_parsed_once_for_all_times(form: str) -> None:
+    cache = StatementCache()
+    for index in range(3):
+        text, context = form.replace("%", str(index)), replace(CONTEXT, now_ms=CONTEXT.now_ms + index * 61_001)
+        assert (cache.get(text, context, CURRENT_DIALECT) is None) == (index == 0)
+        assert parse(text, context, CURRENT_DIALECT, cache) == parse_by_grammar(text, context, CURRENT_DIALECT)
 
 
 def test_statements_differing_in_numbers_share_one_cache_entry() -> None:
