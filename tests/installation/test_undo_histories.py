@@ -18,7 +18,11 @@ def _run_all(plans: Iterable[Plan]) -> Counter[str]:
     return counts
 
 
-@pytest.mark.parametrize("seeds", [range(1, 21), range(21, 201)], ids=["few", "many"])
+@pytest.mark.parametrize(
+    "seeds",
+    [range(1, 21), *(range(first, first + 45) for first in range(21, 201, 45))],
+    ids=["few", "from21", "from66", "from111", "from156"],
+)
 def test_undos_equal_the_replay_and_few_stay_refused(seeds: range) -> None:
     counts = _run_all(map(Plan, seeds))
     assert counts["wanted_undos"] > len(seeds)
