@@ -206,6 +206,9 @@ def join_columns(count: int, parts: Sequence[tuple[int, Column]]) -> Column:
     Rows that no part covers are null.
     """
     kind = parts[0][1].type
+    whole = [part.values for _, part in parts if type(part) is Column and part.valid is None]
+    if len(whole) == len(parts) and sum(map(len, whole)) == count:
+        return Column(kind, native(concat_values(whole)))
     held = [len(part.rows) if isinstance(part, SparseColumn) else len(part) for _, part in parts]
     if is_sparse(sum(held), count):
         sparse = [part if isinstance(part, SparseColumn) else _as_sparse(part) for _, part in parts]

@@ -370,11 +370,14 @@ class DataGroup:
         """
         keys = []
         for key, slot, epoch in shards:
-            is_readable = self._state.is_readable(database_id, key, slot, epoch, schema_epoch)
-            is_usual = is_readable and epoch >= self.meta_epoch_of(slot)
+            is_usual = self._is_usual(database_id, key, slot, epoch, schema_epoch)
             if is_usual or self._is_open(database_id, key, slot, epoch, schema_epoch):
                 keys.append(key)
         return dict(zip(keys, self.store.readers(database_id, keys, pins), strict=True))
+
+    def _is_usual(self, database_id: int, shard_key: int, slot: int, slot_epoch: int, schema_epoch: int) -> bool:
+        is_readable = self._state.is_readable(database_id, shard_key, slot, slot_epoch, schema_epoch)
+        return is_readable and slot_epoch >= self.meta_epoch_of(slot)
 
     def _is_open(self, database_id: int, shard_key: int, slot: int, slot_epoch: int, schema_epoch: int) -> bool:
         """Return whether a shard has points. Raises like `reader` for any other reason not to read it."""
@@ -395,9 +398,10 @@ class DataGroup:
     def _check_readable(
         self, database_id: int, shard_key: int, slot: int, slot_epoch: int, schema_epoch: int
     ) -> ShardId:
-        header = EntryHeader(NO_REQUEST, database_id, slot, slot_epoch, schema_epoch, shard_key)
-        self.check_current(slot, slot_epoch)
-        check_floor(self._state.shard_of(header), header)
+        if not self._is_usual(database_id, shard_key, slot, slot_epoch, schema_epoch):
+            header = EntryHeader(NO_REQUEST, database_id, slot, slot_epoch, schema_epoch, shard_key)
+            self.check_current(slot, slot_epoch)
+            check_floor(self._state.shard_of(header), header)
         return ShardId(database_id, shard_key)
 
     def schema(self, database_id: int, slot: int, slot_epoch: int) -> DatabaseState | None:

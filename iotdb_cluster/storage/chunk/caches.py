@@ -15,6 +15,7 @@ SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes e
 PAGE_OVERHEAD_BYTES = 400  # memory of a cache entry besides its values
 NAME_BLOCKS_BYTES_MAX = 16 * MIB  # decoded blocks of device names, about 200,000 names
 SUMMARIES_BYTES_MAX = 16 * MIB  # apart from the indexes, which one large aggregation must not evict
+EXTENTS_BYTES_MAX = 8 * MIB  # where the rows of single devices are; see `extents`
 SECTIONS_CACHE = "file_indexes"
 
 cache.keep_longer(SECTIONS_CACHE, 8)  # a scan needs each index again for every chunk of its devices
@@ -57,6 +58,7 @@ class FileCache:
         self.summaries = cache.Cache[Hashable, Any](
             "file_summaries", bytes_max=SUMMARIES_BYTES_MAX, grows=True, scanned=True
         )
+        self.extents = cache.Cache[Hashable, Any]("device_extents", bytes_max=EXTENTS_BYTES_MAX, grows=True)
         self.open_files: set[int] = set()  # the id() of each reader that keeps its file open
         self.identity = object()  # stands for this cache in the keys of others, without keeping it alive
         self._size_max = max(1, bytes_max)
@@ -87,4 +89,4 @@ class FileCache:
     @property
     def bytes(self) -> int:
         """The estimated memory used by the cache, including decoded pages."""
-        return self._sections.bytes + self.names.bytes + self.summaries.bytes + self.pages.bytes
+        return self._sections.bytes + self.names.bytes + self.summaries.bytes + self.extents.bytes + self.pages.bytes

@@ -94,6 +94,10 @@ def load_head(record: layout.MultiDeviceRecord, pages: PageReader, version: int)
     return head, record.raw + 500 * column_count + 48 * page_count + 1000
 
 
+def cached_head(pages: PageReader, number: int, record: layout.MultiDeviceRecord, version: int) -> MultiDeviceHead:
+    return pages.cache.get((pages.path, "table", number), lambda: load_head(record, pages, version))
+
+
 class MultiDeviceGroup(GroupDevices):
     """The rows of many devices in a chunk file, sorted by device and time.
 
@@ -111,9 +115,7 @@ class MultiDeviceGroup(GroupDevices):
         self.pages = pages
         self.number = number
         self.first_time, self.last_time = record.first_time, record.last_time
-        self.head: MultiDeviceHead = pages.cache.get(
-            (pages.path, "table", number), lambda: load_head(record, pages, version)
-        )
+        self.head = cached_head(pages, number, record, version)
 
     @contextmanager
     def sequential(self, *, cached: bool, single_read: bool = False) -> Iterator[None]:

@@ -11,15 +11,16 @@ import numpy as np
 from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.runtime.cancellation import interruptible
+from iotdb_cluster.runtime.cancellation import Abandoned, interruptible
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.counters import ReadPath, ScanCounters
 from iotdb_cluster.storage.chunk.directory import DeviceDirectory
 from iotdb_cluster.storage.chunk.directory_blocks import BlockReader, CorruptionHandler
+from iotdb_cluster.storage.chunk.extents import EXTENT_BYTES, Extent, find_extents
 from iotdb_cluster.storage.chunk.index import FileIndex, load_index
-from iotdb_cluster.storage.chunk.multi_device_reader import DeviceSource, MultiDeviceGroup
+from iotdb_cluster.storage.chunk.multi_device_reader import DeviceSource, MultiDeviceGroup, MultiDeviceHead, cached_head
 from iotdb_cluster.storage.chunk.pages import PageReader
 from iotdb_cluster.storage.chunk.row_groups import RowGroups
 from iotdb_cluster.storage.chunk.whole_directory import convert_whole_directory
@@ -42,19 +43,19 @@ class ChunkFile:
         self.pins = 1
         self._files = files
         self.cache = cache
-        self._pages = PageReader(files, info.path, cache, keeps_descriptor=keeps_descriptor)
+        self.pages = PageReader(files, info.path, cache, keeps_descriptor=keeps_descriptor)
         self._index: FileIndex | None = None
 
     def __repr__(self) -> str:
         return f"ChunkFile({self.info.path})"
 
     def close(self) -> None:
-        self._pages.close()
+        self.pages.close()
         self.cache.evict((self.info.path, "directory"))
 
     def close_descriptor(self) -> None:
         """Close the file until its next read, but keep what is cached of it."""
-        self._pages.close()
+        self.pages.close()
 
     @property
     def has_index(self) -> bool:
@@ -63,7 +64,7 @@ class ChunkFile:
     @property
     def index(self) -> FileIndex:
         if self._index is None:
-            self._index = load_index(self._files, self.info, self._pages)
+            self._index = load_index(self._files, self.info, self.pages)
         return self._index
 
     def is_outdated(self) -> bool:
@@ -75,7 +76,7 @@ class ChunkFile:
 
     @cached_property
     def _row_groups(self) -> RowGroups:
-        return RowGroups(self._pages, self.index)
+        return RowGroups(self.pages, self.index)
 
     def has_device(self, device: str) -> bool:
         index = self.index
@@ -110,9 +111,9 @@ class ChunkFile:
         index = self.index
         directory_index = index.directory_index or self.cache.get(
             (self.info.path, "directory"),
-            lambda: convert_whole_directory(self._pages, index.directory, index.multi_device_groups),
+            lambda: convert_whole_directory(self.pages, index.directory, index.multi_device_groups),
         )
-        return DeviceDirectory(directory_index, BlockReader(self._pages, directory_index.section, on_corruption))
+        return DeviceDirectory(directory_index, BlockReader(self.pages, directory_index.section, on_corruption))
 
     def multi_device_groups(
         self,
@@ -143,7 +144,7 @@ class ChunkFile:
         directory = self.directory(on_corruption)
         numbers = range(len(records)) if devices is None else directory.candidate_groups(devices)
         return [
-            MultiDeviceGroup(self._pages, number, records[number], directory, self.index.version)
+            MultiDeviceGroup(self.pages, number, records[number], directory, self.index.version)
             for number in interruptible(numbers)
             if records[number].first_time <= high and records[number].last_time >= low
         ]
@@ -153,6 +154,20 @@ class ChunkFile:
         group.counters = counters
         if counters is not None and self.is_outdated():
             counters.paths.add(ReadPath.OLD_FILES)
+
+    def extents(self, device: str) -> list[Extent]:
+        """Return where a device's rows are. Raises Abandoned for row groups, which only early releases wrote."""
+        if (extents := self.cache.extents.get(key := (self.info.path, device))) is None:
+            if device in self.index.row_groups:
+                raise Abandoned
+            extents = find_extents(self._listed_groups((device,), INT64_MIN, INT64_MAX), device)
+            self.cache.extents.put(key, extents, EXTENT_BYTES * (1 + len(extents)) + len(device))
+        return extents
+
+    def head(self, group: int) -> MultiDeviceHead:
+        """Return the head of the multi-device group with this number."""
+        index = self.index
+        return cached_head(self.pages, group, index.multi_device_groups[group], index.version)
 
     def shapes(self, device: str) -> Iterator[tuple[Collection[SeriesKey], int, int]]:
         """Yield (series, row count, value count) of a device for each group that has rows of it."""

@@ -365,7 +365,7 @@ class Memtable:
         """
         runs = self.device_runs(device, wanted, limit)
         parts = [(run, index) for run, rows in runs if (index := _visible(run, rows, limit, low, high)) is not None]
-        merge = partial(_merged_rows, device, wanted, tombstones)
+        merge = partial(merged_rows, device, wanted, tombstones)
         if len(wanted) <= grouping.NARROW_SERIES_MAX:
             return [MemorySource(merge(parts))] if parts else []
         return [
@@ -389,9 +389,10 @@ def _by_time(parts: Sequence[_RunRows]) -> list[tuple[int, int, list[_RunRows]]]
     return groups
 
 
-def _merged_rows(
+def merged_rows(
     device: str, wanted: Sequence[SeriesKey], tombstones: Sequence[Tombstone], parts: Sequence[_RunRows]
 ) -> RowSet:
+    """Merge some rows of a device in the runs of one memtable. Deleted cells become null."""
     row_sets = [RowSet(run.times(index), without_empty_columns(run.columns(wanted, index))) for run, index in parts]
     sequences = [run.sequences(index) for run, index in parts]
     for tombstone in tombstones:

@@ -100,7 +100,8 @@ class ShardReader:
 
     # --- sources ------------------------------------------------------------------------------------------------------
 
-    def _deleted_ranges(self, file: ShardFile, device: str, wanted: Sequence[SeriesKey]) -> list[TimeRangeSet]:
+    def deleted_ranges(self, file: ShardFile, device: str, wanted: Sequence[SeriesKey]) -> list[TimeRangeSet]:
+        """Return the times at which each wanted series of a device is deleted in one of the shard's files."""
         if not self.snapshot.tombstones:
             return [NOTHING_DELETED] * len(wanted)
         since = max(file.info.high, file.info.folded)
@@ -128,7 +129,7 @@ class ShardReader:
             if file.info.first_time <= high and file.info.last_time >= low:
                 if self.snapshot.tombstones and not file.has_device(device):
                     continue
-                hidden = self._deleted_ranges(file, device, wanted)
+                hidden = self.deleted_ranges(file, device, wanted)
                 sources += file.row_sources(device, wanted, hidden, low, high, counters)
         for memtable in self.snapshot.memtables:
             sources += self._memtable_sources(memtable, device, wanted, low, high)
