@@ -27,6 +27,7 @@ from iotdb_cluster.table_sql.optimize.rules import RULES, Rule
 from iotdb_cluster.table_sql.parse.literals import QueryText
 from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.plan.operators import DirectPlan
+from iotdb_cluster.table_sql.plan.programs import TableProgram
 from iotdb_cluster.table_sql.plan.query import NO_FALLBACKS, Fallbacks, Probe, QueryPlan
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.tables.catalog import Table
@@ -58,6 +59,7 @@ class Translation:
     staged: StagedSql | None  # replaces `sql` for large inputs
     tables: Mapping[TableName, Table]
     direct: DirectPlan | None
+    program: TableProgram | None
     operations: Sequence[str]
     outline: Sequence[str]
     used_column_count: int
@@ -130,6 +132,7 @@ def _generate(
         staged=staged_sql(plan),
         tables=tables,
         direct=plan.direct,
+        program=None if workspace.statement.explain else plan.program,
         operations=plan.operations(),
         outline=list(outline(plan)) if workspace.statement.explain else (),
         used_column_count=len(used),

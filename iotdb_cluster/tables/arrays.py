@@ -6,7 +6,7 @@ TIMESTAMP is int64 in the cluster's precision, DATE is date32, BLOB is large_bin
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -36,6 +36,7 @@ ARROW_TYPES: dict[ClientType, pa.DataType] = {
     ClientType.DATE: pa.date32(),
 }
 _KINDS = {arrow.id: kind for kind, arrow in ARROW_TYPES.items()}
+Cells: TypeAlias = Column | pa.Array  # a column in either form, which is converted only where that is needed
 LABEL_TYPE = pa.dictionary(pa.int32(), pa.large_string())  # the type of tags and attributes in row batches
 
 
@@ -134,9 +135,19 @@ def from_arrow(array: pa.Array | pa.ChunkedArray, kind: ClientType) -> Column:
     return Column(kind.stored_type, encode_blobs(strings) if kind is ClientType.BLOB else strings, valid)
 
 
-def column_of(array: pa.Array) -> Column:
-    """Return an array of one of the `ARROW_TYPES` as a stored column."""
-    return from_arrow(array, _KINDS[array.type.id])
+def column_of(cells: Cells) -> Column:
+    """Return an array of one of the `ARROW_TYPES` as a stored column, and a stored column as it is."""
+    return cells if isinstance(cells, Column) else from_arrow(cells, _KINDS[cells.type.id])
+
+
+def arrow_of(cells: Cells) -> pa.Array:
+    """Return a stored column as an array of the type that it is stored in, and an array as it is."""
+    return to_arrow(cells, ClientType[cells.type.name]) if isinstance(cells, Column) else cells
+
+
+def valid_rows(cells: Cells) -> BoolArray:
+    """Return a mask of the cells that are not null."""
+    return cells.mask() if isinstance(cells, Column) else np.asarray(column_of(cells.is_valid()).values)
 
 
 def days_of_dates(dates: Array) -> Array:

@@ -11,7 +11,7 @@ import pytest
 
 from iotdb_cluster.cluster.serving import points
 from iotdb_cluster.common.errors import OutcomeUnknown
-from iotdb_cluster.coordinator.read import local_queries
+from iotdb_cluster.coordinator.read import slow_shapes
 from iotdb_cluster.coordinator.read.local_reads import LocalReads
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.query.requests import Aggregate, MatchSets, ReadPages
@@ -95,7 +95,7 @@ def recording(execute: Any, requests: list[type]) -> Any:
 def fleet(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Fleet]:
     fast = request.param == "fast path"
     set_fast_path(monkeypatch, works=fast)
-    monkeypatch.setattr(local_queries, "INLINE_SKIPS_FIRST", 0)
+    monkeypatch.setattr(slow_shapes, "INLINE_SKIPS_FIRST", 0)
     if not fast:  # the schema's leader caches every match
         monkeypatch.setattr("iotdb_cluster.query.metadata.schema_reads.NODES_INLINE_MAX", 0)
     with Trial(1, nodes=1 if fast else 3, replication=1 if fast else 3, partition_interval_ms=PARTITION_MS) as trial:

@@ -9,7 +9,7 @@ import pytest
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.coordinator.read import local_queries, read_indexes
+from iotdb_cluster.coordinator.read import read_indexes, slow_shapes, tree_programs
 from iotdb_cluster.coordinator.read.dependencies import Dependencies
 from iotdb_cluster.coordinator.read.local_queries import LocalQueries, ResultCache
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
@@ -74,7 +74,8 @@ def test_fast_path_and_distributed_path_return_the_same_rows(monkeypatch: pytest
         return result
 
     monkeypatch.setattr(LocalQueries, "try_execute", watched)
-    monkeypatch.setattr(local_queries, "INLINE_SKIPS_FIRST", 0)  # retry the fast path at once after a slow query
+    monkeypatch.setattr(tree_programs, "device_query", lambda _: None)  # programs have their own comparison
+    monkeypatch.setattr(slow_shapes, "INLINE_SKIPS_FIRST", 0)  # retry the fast path at once after a slow query
     with Simulation(11) as simulation:
         clients = cluster(simulation)
         world = simulation.world("client")

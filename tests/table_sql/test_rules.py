@@ -249,6 +249,7 @@ GAINS = {
     "run_by_devices": lambda query: query.staged is not None,
     "skip_nan_without_engine": lambda query: bool(query.scans[0].neighbors.without_nan),
     "filter_without_engine": lambda query: query.scans[0].form.row_filter is not None,
+    "compile_program": lambda query: query.program is not None,
     "bypass_engine": lambda query: query.direct is not None,
 }
 

@@ -19,9 +19,6 @@ from iotdb_cluster.common.columns import Column, RowBatch, TextColumn
 from iotdb_cluster.common.errors import CallerError, CorruptData, SystemFault
 from iotdb_cluster.common.limits import (
     CACHED_RESULT_BYTES_MAX,
-    INLINE_SKIPS_FIRST,
-    INLINE_SKIPS_MAX,
-    INLINE_SLOW_SHAPES_MAX,
     MATCHES_BYTES_MAX,
     RESULT_CACHE_BYTES,
 )
@@ -31,6 +28,7 @@ from iotdb_cluster.coordinator.read.local_reads import LocalReads, MatchCache
 from iotdb_cluster.coordinator.read.local_transport import BarrierNeeded, FastPathUnavailable
 from iotdb_cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
+from iotdb_cluster.coordinator.read.slow_shapes import SlowShapes
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices
 from iotdb_cluster.coordinator.read.statement_statistics import RowsRead
 from iotdb_cluster.dialects import Dialect
@@ -93,45 +91,6 @@ class ResultCache(Cache[Hashable, CachedResult]):
         if any(map(_is_view, rows.columns)):
             rows = rows[np.arange(len(rows))]  # a copy
         self.put(key, CachedResult(statement, dependencies, header, rows), size)
-
-
-class _SlowShapes:
-    """Tracks statements that were too slow for the fast path, by user and by text without numbers and strings.
-
-    The user matters because grants decide how many devices the same text reads.
-
-    Each skips the fast path a few times: twice as often after each further failure, half as often after a success. The
-    oldest entry is evicted first.
-    """
-
-    def __init__(self) -> None:
-        self._skips: dict[tuple[str, str], tuple[int, int]] = {}  # (skips remaining, total skips)
-
-    def should_skip(self, user: str, text: str) -> bool:
-        """Return whether the statement skips the fast path this time."""
-        if not self._skips:
-            return False
-        shape = user, _LITERAL.sub("#", text)
-        remaining, total = self._skips.get(shape, (0, 0))
-        if remaining:
-            self._skips[shape] = remaining - 1, total
-        return remaining > 0
-
-    def record_success(self, user: str, text: str) -> None:
-        if not self._skips:
-            return
-        shape = user, _LITERAL.sub("#", text)
-        _, before = self._skips.pop(shape, (0, 0))
-        if before > INLINE_SKIPS_FIRST:
-            self._skips[shape] = 0, before // 2
-
-    def record_failure(self, user: str, text: str) -> None:
-        shape = user, _LITERAL.sub("#", text)
-        _, before = self._skips.pop(shape, (0, 0))
-        if len(self._skips) >= INLINE_SLOW_SHAPES_MAX:
-            self._skips.pop(next(iter(self._skips)))
-        skips = min(2 * before or INLINE_SKIPS_FIRST, INLINE_SKIPS_MAX)
-        self._skips[shape] = skips, skips
 
 
 def _plan_and_fetch(statement: Statement, context: QueryContext, rows: int) -> Steps[tuple[QueryPlan, RowBatch]]:
@@ -208,13 +167,13 @@ def _cache_key(text: str, context: QueryContext, rows: int) -> Hashable:
 class LocalQueries:
     """Runs the small queries of one node's clients, and owns the result cache."""
 
-    def __init__(self, services: ReadServices) -> None:
+    def __init__(self, services: ReadServices, gate: TurnGate) -> None:
         self._node = services.node
         self._services = services
         self._matches = MatchCache("matched_series", bytes_max=MATCHES_BYTES_MAX, grows=True)
         self._results = ResultCache()
-        self._gate = TurnGate(self._node.world.clock.monotonic_ms, SLICE_MS)
-        self._slow = _SlowShapes()
+        self._gate = gate
+        self._slow = SlowShapes()
 
     async def try_execute(
         self,
@@ -247,16 +206,17 @@ class LocalQueries:
 
     async def try_run(self, local: LocalStatement[T], indexes: ReadIndexes) -> tuple[T, DependencyRecorder] | None:
         """Run a statement's steps. Return their result and what they read, or None if they need the other path."""
-        if self._slow.should_skip(local.user, local.text):
+        shape = local.user, _LITERAL.sub("#", local.text)
+        if self._slow.should_skip(shape):
             return None
         try:
             for _ in range(PLANS_MAX):
                 outcome = await self._attempt(local, indexes)
                 if outcome is not None:
-                    self._slow.record_success(local.user, local.text)
+                    self._slow.record_success(shape)
                     return outcome
         except Abandoned:
-            self._slow.record_failure(local.user, local.text)
+            self._slow.record_failure(shape)
         except (CallerError, SystemFault, FastPathUnavailable, RecursionError):
             pass  # the distributed path retries, or reports the error
         return None

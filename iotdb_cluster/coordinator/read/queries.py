@@ -29,6 +29,7 @@ from iotdb_cluster.coordinator.read.dependencies import DependencyRecorder
 from iotdb_cluster.coordinator.read.into_loads import IntoLoad
 from iotdb_cluster.coordinator.read.local_queries import LocalQueries, only_reads_points
 from iotdb_cluster.coordinator.read.memory_watch import MemoryWatch
+from iotdb_cluster.coordinator.read.program_runner import ProgramRunner
 from iotdb_cluster.coordinator.read.query_costs import QueryCosts
 from iotdb_cluster.coordinator.read.query_privileges import QueryPrivileges
 from iotdb_cluster.coordinator.read.query_queue import CLIENT_GRANTS, QUANTUM_MS, QueryQueue, is_much_cheaper
@@ -39,6 +40,7 @@ from iotdb_cluster.coordinator.read.slow_queries import SlowQueryLog
 from iotdb_cluster.coordinator.read.statement_reads import ReadServices, StatementReads, advance
 from iotdb_cluster.coordinator.read.statement_statistics import RowsRead, StatementStatistics, statement_key
 from iotdb_cluster.coordinator.read.tracing import QueryTrace
+from iotdb_cluster.coordinator.read.tree_programs import TreePrograms
 from iotdb_cluster.query import QueryContext, QueryPlan, Steps, prepare
 from iotdb_cluster.query.budget import MemoryAccount, MemoryShortage, shortage_key
 from iotdb_cluster.query.metadata.show import announces_nodes
@@ -149,7 +151,9 @@ class QueryExecutor:
     def __init__(self, world: World, services: ReadServices) -> None:
         self._world = world
         self._services = services
-        self.local = LocalQueries(services)
+        self.programs = ProgramRunner(services)
+        self._tree_programs = TreePrograms(services, self.programs)
+        self.local = LocalQueries(services, self.programs.gate)
         self._running: dict[int, ActiveQuery] = {}
         self._closing_tasks: set[asyncio.Task[None]] = set()
         self.queue = QueryQueue(services.node)
@@ -206,9 +210,12 @@ class QueryExecutor:
         deadline = Deadline(self._world, timeout_ms)
         indexes = self.new_indexes() if only_reads_points(statement) else None
         try:
-            if indexes is not None and self.may_run_locally(call):
+            if indexes is not None and isinstance(statement, Query) and self.may_run_locally(call):
                 context = self._context(call, clock.wall_ms())
-                result = await self.local.try_execute(
+                result = await self._tree_programs.try_execute(
+                    statement, context, call.fetch_rows, indexes, call.rows_read
+                )
+                result = result or await self.local.try_execute(
                     call.text, statement, context, call.fetch_rows, indexes, call.rows_read
                 )
                 if result is not None:

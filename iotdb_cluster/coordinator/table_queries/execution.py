@@ -65,6 +65,7 @@ class TableQueries:
 
     def __init__(self, services: ReadServices, queries: QueryExecutor) -> None:
         self._node = services.node
+        self._services = services
         self._queries = queries
         self._engines = EnginePool(services.node, queries.queue)
         self._submit = partial(services.node.world.workers.run, pool=Pool.ENGINE)
@@ -105,7 +106,7 @@ class TableQueries:
         await self._engines.load()
         from iotdb_cluster.coordinator.table_queries.small_queries import SmallTableQueries, TableStatementRun
 
-        self._small = self._small or SmallTableQueries(self._node, self._queries.local)
+        self._small = self._small or SmallTableQueries(self._services, self._queries)
         run = TableStatementRun(call, create)
 
         async def start(runner: QueryStepRunner) -> tuple[RowSource, RowBatch]:

@@ -64,13 +64,17 @@ class ClusterTableReader:
             raise no_database_selected()
         return self._access.stored_scope(ObjectName(database, name))
 
-    def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
+    def visible_rows(self, table: Table) -> tuple[int, GrantedDevices]:
+        """Return the oldest time and the devices of a table that the statement may read. Raises CallerError."""
         if not self.reads_unfilled_views and is_filling(self._node.meta.state, table):
             raise ViewFilling(self._access, table)
         visible_from = max(INT64_MIN, self._node.valid_from(self._now_ms, table.ttl_ms))
+        return visible_from, self._granted(table) if isinstance(table, RestrictedTable) else ALL_DEVICES
+
+    def devices(self, table: Table, wanted: DeviceFilter) -> Steps[DeviceList]:
+        visible_from, granted = self.visible_rows(table)
         if wanted.short_form is ListForm.MERGED and not self._can_read_unlisted(table):
             wanted = replace(wanted, short_form=ListForm.COMPLETE)
-        granted = self._granted(table) if isinstance(table, RestrictedTable) else ALL_DEVICES
         if table.view is None:
             return table_devices(table, wanted, visible_from, granted)
         return view_devices(table, table.view, wanted.tags, visible_from, granted, with_other_types=True)

@@ -8,17 +8,20 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TypeAlias, TypeVar
 
-from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.buffered_result import BufferedResult
-from iotdb_cluster.coordinator.read.local_queries import LocalQueries, LocalStatement
+from iotdb_cluster.coordinator.read.local_queries import LocalStatement
 from iotdb_cluster.coordinator.read.local_transport import FastPathUnavailable
-from iotdb_cluster.coordinator.read.queries import StatementCall
+from iotdb_cluster.coordinator.read.program_reads import ProgramReads
+from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
+from iotdb_cluster.coordinator.read.statement_reads import ReadServices
+from iotdb_cluster.coordinator.table_queries.table_programs import TablePrograms
 from iotdb_cluster.query.budget import MemoryAccount
+from iotdb_cluster.query.programs import NotAProgram
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.runtime.cancellation import Abandoned
@@ -28,6 +31,7 @@ from iotdb_cluster.sql.ast.statements import Statement
 from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineNeededError
 from iotdb_cluster.table_sql.execute.execution import Execution
 from iotdb_cluster.table_sql.execute.inputs import OpenInput, Read, Reads
+from iotdb_cluster.table_sql.plan.programs import TableProgram
 from iotdb_cluster.table_sql.plan.scans import SystemRows
 from iotdb_cluster.table_sql.planner import Translation
 
@@ -75,9 +79,11 @@ def result_header(execution: Execution) -> ResultHeader:
 class SmallTableQueries:
     """Reads the scans of small table queries on the event loop, and completes those that need no engine."""
 
-    def __init__(self, node: NodeContext, local: LocalQueries) -> None:
-        self._node = node
-        self._local = local
+    def __init__(self, services: ReadServices, queries: QueryExecutor) -> None:
+        self._node = services.node
+        self._local = queries.local
+        self._runner = queries.programs
+        self._programs = TablePrograms(services)
         self._planning = asyncio.Semaphore(PLANNING_THREADS)
         self._planning_count = 0
 
@@ -96,6 +102,12 @@ class SmallTableQueries:
         if query is None or len(query.sql) > KEPT_SQL_CHARS_MAX:
             return None
         run.query = query
+        if query.program is not None:
+            program = partial(self._run_program, run, execution, query, query.program)
+            shape = call.session.user, query.statement.shape
+            if result := await self._runner.run(program, shape, call.fetch_rows, indexes, call.rows_read):
+                run.execution = execution
+                return result
         if not _may_be_small(query):
             return None
         steps = partial(self._steps, run, now_ms)
@@ -110,6 +122,20 @@ class SmallTableQueries:
             return None
         run.execution = execution
         return BufferedResult(result_header(execution), rows)
+
+    def _run_program(
+        self,
+        run: TableStatementRun,
+        execution: Execution,
+        query: Translation,
+        program: TableProgram,
+        reads: ProgramReads,
+    ) -> tuple[ResultHeader, RowBatch]:
+        if self._node.meta.state.decided != run.meta_index:  # the plan may be outdated
+            raise NotAProgram
+        execution.query, execution.columns, execution.types = query, query.columns, query.types
+        rows = self._programs.run(execution, query.scans[0].table, program, reads)
+        return result_header(execution), rows
 
     async def _translate(self, execution: Execution, text: str) -> Translation | None:
         """Return a cached plan, or make one on a worker. Return None if too many statements wait for that."""

@@ -15,7 +15,9 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation, batch_bytes, scale_to_budget
 from iotdb_cluster.query.devices.series_reads import scan_parts
 from iotdb_cluster.query.intervals import describe_intervals
+from iotdb_cluster.query.operators.flat import FlatPlan, reversed_rows
 from iotdb_cluster.query.operators.joining import JoinSource, drop_empty_rows, next_rows
+from iotdb_cluster.query.programs import NotAProgram
 from iotdb_cluster.query.requests import CloseScan, OpenScan, Pull, SeriesInfo, Steps
 from iotdb_cluster.sql.names import display_path
 
@@ -64,6 +66,11 @@ class Operator:
     def close(self) -> Steps[None]:
         """Release open cursors and memory. This may be called at any time, and more than once."""
         yield from ()
+
+    def flatten(self, flat: FlatPlan) -> None:
+        """Add the work of this operator and of its inputs to a flat plan. Raises NotAProgram unless it can."""
+        del flat
+        raise NotAProgram
 
 
 class BatchSlicer:
@@ -154,6 +161,11 @@ class SeriesScan(_Join):
         series = describe_names(display_path(item.path) for item in self._series)
         order = [] if self._ascending else ["newest first"]
         return [f"series: {series}", *describe_intervals(((self._low, self._high),)), *order]
+
+    def flatten(self, flat: FlatPlan) -> None:
+        flat.series, flat.low, flat.high, flat.descending = self._series, self._low, self._high, not self._ascending
+        if flat.descending:
+            flat.add(reversed_rows, self.types, keeps_rows=True)
 
     def _refill(self) -> Steps[None]:
         if not self._opened:
@@ -266,10 +278,16 @@ class WithoutNull(SingleSourceOperator):
             rows = yield from self._source.pull()
             if rows is None or len(rows.columns) == self._first:
                 return rows
-            kept = self._combine.reduce([column.mask() for column in rows.columns[self._first :]])
-            rows = rows if kept.all() else rows[kept]
-            if len(rows):
+            if len(rows := self._filter(rows)):
                 return rows
+
+    def _filter(self, rows: RowBatch) -> RowBatch:
+        kept = self._combine.reduce([column.mask() for column in rows.columns[self._first :]])
+        return rows if kept.all() else rows[kept]
+
+    def flatten(self, flat: FlatPlan) -> None:
+        self._source.flatten(flat)
+        flat.add(self._filter, self.types, keeps_rows=False)
 
 
 class Limit(SingleSourceOperator):
@@ -281,6 +299,13 @@ class Limit(SingleSourceOperator):
 
     def details(self) -> list[str]:
         return [] if self._remaining is None else [f"stops after {self._skip + self._remaining} rows"]
+
+    def flatten(self, flat: FlatPlan) -> None:
+        self._source.flatten(flat)
+        kept = slice(self._skip, None if self._remaining is None else self._skip + self._remaining)
+        if flat.keeps_rows and kept.stop:
+            flat.end_rows = -kept.stop if flat.descending else kept.stop
+        flat.add(lambda rows: rows[kept], self.types, keeps_rows=False)
 
     def pull(self) -> Steps[RowBatch | None]:
         while self._remaining != 0:

@@ -10,7 +10,9 @@ from iotdb_cluster.common.columns import BoolArray, RowBatch
 from iotdb_cluster.query.expressions.values import CompiledValue, Leaf, compute_all
 from iotdb_cluster.query.functions.series import SeriesCall
 from iotdb_cluster.query.operators.basic import Operator, SlicingOperator, rows_for_width
+from iotdb_cluster.query.operators.flat import FlatPlan
 from iotdb_cluster.query.operators.sources import frame_of
+from iotdb_cluster.query.programs import SERIES_MAX, NotAProgram
 from iotdb_cluster.query.requests import Steps
 
 
@@ -37,20 +39,27 @@ class Calculate(SlicingOperator):
 
     def pull(self) -> Steps[RowBatch | None]:
         while (rows := (yield from self._slicer.pull(self._source, rows_for_width(len(self._values))))) is not None:
-            frame = frame_of(self._leaves, rows)
-            result = RowBatch(rows.times, compute_all(self._computations, frame))
-            kept: BoolArray | None = None
-            if self._drops_empty_rows:
-                kept = np.logical_or.reduce([column.mask() for column in result.columns[: self._result_columns]])
-            if self._having is not None:
-                test = self._having.compute(frame)
-                passed = test.mask() & np.asarray(test.values)
-                kept = passed if kept is None else kept & passed
-            if kept is not None and not kept.all():
-                result = result[kept]
-            if len(result):
+            if len(result := self._calculate(rows)):
                 return result
         return None
+
+    def _calculate(self, rows: RowBatch) -> RowBatch:
+        frame = frame_of(self._leaves, rows)
+        result = RowBatch(rows.times, compute_all(self._computations, frame))
+        kept: BoolArray | None = None
+        if self._drops_empty_rows:
+            kept = np.logical_or.reduce([column.mask() for column in result.columns[: self._result_columns]])
+        if self._having is not None:
+            test = self._having.compute(frame)
+            passed = test.mask() & np.asarray(test.values)
+            kept = passed if kept is None else kept & passed
+        return result if kept is None or kept.all() else result[kept]
+
+    def flatten(self, flat: FlatPlan) -> None:
+        if len(self._values) > SERIES_MAX:
+            raise NotAProgram
+        self._source.flatten(flat)
+        flat.add(self._calculate, self.types, keeps_rows=self._having is None and not self._drops_empty_rows)
 
 
 def _calls_series_function(value: CompiledValue) -> bool:

@@ -27,6 +27,7 @@ from iotdb_cluster.query.operators.basic import (
     describe_work,
     rows_for_width,
 )
+from iotdb_cluster.query.operators.flat import FlatPlan
 from iotdb_cluster.query.requests import SeriesInfo, Steps
 
 # Intervals that are scanned one by one; more are scanned as one, and the rows between them dropped.
@@ -64,14 +65,19 @@ class Passing(SingleSourceOperator):
 
     def pull(self) -> Steps[RowBatch | None]:
         while (rows := (yield from self._source.pull())) is not None:
-            test = self._condition.compute(frame_of(self._leaves, rows))
-            passed: BoolArray = test.mask() & np.asarray(test.values)
-            rows = RowBatch(rows.times, rows.columns[: self._keep])
-            if not passed.all():
-                rows = rows[passed]
-            if len(rows):
+            if len(rows := self._filter(rows)):
                 return rows
         return None
+
+    def _filter(self, rows: RowBatch) -> RowBatch:
+        test = self._condition.compute(frame_of(self._leaves, rows))
+        passed: BoolArray = np.asarray(test.values) if test.valid is None else test.valid & np.asarray(test.values)
+        rows = RowBatch(rows.times, rows.columns[: self._keep])
+        return rows if np.count_nonzero(passed) == len(passed) else rows[passed]
+
+    def flatten(self, flat: FlatPlan) -> None:
+        self._source.flatten(flat)
+        flat.add(self._filter, self.types, keeps_rows=False)
 
 
 class _Argument(SingleSourceOperator):

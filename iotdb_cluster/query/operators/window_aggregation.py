@@ -16,11 +16,12 @@ from iotdb_cluster.query.aggregation.panes import Panes
 from iotdb_cluster.query.aggregation.windows import WindowRuns, Windows
 from iotdb_cluster.query.budget import Reservation, column_bytes
 from iotdb_cluster.query.devices.series_reads import read_states
-from iotdb_cluster.query.expressions.values import InputFrame, Leaf, compute_all
+from iotdb_cluster.query.expressions.values import CompiledValue, InputFrame, Leaf, compute_all
 from iotdb_cluster.query.functions.accumulators import Accumulator
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.basic import Operator, describe_work
+from iotdb_cluster.query.operators.flat import FlatArguments, FlatPlan, reversed_rows
 from iotdb_cluster.query.operators.pushdown import (
     PushedAggregation,
     input_key,
@@ -31,6 +32,7 @@ from iotdb_cluster.query.operators.pushdown import (
 )
 from iotdb_cluster.query.operators.sources import CompiledCondition, frame_of, leaf_rows
 from iotdb_cluster.query.operators.states import StateReader, combine_panes, read_window_states, windows_per_run
+from iotdb_cluster.query.programs import NotAProgram
 from iotdb_cluster.query.requests import Needs, SeriesInfo, Steps
 from iotdb_cluster.storage.statistics.states import Partials
 
@@ -81,7 +83,7 @@ class WindowRows(Operator):
         for index, call in enumerate(calls):
             (self._statistics_calls if uses_statistics(call, condition) else self._row_calls).append(index)
         self._pushed = self.plan_pushdown() if self._row_calls and reader is None else None
-        self._descending = descending
+        self._descending, self._window_range = descending, (low, high)
         self._open_sources: list[Operator] = []
         size = run_size or windows_per_run(sum(len(call.arguments) for call in calls))
         # functions of whole series restart each run
@@ -133,6 +135,30 @@ class WindowRows(Operator):
             rows = RowBatch(np.ascontiguousarray(times[::-1]), [column[::-1] for column in rows.columns])
             self.ends = ends[::-1]
         return rows
+
+    def flatten(self, flat: FlatPlan) -> None:
+        calls = self._calls
+        if not all(call.is_partial and len(call.arguments) == 1 for call in calls):
+            raise NotAProgram
+        order, source = leaf_rows(tuple(dict.fromkeys(leaf for call in calls for leaf in call.leaves)), self._condition)
+        source.flatten(flat)
+        keys = [call.arguments[0].series or call.arguments[0] for call in calls]  # calls of one series share a state
+        inputs: dict[object, tuple[CompiledValue, Needs]] = {}
+        for key, call in zip(keys, calls, strict=True):
+            inputs[key] = call.arguments[0], call.function.needs | (inputs[key][1] if key in inputs else Needs.COUNT)
+        finishing = [(call.function.finish, list(inputs).index(key)) for key, call in zip(keys, calls, strict=True)]
+
+        def aggregate(rows: RowBatch, arguments: FlatArguments) -> RowBatch:
+            frame, (starts, ends, times), states = frame_of(order, rows), arguments.windows, []
+            for value, needs in inputs.values():
+                column = value.compute(frame) if len(rows.times) else Column.nulls(value.kind.type, 0)
+                states.append(partials.of_points(rows.times, column, starts, ends, needs))
+            return RowBatch(times, [finish(states[index]) for finish, index in finishing])
+
+        flat.steps.append(aggregate)
+        flat.window_range, flat.keeps_rows = (self._descending, *self._window_range), False
+        if self._descending:
+            flat.add(reversed_rows, self.types, keeps_rows=True)
 
     def _aggregate_remotely(
         self, calls: Sequence[AggregateCall], panes: Panes, pushed: PushedAggregation | None = None

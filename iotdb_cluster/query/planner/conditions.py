@@ -163,18 +163,18 @@ def condition_source(clause: Expression | None, find: SeriesFinder) -> Expressio
         return None
     # An aggregation also scans the gaps between several intervals, and the condition may fail on the rows there.
     has_gaps = len(time_intervals_of(where)[0]) > 1
-    if not has_gaps and (rest := _without_time_bounds(where)) is not None and has_paths(rest) and where is clause:
+    if not has_gaps and (rest := without_time_bounds(where)) is not None and has_paths(rest) and where is clause:
         where = rest
     return ExpressionSource(where, {path: tuple(series for series, _ in find(path)) for path in paths_of(where)})
 
 
-def _without_time_bounds(node: Expression) -> Expression | None:
+def without_time_bounds(node: Expression) -> Expression | None:
     """Drop the conjuncts that a request's intervals already express, so that timestamps need not be decoded."""
     if isinstance(node, Untyped):
-        child = _without_time_bounds(node.child)
+        child = without_time_bounds(node.child)
         return None if child is None else Untyped(child)
     if isinstance(node, Binary) and node.op == "&":
-        left, right = _without_time_bounds(node.left), _without_time_bounds(node.right)
+        left, right = without_time_bounds(node.left), without_time_bounds(node.right)
         return right if left is None else left if right is None else Binary("&", left, right)
     return None if time_intervals_of(node)[1] else node
 

@@ -19,7 +19,7 @@ from iotdb_cluster.common.columns import (
     decode_blobs,
 )
 from iotdb_cluster.common.limits import SCAN_BATCH_ROWS
-from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.dialects import Dialect
@@ -29,10 +29,12 @@ from iotdb_cluster.query.devices.series_reads import state_parts, without_roundi
 from iotdb_cluster.query.devices.sets import MatchedMeasurementSet
 from iotdb_cluster.query.intervals import describe_intervals
 from iotdb_cluster.query.operators.basic import Operator
+from iotdb_cluster.query.operators.flat import PLACEHOLDER, FlatArguments, FlatPlan
 from iotdb_cluster.query.operators.sources import SCANS_MAX
 from iotdb_cluster.query.planner.matching import CHUNK_DEVICES_MAX, DeviceMatch, format_devices
 from iotdb_cluster.query.planner.merged_states import states_of_windows
 from iotdb_cluster.query.planner.series import aliased_path
+from iotdb_cluster.query.programs import NotAProgram
 from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest, Needs, SeriesInfo, Steps
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import split_path
@@ -85,18 +87,18 @@ class ListedSeries:
     """The `LastSeries` of a list of series with their names. A series may appear under several names."""
 
     def __init__(self, named: Sequence[tuple[SeriesInfo, str]]) -> None:
-        self._series = [series for series, _ in named]
+        self.series = [series for series, _ in named]
         self._names = TextColumn.of([name.encode() for _, name in named])
-        self._type_names = TextColumn.of([series.declared_type.encode() for series in self._series])
+        self._type_names = TextColumn.of([series.declared_type.encode() for series in self.series])
         self._all_parts: tuple[DevicePart, ...] = ()  # the parts of all series, for statements that repeat
         self.count = len(named)
-        self.text_share = sum(series.type is DataType.TEXT for series in self._series) / (self.count or 1)
+        self.text_share = sum(series.type is DataType.TEXT for series in self.series) / (self.count or 1)
 
     def chunk(self, first: int, size: int) -> tuple[tuple[DevicePart, ...], int]:
         if self._all_parts and not first and size >= self.count:
             return self._all_parts, self.count
         distinct: dict[str, SeriesInfo] = {}
-        for series in self._series[first : first + min(size, LISTED_SERIES_MAX)]:
+        for series in self.series[first : first + min(size, LISTED_SERIES_MAX)]:
             if series.path in distinct:
                 break
             distinct[series.path] = series
@@ -111,7 +113,7 @@ class ListedSeries:
         return self._names[output_indexes], self._type_names[output_indexes]
 
     def blobs(self, output_indexes: Int64Array) -> BoolArray:
-        return np.array([self._series[index].declared_type == "BLOB" for index in output_indexes.tolist()], np.bool_)
+        return np.array([self.series[index].declared_type == "BLOB" for index in output_indexes.tolist()], np.bool_)
 
 
 class SelectionSeries:
@@ -211,6 +213,28 @@ class LastRows(Operator):
         names, types = self._series.labels(output_indexes)
         return RowBatch(rows.times, [Column(DataType.TEXT, names), rows.columns[0], Column(DataType.TEXT, types)])
 
+    def flatten(self, flat: FlatPlan) -> None:
+        listed = self._series
+        if not isinstance(listed, ListedSeries) or not listed.count or self._intervals != ALL_TIME:
+            raise NotAProgram
+        flat.series, flat.is_latest, flat.keeps_rows = listed.series, True, False
+        indexes = np.arange(listed.count)
+        names, types = (texts.tolist() for texts in listed.labels(indexes))
+        if len(set(listed.series)) < listed.count or listed.blobs(indexes).any():
+            raise NotAProgram
+
+        def last_points(rows: RowBatch, arguments: FlatArguments) -> RowBatch:
+            positions, cells, device = [], list[bytes](), arguments.device.encode()
+            for column, name, type_name in zip(rows.columns, names, types, strict=True):
+                present = range(len(rows.times)) if column.valid is None else column.valid.nonzero()[0]
+                if len(present):
+                    positions.append(row := int(present[-1]))
+                    cells += name.replace(PLACEHOLDER.encode(), device), _format_value(column, row), type_name
+            columns = [Column(DataType.TEXT, TextColumn.of(cells[first::3])) for first in range(3)]
+            return RowBatch(rows.times[positions], columns)
+
+        flat.steps.append(last_points)
+
     def _read(self, parts: tuple[DevicePart, ...]) -> Steps[StatesByKind]:
         intervals = self._intervals
         if len(intervals) > SCANS_MAX:  # one request for the last values of all intervals is faster
@@ -261,6 +285,11 @@ def _format_values(values: Any, data_type: DataType) -> TextColumn:
     if data_type is DataType.TEXT or len(values) >= FORMATTED_TOGETHER_MIN:
         return java_column(values, data_type)
     return TextColumn.of([java_text(value, data_type).encode() for value in values.tolist()])
+
+
+def _format_value(column: Column, row: int) -> bytes:
+    values = column.values
+    return values[row] if isinstance(values, TextColumn) else java_text(values.item(row), column.type).encode()
 
 
 def _shown_names(measurement_set: MatchedMeasurementSet, paths: list[str], aliases: bool) -> dict[int, str]:

@@ -28,6 +28,7 @@ from iotdb_cluster.query.expressions.values import (
 from iotdb_cluster.query.functions.aggregates import AggregateCall
 from iotdb_cluster.query.operators.basic import Limit, LimitEach, Operator, Pick, SingleSourceOperator, WithoutNull
 from iotdb_cluster.query.operators.fill import Reread, apply_fill, reread_all
+from iotdb_cluster.query.operators.flat import FlatArguments, FlatPlan
 from iotdb_cluster.query.operators.output import Calculate
 from iotdb_cluster.query.operators.row_groups import GroupRows, rule_of
 from iotdb_cluster.query.operators.sorting import Sort, SortKey
@@ -450,6 +451,15 @@ class WithEnds(SingleSourceOperator):
         if rows is None:
             return None
         return RowBatch(rows.times, [Column(DataType.INT64, self._windows.ends), *rows.columns])
+
+    def flatten(self, flat: FlatPlan) -> None:
+        self._source.flatten(flat)
+
+        def add_ends(rows: RowBatch, arguments: FlatArguments) -> RowBatch:
+            _, ends, times = arguments.windows
+            return RowBatch(rows.times, [Column(DataType.INT64, ends[times.searchsorted(rows.times)]), *rows.columns])
+
+        flat.steps.append(add_ends)
 
 
 def end_column() -> ResultColumn:

@@ -46,7 +46,7 @@ from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.plan.query import NO_FALLBACKS, Fallbacks
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.table_sql.planner import Translation
-from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, single_array, to_arrow, to_int64
+from iotdb_cluster.tables.arrays import ARROW_TYPES, Cells, from_arrow, single_array, to_arrow, to_int64
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import semantic_error, syntax_error
 from iotdb_cluster.tables.scans.interface import DeviceList, TableReader
@@ -64,7 +64,7 @@ class Execution:
     ) -> None:
         self.columns: Sequence[tuple[str, ClientType]] = ()
         self.types: Sequence[Type] = ()
-        self._connection, self._reader, self._options, self._read = connection, reader, options, read
+        self._connection, self.reader, self._options, self._read = connection, reader, options, read
         self._batches: Iterator[pa.RecordBatch] = iter(connection.next, None)
         self._pending: pa.Table | None = None
         self._is_drained = False
@@ -81,7 +81,7 @@ class Execution:
         """The warnings about the query's text, its tables, and the values that it has met so far."""
         query = self.query
         of_tables = (
-            (self._reader.warning_about(scan.table, scan.low, scan.high) for scan in query.scans) if query else ()
+            (self.reader.warning_about(scan.table, scan.low, scan.high) for scan in query.scans) if query else ()
         )
         found = {*filter(None, of_tables), *self._connection.warnings}
         return *(query.warnings if query else ()), *sorted(found)
@@ -160,9 +160,19 @@ class Execution:
         columns = [from_arrow(column, kind) for column, (_, kind) in zip(table.columns, self.columns, strict=True)]
         return RowBatch(np.zeros(table.num_rows, np.int64), columns)
 
+    def program_rows(self, count: int, columns: list[Cells]) -> RowBatch:
+        """Return the result of the query's program in the form that `fetch` returns."""
+        results = []
+        for cells, (_, kind) in zip(columns, self.columns, strict=True):
+            column = cells if isinstance(cells, Column) else from_arrow(cells, kind)
+            if column.type is not kind.stored_type:  # windows in seconds are computed as integers
+                column = Column(kind.stored_type, np.asarray(column.values, kind.stored_type.dtype), column.valid)
+            results.append(column)
+        return RowBatch(np.zeros(count, np.int64), results)
+
     def translation(self, text: str, fallbacks: Fallbacks = NO_FALLBACKS) -> Translation:
         """Return the plan of a query. Raises CallerError, and on the event loop Abandoned unless it is cached."""
-        return planned_query(text, self._options, self._reader.table, fallbacks)
+        return planned_query(text, self._options, self.reader.table, fallbacks)
 
     def _open(self, text: str, fallbacks: Fallbacks) -> Reads[tuple[Translation, dict[str, OpenInput]]]:
         """Translate a query, open its scans and read ahead. Push down less if the data does not suit the plan.
@@ -178,7 +188,7 @@ class Execution:
 
         def open_scan(scan: ScanPlan) -> Reads[OpenInput]:
             may_decline = not fallbacks.unreduced
-            return open_input(scan, self._reader, self._connection, query.statement, cutoffs, may_decline=may_decline)
+            return open_input(scan, self.reader, self._connection, query.statement, cutoffs, may_decline=may_decline)
 
         try:
             if query.statement.analyze or not query.statement.explain:
@@ -206,7 +216,7 @@ class Execution:
     def _explain(self, query: Translation, inputs: Mapping[str, OpenInput]) -> Reads[None]:
         rows = sum(batch.num_rows for batch in self._batches) if query.statement.analyze else None
         self._connection.close()
-        counters = yield ClusterRead(self._reader.counters())
+        counters = yield ClusterRead(self.reader.counters())
         precision = self._options.times.precision
         plan_lines = explanation(query, inputs, precision, rows, counters, self._fallback_reasons)
         lines = Column.of(DataType.TEXT, list(map(self._options.dialect.message, plan_lines)))

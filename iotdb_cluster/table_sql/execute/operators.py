@@ -1,4 +1,4 @@
-"""Runs the physical operators of a `DirectPlan` on Arrow arrays."""
+"""Runs physical operators: those of a `DirectPlan` on the Arrow arrays of a scan, and those of a program."""
 
 from __future__ import annotations
 
@@ -9,14 +9,18 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.common.columns import Array, BoolArray, Int64Array
+from iotdb_cluster.common.columns import Array, BoolArray, Column, DictionaryText, Int64Array, TextColumn, spread
 from iotdb_cluster.common.limits import INT64_MAX
+from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.runtime.cancellation import interruptible, is_inline
+from iotdb_cluster.storage.statistics.states import Needs, States, reduce_points
 from iotdb_cluster.table_sql.execute.engine import EngineNeededError
 from iotdb_cluster.table_sql.execute.inputs import OpenInput, Read
 from iotdb_cluster.table_sql.plan.operators import (
+    CalendarWindow,
     ColumnSource,
     DirectPlan,
     EndValue,
@@ -25,6 +29,7 @@ from iotdb_cluster.table_sql.plan.operators import (
     NumberRows,
     PhysicalOperator,
     ProjectRows,
+    ReduceRows,
     RepeatedConstant,
     RequireWholeGroups,
     SortColumn,
@@ -34,7 +39,18 @@ from iotdb_cluster.table_sql.plan.operators import (
     WindowStart,
 )
 from iotdb_cluster.table_sql.plan.scans import StateColumns
-from iotdb_cluster.tables.arrays import array_of, column_of, integer_array, to_int64
+from iotdb_cluster.tables.arrays import (
+    Cells,
+    array_of,
+    arrow_of,
+    boolean_array,
+    column_of,
+    integer_array,
+    to_int64,
+    valid_rows,
+)
+from iotdb_cluster.tables.scans.state_scans import state_values
+from iotdb_cluster.tables.scans.terms import evaluate_term
 from iotdb_cluster.tables.scans.value_tests import passing_rows
 
 CELLS_MAX = tunable(1 << 19, tests=(64,))  # rows times columns of a small input
@@ -43,37 +59,42 @@ SMALL_ROWS = tunable(256, tests=(4,))
 INLINE_SORTED_MAX = tunable(16_384, tests=(8,))  # rows times keys that are sorted on the event loop
 # From this many, taking the rows of one batch is faster than those of each array.
 BATCH_TAKEN_COLUMNS_MIN = tunable(8, tests=(1,))
+CALENDAR_DAYS_MAX = 400  # that the calendar windows of a program span
 MAGNITUDE_MAX = 1 << 61  # with larger times or widths a window's start may overflow, which the engine reports
 
 
-class _Rows(NamedTuple):
+class OperatorRows(NamedTuple):
+    """The input or output of an operator."""
+
     length: int
-    columns: dict[str, pa.Array]
+    columns: dict[str, Cells]
 
     @classmethod
-    def of(cls, batch: pa.RecordBatch) -> _Rows:
+    def of(cls, batch: pa.RecordBatch) -> OperatorRows:
         return cls(batch.num_rows, dict(zip(batch.schema.names, batch.columns, strict=True)))
 
-    def take(self, positions: Int64Array) -> _Rows:
-        indexes = integer_array(positions)
-        distinct = {id(array): array for array in self.columns.values()}  # a column can have many names
-        if len(distinct) < BATCH_TAKEN_COLUMNS_MIN:
-            taken = {key: array.take(indexes) for key, array in distinct.items()}
-        else:
-            batch = pa.RecordBatch.from_arrays(list(distinct.values()), names=[""] * len(distinct))
-            taken = dict(zip(distinct, batch.take(indexes).columns, strict=True))
-        return _Rows(len(positions), {name: taken[id(array)] for name, array in self.columns.items()})
+    def take(self, positions: Int64Array) -> OperatorRows:
+        distinct = {id(cells): cells for cells in self.columns.values()}  # a column can have many names
+        taken = {key: cells[positions] for key, cells in distinct.items() if isinstance(cells, Column)}
+        if arrays := {key: cells for key, cells in distinct.items() if not isinstance(cells, Column)}:
+            indexes = integer_array(positions)
+            if len(arrays) < BATCH_TAKEN_COLUMNS_MIN:
+                taken |= {key: array.take(indexes) for key, array in arrays.items()}
+            else:
+                batch = pa.RecordBatch.from_arrays(list(arrays.values()), names=[""] * len(arrays))
+                taken |= zip(arrays, batch.take(indexes).columns, strict=True)
+        return OperatorRows(len(positions), {name: taken[id(cells)] for name, cells in self.columns.items()})
 
 
 def direct_batches(plan: DirectPlan, opened: OpenInput | None, read: Read | None) -> Iterator[pa.RecordBatch] | None:
     """Return the batches of a query's result, or None if its input needs the engine."""
     operators = plan.operators
     if opened is None:
-        return iter((_run(operators, plan.results, _Rows(1, {})),))
+        return iter((_run(operators, plan.results, OperatorRows(1, {})),))
     if opened.devices <= 1:
         operators = tuple(each for each in operators if not (isinstance(each, SortRows) and each.is_device_order))
     if all(_streams(each, opened) for each in operators):
-        return (_run(operators, plan.results, _Rows.of(batch)) for batch in opened.as_input(read).batches())
+        return (_run(operators, plan.results, OperatorRows.of(batch)) for batch in opened.as_input(read).batches())
     width = len(opened.schema) + sum([len(each.columns) for each in operators if isinstance(each, ProjectRows)])
     if not opened.is_complete or opened.rows > max(CELLS_MAX // width, SMALL_ROWS):
         return None
@@ -82,7 +103,7 @@ def direct_batches(plan: DirectPlan, opened: OpenInput | None, read: Read | None
     reservation = Reservation("the rows of its result", 2 * opened.ahead_bytes)
     batch = opened.ahead[0] if len(opened.ahead) == 1 else pa.concat_batches(opened.ahead)
     try:
-        return iter((_run(operators, plan.results, _Rows.of(batch)),))
+        return iter((_run(operators, plan.results, OperatorRows.of(batch)),))
     except EngineNeededError:
         reservation.release()
         return None
@@ -107,18 +128,25 @@ def _may_overflow(window: WindowStart, low: int, high: int) -> bool:
     return max(-low, high, window.width, abs(window.origin)) > MAGNITUDE_MAX
 
 
-def _run(operators: Sequence[PhysicalOperator], results: Sequence[str], rows: _Rows) -> pa.RecordBatch:
-    for operator in interruptible(operators):
-        rows = _apply(operator, rows)
-    return pa.RecordBatch.from_arrays([rows.columns[name] for name in results], names=results)
+def _run(operators: Sequence[PhysicalOperator], results: Sequence[str], rows: OperatorRows) -> pa.RecordBatch:
+    columns = run_operators(operators, rows).columns
+    return pa.RecordBatch.from_arrays([arrow_of(columns[name]) for name in results], names=results)
 
 
-def _apply(operator: PhysicalOperator, rows: _Rows) -> _Rows:
+def run_operators(operators: Sequence[PhysicalOperator], rows: OperatorRows) -> OperatorRows:
+    """Apply operators in turn. Raises EngineNeededError, and for terms UnsuitableRowsError."""
+    with np.errstate(all="ignore"):
+        for operator in interruptible(operators):
+            rows = _apply(operator, rows)
+    return rows
+
+
+def _apply(operator: PhysicalOperator, rows: OperatorRows) -> OperatorRows:
     """Return the output of an operator. Raises EngineNeededError."""
     match operator:
         case ProjectRows(sources, keeps_input):
             columns = {name: _column(source, rows) for name, source in sources.items()}
-            return _Rows(rows.length, rows.columns | columns if keeps_input else columns)
+            return OperatorRows(rows.length, rows.columns | columns if keeps_input else columns)
         case FilterRows(alternatives):
             passing = passing_rows(alternatives, rows.columns)
             return rows if len(passing) == rows.length else rows.take(passing)
@@ -126,12 +154,14 @@ def _apply(operator: PhysicalOperator, rows: _Rows) -> _Rows:
             if rows.length > 1 and not _partitions(rows, keys, ())[1].all():
                 raise EngineNeededError
             return rows
+        case ReduceRows():
+            return _reduce(operator, rows)
         case NumberRows(column, partition, order):
             positions, is_first = _partitions(rows, partition, order)
             counted = np.arange(rows.length)
             numbers = np.empty(rows.length, np.int64)
             numbers[positions] = counted - np.maximum.accumulate(counted * is_first) + 1
-            return _Rows(rows.length, rows.columns | {column: integer_array(numbers)})
+            return OperatorRows(rows.length, rows.columns | {column: Column(DataType.INT64, numbers)})
         case SortRows(order):
             if rows.length <= 1:
                 return rows
@@ -142,33 +172,97 @@ def _apply(operator: PhysicalOperator, rows: _Rows) -> _Rows:
             return rows if len(kept) == rows.length else rows.take(np.arange(kept.start, kept.stop))
 
 
-def _column(source: ColumnSource, rows: _Rows) -> pa.Array:
+def _column(source: ColumnSource, rows: OperatorRows) -> Cells:
     columns = rows.columns
     match source:
         case str():
             return columns[source]
         case WindowStart(time, width, origin):
-            times = to_int64(columns[time])
-            if _may_overflow(source, int(times.min(initial=0)), int(times.max(initial=0))):
+            times = _numbers(columns[time])
+            if len(times) and _may_overflow(source, int(times.min()), int(times.max())):
                 raise EngineNeededError
-            return integer_array(times - (times - origin) % width)
+            return Column(DataType.INT64, times - (times - origin) % width)
+        case CalendarWindow():
+            return Column(DataType.INT64, _calendar_labels(source, _numbers(columns[source.time])))
         case WindowSeconds(start, per_second):
-            return integer_array(to_int64(columns[start]) // per_second)
+            return Column(DataType.INT64, _numbers(columns[start]) // per_second)
         case StateMean(total, points):
-            return pc.divide(columns[total], columns[points])
+            sums = column_of(columns[total])
+            return Column(DataType.DOUBLE, sums.values / _numbers(columns[points]), sums.valid)
         case EndValue(left, right, value):
-            is_kept = columns[left].is_valid() if left == right else pc.equal(columns[left], columns[right])
-            if is_kept.true_count == rows.length:
+            is_kept = valid_rows(columns[left])
+            if left != right:
+                is_kept = is_kept & valid_rows(columns[right]) & (_numbers(columns[left]) == _numbers(columns[right]))
+            if np.count_nonzero(is_kept) == rows.length:
                 return columns[value]
+            if isinstance(cells := columns[value], Column):
+                return cells.masked(is_kept)
             positions = integer_array(np.arange(rows.length))
-            return columns[value].take(pc.if_else(is_kept, positions, pa.nulls(rows.length, pa.int64())))
+            return cells.take(pc.if_else(boolean_array(is_kept), positions, pa.nulls(rows.length, pa.int64())))
         case RepeatedConstant(constant, kind):
-            single = array_of([constant], kind)
-            single = single if kind.stored_type.width else single.dictionary_encode()
-            return single.take(integer_array(np.zeros(rows.length, np.int64)))
+            zeros = np.zeros(rows.length, np.int64)
+            if kind.stored_type.width:
+                return Column.of(kind.stored_type, [constant])[zeros]
+            return array_of([constant], kind).dictionary_encode().take(integer_array(zeros))
+        case _:
+            return evaluate_term(source, {name: each for name, each in columns.items() if isinstance(each, Column)})
 
 
-def _partitions(rows: _Rows, partition: Sequence[str], order: Sequence[SortColumn]) -> tuple[Int64Array, BoolArray]:
+def _numbers(cells: Cells) -> Array:
+    return np.asarray(column_of(cells).values)
+
+
+def _calendar_labels(window: CalendarWindow, times: Int64Array) -> Int64Array:
+    if not len(times):
+        return times
+    bins, low, high = window.bins, int(times.min()), int(times.max())
+    if not bins.can_list(low, high) or bins.calendar.micros_of(high - low) > CALENDAR_DAYS_MAX * DAY_US:
+        raise EngineNeededError
+    starts, labels = bins.windows(low, high)
+    return labels[starts.searchsorted(times, "right") - 1]
+
+
+def _reduce(operator: ReduceRows, rows: OperatorRows) -> OperatorRows:
+    """Compute the states of each group. Without keys, there is one group even if there are no rows."""
+    reads_times = any(part.startswith(("first", "last")) for part in operator.columns.values())
+    positions, is_first = _partitions(rows, operator.grouping, [SortColumn(operator.time)] if reads_times else ())
+    (firsts,) = is_first.nonzero()
+    times = _numbers(rows.columns[operator.time])[positions] if reads_times else None
+    has_ends = any(Needs.ENDS in needs for needs in operator.fields.values())
+    if times is not None and has_ends and np.count_nonzero((times[1:] == times[:-1]) & ~is_first[1:]):
+        raise EngineNeededError  # it breaks ties between devices by their values
+    count = len(firsts) if operator.keys else 1
+    bounds, groups = np.append(firsts, rows.length), np.arange(len(firsts))
+    inputs = {str(number): item for number, item in enumerate(operator.fields.items())}
+    states: dict[str, States] = {}
+    columns = OperatorRows(rows.length, {key: rows.columns[key] for key in operator.keys}).take(positions[firsts])[1]
+    for name, state in operator.columns.items():
+        part, _, number = state.rpartition("_")
+        if number not in inputs:  # the state of the rows themselves
+            part, number = "count" if state == "rows" else state, ""
+        if number not in states:
+            source, needs = inputs.get(number, (operator.time, Needs.COUNT))
+            column = column_of(rows.columns[source])[positions]
+            states[number] = reduce_points(times, column, bounds, groups, needs)
+        columns[name] = _state_column(states[number], part, count)
+    return OperatorRows(count, columns)
+
+
+def _state_column(states: States, part: str, count: int) -> Column:
+    """Return one part of some states for each of `count` groups. Without a state, only the count is not null."""
+    is_integer = part in ("count", "first_time", "last_time")
+    kind = DataType.INT64 if is_integer else DataType.DOUBLE if part == "sum" else states.partials.type
+    if (values := state_values(states.partials, part)) is None:
+        raise EngineNeededError
+    if len(states) == count:
+        return Column(kind, values)
+    valid = None if part == "count" else spread(np.ones(len(states), np.bool_), states.keys, count)
+    return Column(kind, spread(values, states.keys, count), valid)
+
+
+def _partitions(
+    rows: OperatorRows, partition: Sequence[str], order: Sequence[SortColumn]
+) -> tuple[Int64Array, BoolArray]:
     """Return the positions of the rows sorted by partition and order, and for each whether it starts a partition."""
     grouping = _sort_keys(rows, list(map(SortColumn, partition)))
     keys = [*grouping, *_sort_keys(rows, order)]
@@ -180,7 +274,7 @@ def _partitions(rows: _Rows, partition: Sequence[str], order: Sequence[SortColum
     return positions, is_first
 
 
-def _sort_keys(rows: _Rows, order: Sequence[SortColumn]) -> list[Array]:
+def _sort_keys(rows: OperatorRows, order: Sequence[SortColumn]) -> list[Array]:
     """Return integer arrays whose ascending order is this order, the most significant one first."""
     if rows.length * len(order) > INLINE_SORTED_MAX and is_inline():
         raise EngineNeededError
@@ -194,14 +288,18 @@ def _sort_keys(rows: _Rows, order: Sequence[SortColumn]) -> list[Array]:
     return keys
 
 
-def _codes(array: pa.Array) -> tuple[Int64Array, BoolArray | None]:
+def _codes(cells: Cells) -> tuple[Int64Array, BoolArray | None]:
     """Return integers that compare as the engine compares the values, and the mask of those that are not null."""
-    if isinstance(array, pa.DictionaryArray):
-        array = integer_array(_codes(array.dictionary)[0]).take(array.indices)
-    elif pa.types.is_large_string(array.type) or pa.types.is_large_binary(array.type):
-        valid = np.asarray(column_of(array.is_valid()).values) if array.null_count else None
-        return to_int64(pc.rank(array, tiebreaker="dense").view(pa.int64())), valid
-    column = column_of(array)
+    if isinstance(cells, Column) and isinstance(strings := cells.values, TextColumn):
+        if isinstance(strings, DictionaryText):
+            return _codes(Column(cells.type, strings.dictionary))[0][strings.codes], cells.valid
+        cells = arrow_of(cells)
+    if isinstance(cells, pa.DictionaryArray):
+        cells = integer_array(_codes(cells.dictionary)[0]).take(cells.indices)
+    elif isinstance(cells, pa.LargeStringArray | pa.LargeBinaryArray):
+        valid = valid_rows(cells) if cells.null_count else None
+        return to_int64(pc.rank(cells, tiebreaker="dense").view(pa.int64())), valid
+    column = column_of(cells)
     values = np.asarray(column.values)
     if values.dtype.kind != "f":
         return values.astype(np.int64, copy=False), column.valid

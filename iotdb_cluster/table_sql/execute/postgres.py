@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.postgres.queries import PostgresColumn, QueryDescription
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.table_sql.execute.execution import Execution
@@ -36,7 +36,7 @@ from iotdb_cluster.table_sql.expressions.types import (
 )
 from iotdb_cluster.table_sql.parse.names import decode_names
 from iotdb_cluster.table_sql.postgres.type_names import postgres_type, type_of_oid
-from iotdb_cluster.tables.arrays import ARROW_TYPES, single_array
+from iotdb_cluster.tables.arrays import ARROW_TYPES, Cells, arrow_of, single_array, to_arrow
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.scans.interface import TableReader
 
@@ -62,17 +62,26 @@ class ArrowRows(RowBatch):
 class PostgresExecution(Execution):
     """A running query whose fetches return `ArrowRows`."""
 
+    def program_rows(self, count: int, columns: list[Cells]) -> ArrowRows:
+        arrays = [
+            to_arrow(cells, kind) if isinstance(cells, Column) and cells.type is kind.stored_type else arrow_of(cells)
+            for cells, (_, kind) in zip(columns, self.columns, strict=True)
+        ]
+        return self._arrow_rows(count, arrays)
+
     def _row_batch(self, table: pa.Table) -> ArrowRows:
+        return self._arrow_rows(table.num_rows, list(map(single_array, table.columns)))
+
+    def _arrow_rows(self, count: int, columns: Sequence[pa.Array]) -> ArrowRows:
         precision = self._options.times.precision
         unit = (
             "ns" if precision == "ns" and self._options.target_id is not None else "us"
         )  # a stored result stays exact
         arrays = [
-            _result_array(single_array(column), kind, precision, unit)
-            for column, kind in zip(table.columns, self.types, strict=True)
+            _result_array(column, kind, precision, unit) for column, kind in zip(columns, self.types, strict=True)
         ]
         batch = pa.RecordBatch.from_arrays(arrays, names=[decode_names(name) for name, _ in self.columns])
-        return ArrowRows(np.zeros(table.num_rows, np.int64), [], batch)
+        return ArrowRows(np.zeros(count, np.int64), [], batch)
 
 
 def describe(text: str, reader: TableReader, options: TableQueryOptions) -> QueryDescription:

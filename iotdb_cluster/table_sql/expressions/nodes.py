@@ -152,10 +152,34 @@ class CheckedArithmetic(Sql):
 
 def checked_arithmetic(checked: Sql, symbol: str, *sides: Sql) -> Sql:
     """Return the SQL of an operator with its checks, as a `CheckedArithmetic` if both sides are among its operands."""
-    indexes = {id(operand): index for index, operand in enumerate(checked.operands)}
-    if not all(id(side) in indexes for side in sides):
-        return checked
-    return CheckedArithmetic(checked, symbol, [indexes[id(side)] for side in sides])
+    indexes = _operand_indexes(checked, sides)
+    return checked if indexes is None else CheckedArithmetic(checked, symbol, indexes)
+
+
+class Rounding(Sql):
+    """`round` of the table dialect. `indexes` locate the number and any places among its operands."""
+
+    __slots__ = ("indexes",)
+
+    def __init__(self, rounded: Sql, indexes: Sequence[int]) -> None:
+        self._set(rounded.template, rounded.operands)
+        self._is_operand = True
+        self.indexes = indexes
+
+    @property
+    def arguments(self) -> list[Sql]:
+        return [self.operands[index] for index in self.indexes]
+
+
+def rounding(rounded: Sql, *arguments: Sql) -> Sql:
+    """Return the SQL of `round`, as a `Rounding` if its arguments are among its operands."""
+    indexes = _operand_indexes(rounded, arguments)
+    return rounded if indexes is None else Rounding(rounded, indexes)
+
+
+def _operand_indexes(sql: Sql, operands: Sequence[Sql]) -> list[int] | None:
+    indexes = {id(operand): index for index, operand in enumerate(sql.operands)}
+    return [indexes[id(each)] for each in operands] if all(id(each) in indexes for each in operands) else None
 
 
 class CaseChange(_Unary):

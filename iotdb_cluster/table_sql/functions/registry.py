@@ -27,6 +27,7 @@ from iotdb_cluster.table_sql.expressions.calls import (
     X,
     Y,
 )
+from iotdb_cluster.table_sql.expressions.nodes import rounding
 from iotdb_cluster.table_sql.expressions.operators import compare
 from iotdb_cluster.table_sql.expressions.result_sizes import (
     STRING_GROWTH_BYTES_MAX,
@@ -62,6 +63,7 @@ from iotdb_cluster.table_sql.functions.binary import BINARY_FUNCTIONS
 from iotdb_cluster.table_sql.functions.java_format import SPECIFIER_BYTES_MAX, format_sql
 from iotdb_cluster.table_sql.functions.moving import offset_value
 from iotdb_cluster.table_sql.functions.strings import STRING_FUNCTIONS, limit_growth, string_parameter
+from iotdb_cluster.tables.scans.terms import WHOLE_DOUBLES_FROM
 
 _Function = TypeVar("_Function", bound=TableSqlFunction)
 SHARED = Parameter("x", shared=True)
@@ -116,12 +118,9 @@ def _extreme_argument(name: str, call: SqlCall) -> Sql:
 def _round(call: SqlCall) -> Sql:
     x, *places = call.sql
     scale = Sql("pow(10, {})", places[0]) if places else Sql("1")
-    # DuckDB's cast rounds half to even. From 2^52 on, every DOUBLE is an integer.
-    return Sql(
-        "CASE WHEN abs({x} * {scale}) < 4503599627370496 THEN CAST({x} * {scale} AS BIGINT) / {scale} ELSE {x} END",
-        x,
-        scale,
-    )
+    # DuckDB's cast rounds half to even.
+    template = "CASE WHEN abs({x} * {scale}) < {} THEN CAST({x} * {scale} AS BIGINT) / {scale} ELSE {x} END"
+    return rounding(Sql(template, x, scale, WHOLE_DOUBLES_FROM), x, *places)
 
 
 def _bytes(text: str) -> int:

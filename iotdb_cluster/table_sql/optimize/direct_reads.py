@@ -27,7 +27,7 @@ from iotdb_cluster.table_sql.expressions.ordering import OrderTerm, ascending
 from iotdb_cluster.table_sql.expressions.picks import RowPick
 from iotdb_cluster.table_sql.expressions.tree import LITERAL_SIZE, ColumnRef, Literal, Sql
 from iotdb_cluster.table_sql.expressions.types import BOOLEAN, DOUBLE, INT32, INT64, STRING, TEXT, DecimalType, Type
-from iotdb_cluster.table_sql.expressions.values import SqlValue
+from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, late_dict, late_record, late_tuple
 from iotdb_cluster.table_sql.optimize.states import unmerged_aggregates
 from iotdb_cluster.table_sql.plan.held_spans import HeldSpans
@@ -87,7 +87,7 @@ _WIDENED_TYPES = ("BIGINT", "FLOAT", "DOUBLE")
 _Alternatives: TypeAlias = tuple[tuple[Late[ValueTest], ...], ...]
 
 
-class _NoOperatorError(Exception):
+class NoOperatorError(Exception):
     """Only the engine can compute some part of the plan."""
 
 
@@ -113,29 +113,35 @@ def bypass_engine(plan: QueryPlan) -> None:
 
         SELECT time, kw FROM readings WHERE meter = 'm1' ORDER BY time
     """
-    chain = [plan.root]
-    while isinstance(chain[-1], UnaryNode) and len(chain) < NODES_MAX:
-        chain.append(chain[-1].input)
-    source = chain.pop()
+    *nodes, source = node_chain(plan)
     scan = source.scan if isinstance(source, TableRead) else None
     if scan is None and not isinstance(source, SingleRow):
         return
     # Only the engine merges the groups of a fragment, and computes the edges of neighbor columns.
     if scan is not None and isinstance(scan.form, SystemRows | Reduction | RowsWithNeighbors):
         return
-    builder = _Builder(plan, scan)
+    builder = OperatorBuilder(plan, scan, plan.names)
     try:
-        for node in reversed(chain):
+        for node in reversed(nodes):
             builder.add(node)
         plan.direct = derive(DirectPlan, late_tuple(builder.operators), tuple(map(builder.result, plan.results)))
-    except _NoOperatorError:
+    except NoOperatorError:
         plan.direct = None
 
 
-class _Builder:
-    """Collects the operators for a chain of nodes, from the bottom up. Its methods raise `_NoOperatorError`."""
+def node_chain(plan: QueryPlan) -> list[PlanNode]:
+    """Return the root and the nodes below it, down to the first that does not have exactly one input."""
+    nodes = [plan.root]
+    while isinstance(nodes[-1], UnaryNode) and len(nodes) < NODES_MAX:
+        nodes.append(nodes[-1].input)
+    return nodes
 
-    def __init__(self, plan: QueryPlan, scan: ScanPlan | None) -> None:
+
+class OperatorBuilder:
+    """Collects the operators for a chain of nodes, from the bottom up. Its methods raise `NoOperatorError`."""
+
+    def __init__(self, plan: QueryPlan, scan: ScanPlan | None, names: ColumnNames) -> None:
+        self._names = names
         self.operators: list[Late[PhysicalOperator]] = []
         self._plan = plan
         self._scan = scan
@@ -147,18 +153,18 @@ class _Builder:
             case Filter() if alternatives := row_filter([condition.sql for condition in node.conditions]):
                 self.operators.append(derive(FilterRows, alternatives))
             case Compute():
-                self.operators.append(ProjectRows(self._sources(node.columns), keeps_input=True))
+                self.operators.append(derive(ProjectRows, late_dict(self._sources(node.columns)), True))
             case Aggregate():
                 self._aggregate(node)
             case Window() if not node.sorted_by:
                 for name, column in node.columns.items():
                     if column.ranks is not Ranks.DISTINCT:
-                        raise _NoOperatorError
+                        raise NoOperatorError
                     self._number(name, column.partition, column.order)
             case Select():
                 self._select(node)
             case _:
-                raise _NoOperatorError
+                raise NoOperatorError
 
     def result(self, value: SqlValue) -> str:
         """Return the column of a result. Arrow formats whole seconds as their conversion for the client does."""
@@ -167,25 +173,29 @@ class _Builder:
         root, columns = self._plan.root, value.sql.columns
         if isinstance(root, Select) and len(columns) == 1 and root.outputs[columns[0]].type == _SECONDS:
             return columns[0]
-        raise _NoOperatorError
+        raise NoOperatorError
 
     def _aggregate(self, node: Aggregate) -> None:
         scan = self._scan
         if scan is None or node.step is AggregateStep.ALL or node.has_subtotals or node.masks or node.windows:
-            raise _NoOperatorError
+            raise NoOperatorError
         columns: Mapping[str, Sql | RowPick] | None = node.columns
         if isinstance(scan.form, HeldSpans):
             columns = scan.form.means
         elif node.step is AggregateStep.MERGE:
             columns = unmerged_aggregates(self._plan, scan, node)
         if columns is None or not isinstance(node.input, TableRead):
-            raise _NoOperatorError
+            raise NoOperatorError
         sources = self._sources({**node.key_sql, **columns})
-        self.operators.append(ProjectRows(sources))
+        self.operators.append(derive(ProjectRows, late_dict(sources)))
         if node.step is AggregateStep.MERGE:
-            if len(node.keys) > SORT_KEYS_MAX or not all(_is_sortable(key.type) for key in node.keys.values()):
-                raise _NoOperatorError
+            if len(node.keys) > SORT_KEYS_MAX or not all(is_sortable(key.type) for key in node.keys.values()):
+                raise NoOperatorError
             self.operators.append(RequireWholeGroups(tuple(node.keys)))
+        self._add_seconds(node, sources)
+
+    def _add_seconds(self, node: Aggregate, sources: Mapping[str, Late[ColumnSource]]) -> None:
+        """Note the expressions that convert the windows among an aggregation's keys to whole seconds."""
         per_second = self._plan.calendar.per_second
         names = {sql: name for name, sql in node.key_sql.items()}
         for seconds, label in self._plan.time_keys.epochs.items():
@@ -196,7 +206,7 @@ class _Builder:
     def _select(self, node: Select) -> None:
         outputs = {name: self._typed_source(value.sql, value.type) for name, value in node.outputs.items()}
         if node.is_distinct:
-            self._number(number := self._plan.names.new(), list(node.outputs.values()), ())
+            self._number(number := self._names.new(), list(node.outputs.values()), ())
             self.operators.append(FilterRows(((ValueTest(number, "=", 1),),)))
         if node.order:
             order = self._sort_columns(node.order)
@@ -211,11 +221,11 @@ class _Builder:
 
     def _sort_columns(self, order: Sequence[OrderTerm]) -> tuple[SortColumn, ...]:
         """Return the columns of sort keys, after adding those that are computed."""
-        if len(order) > SORT_KEYS_MAX or not all(_is_sortable(key.type) for key in order):
-            raise _NoOperatorError
+        if len(order) > SORT_KEYS_MAX or not all(is_sortable(key.type) for key in order):
+            raise NoOperatorError
         columns = []
         for key in order:
-            name = key.name or self._plan.names.new()
+            name = key.name or self._names.new()
             if not key.name:
                 added = late_dict({name: self._typed_source(key.sql, key.type)})
                 self.operators.append(late_record(ProjectRows, columns=added, keeps_input=True))
@@ -241,12 +251,12 @@ class _Builder:
             return derive(RepeatedConstant, constant, kind)
         return self._source(sql)
 
-    def _sources(self, columns: Mapping[str, Sql | RowPick]) -> dict[str, ColumnSource]:
+    def _sources(self, columns: Mapping[str, Sql | RowPick]) -> dict[str, Late[ColumnSource]]:
         return {name: self._source(sql) for name, sql in columns.items()}
 
-    def _source(self, expression: Sql | RowPick) -> ColumnSource:
+    def _source(self, expression: Sql | RowPick) -> Late[ColumnSource]:
         if isinstance(expression, RowPick):
-            raise _NoOperatorError
+            raise NoOperatorError
         sql = expression.unwrapped()
         if sql.name:
             return sql.name
@@ -267,10 +277,10 @@ class _Builder:
                 return EndValue(key.name, *names)
             if isinstance(value, ValueInRow) and key in value.operands[:2]:  # a null time equals no other
                 return self._finished_state(value)
-        raise _NoOperatorError
+        raise NoOperatorError
 
 
-def _is_sortable(kind: Type) -> bool:
+def is_sortable(kind: Type) -> bool:
     return isinstance(kind, ClientType) or kind == _SECONDS
 
 

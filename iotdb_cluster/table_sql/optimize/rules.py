@@ -27,6 +27,7 @@ from iotdb_cluster.table_sql.optimize.local_times import unroll_calendar_windows
 from iotdb_cluster.table_sql.optimize.lookups import join_lookups
 from iotdb_cluster.table_sql.optimize.nearest_pairs import read_nearest_pairs
 from iotdb_cluster.table_sql.optimize.neighbors import push_neighbors, skip_nan_without_engine
+from iotdb_cluster.table_sql.optimize.programs import compile_program
 from iotdb_cluster.table_sql.optimize.rankings import read_end_rows, read_leading_rows
 from iotdb_cluster.table_sql.optimize.reductions import aggregate_before_joins, aggregate_in_fragments, count_values
 from iotdb_cluster.table_sql.optimize.small_sides import probe_small_sides
@@ -48,6 +49,7 @@ RULES: tuple[Rule, ...] = (
     share_join_keys,
     drop_unused_columns,
     resolve_time_bounds,
+    compile_program,  # leaves the plan as it is
     # In which form the scans return them. These rules must see all conditions of a scan.
     read_end_rows,
     read_leading_rows,

@@ -62,7 +62,7 @@ def push_states(plan: QueryPlan, node: Aggregate, rows: FilteredScan, tests: Seq
     windows += tests
     if (partials := _windowed_plan(plan, rows, windows)) is None:
         return
-    states = _States(plan.names, rows, partials, are_merged=True)
+    states = ScanStates(plan.names, rows, partials, are_merged=True)
     merged = states.aggregates(node.calls)
     # The counts of a view's series do not show which points share a row.
     has_view_fields = scan.table.view is not None and len(scan.table.fields) > 1
@@ -77,7 +77,7 @@ def push_states(plan: QueryPlan, node: Aggregate, rows: FilteredScan, tests: Seq
     if (partials.key or not windows) and _scan_forms_groups(node, rows, form):
         node.step = AggregateStep.NONE
         form = replace(form, fields={}, columns={})
-        merged = _States(plan.names, rows, form, are_merged=False).aggregates(node.calls) or {}
+        merged = ScanStates(plan.names, rows, form, are_merged=False).aggregates(node.calls) or {}
     scan.form = form
     node.columns = merged
     if partials.label:
@@ -88,7 +88,7 @@ def push_states(plan: QueryPlan, node: Aggregate, rows: FilteredScan, tests: Seq
 def ends_read(plan: QueryPlan, node: Aggregate, rows: FilteredScan) -> set[str]:
     """Return "first", "last" or both if an aggregation depends only on those values of a table, or else nothing."""
     partials = StateColumns(rows.scan.time)
-    if node.windows or _States(plan.names, rows, partials, are_merged=True).aggregates(node.calls) is None:
+    if node.windows or ScanStates(plan.names, rows, partials, are_merged=True).aggregates(node.calls) is None:
         return set()
     ends = {column.partition("_")[0] for column in partials.columns.values()}
     return ends if ends <= {"first", "last"} else set()
@@ -140,7 +140,7 @@ def read_end_row(plan: QueryPlan, node: PlanNode, rows: FilteredScan, *, newest:
         return node
     end = "last" if newest else "first"
     scan.form = LatestValues(scan.time if required is None else plan.names.new(), ends=(end,))
-    states = _States(plan.names, rows, scan.form, are_merged=False)
+    states = ScanStates(plan.names, rows, scan.form, are_merged=False)
     if required is not None:
         field = column_value(required, scan.columns[required].type)
         time, value = (states.column(part, field, Needs.ENDS) for part in (f"{end}_time", end))
@@ -162,7 +162,7 @@ def unmerged_aggregates(plan: QueryPlan, scan: ScanPlan, node: Aggregate) -> dic
     if not isinstance(scan.form, StateColumns):
         return None
     partials = replace(scan.form, fields=dict(scan.form.fields), columns=dict(scan.form.columns))
-    columns = _States(plan.names, FilteredScan(scan, ()), partials, are_merged=False).aggregates(node.calls)
+    columns = ScanStates(plan.names, FilteredScan(scan, ()), partials, are_merged=False).aggregates(node.calls)
     return columns if partials == scan.form else None
 
 
@@ -171,7 +171,7 @@ def ignores_repeats(aggregate: SqlAggregate, rows: FilteredScan) -> bool:
     return (aggregate.call.distinct or aggregate.function.ignores_repeats) and rows.is_per_device(aggregate.sql)
 
 
-class _States:
+class ScanStates:
     """The `States` of one scan. Each column that an aggregate requests is added to `partials`."""
 
     def __init__(self, names: ColumnNames, rows: FilteredScan, partials: StateColumns, *, are_merged: bool) -> None:
@@ -203,8 +203,8 @@ class _States:
         return self._is_field(value) and value.type in (*NUMBERS, TIMESTAMP, DATE)
 
     def column(self, part: str, of: SqlValue | None = None, needs: Needs = Needs.COUNT) -> Sql:
-        if of is not None:
-            fields, field = self._partials.fields, self._rows.scan.columns[of.name].name
+        if of is not None and (field := self._field_name(of)) is not None:
+            fields = self._partials.fields
             fields[field] = fields.get(field, needs) | needs
             part = f"{part}_{self._field_numbers.setdefault(field, len(self._field_numbers))}"
         if part not in self._requested:
@@ -258,4 +258,9 @@ class _States:
         return ValueInRow(field_time, row_time, self.column(end, field, Needs.ENDS))
 
     def _is_field(self, value: SqlValue) -> bool:
-        return self._rows.scan.category_of(value.name) is Category.FIELD
+        return self._field_name(value) is not None
+
+    def _field_name(self, value: SqlValue) -> str | None:
+        """Return the name under which a value has states, or None if it has none."""
+        scan = self._rows.scan
+        return scan.columns[value.name].name if scan.category_of(value.name) is Category.FIELD else None

@@ -27,7 +27,7 @@ from iotdb_cluster.table_sql.expressions.types import (
 from iotdb_cluster.table_sql.expressions.values import SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late, assume
 from iotdb_cluster.table_sql.optimize.local_times import searched_micros
-from iotdb_cluster.table_sql.optimize.terms import condition_term, numeric_term, stored_type
+from iotdb_cluster.table_sql.optimize.terms import TermColumns, condition_term, numeric_term, stored_type
 from iotdb_cluster.table_sql.plan.nodes import Aggregate, AggregateStep, TableRead, expressions_of
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.table_sql.plan.scans import Reduction, ScanPlan, TallyPlan
@@ -159,7 +159,7 @@ class _TallyBuilder:
     def _known_finite(self, sql: Sql) -> Sql | None:
         """Return a number without its test for finite values: a slice with others suits no tally of its variance."""
         test = sql.unwrapped()
-        if not isinstance(test, Finite) or (number := numeric_term(self._scan, test.operand)) is None:
+        if not isinstance(test, Finite) or (number := numeric_term(TermColumns.of(self._scan), test.operand)) is None:
             return None
         for function in ("min", "max", "variance"):
             self._measure(test.operand, number.term, function)
@@ -170,7 +170,7 @@ class _TallyBuilder:
 
     def _moment(self, call: SqlCall, function: str, argument: Sql) -> Sql:
         """Return the mean or the population variance of a number, merged from those of the classes."""
-        if (number := numeric_term(self._scan, argument)) is None or number.type not in FLOATS:
+        if (number := numeric_term(TermColumns.of(self._scan), argument)) is None or number.type not in FLOATS:
             raise _NoTallyError
         count, mean, variance = (
             self._filtered(call, self._measure(argument, number.term, name)) for name in ("count", "mean", "variance")
@@ -191,7 +191,7 @@ class _TallyBuilder:
         """Return the result of an aggregate function for the rows of one class."""
         if function == "sum" and kind not in (*WHOLE_NUMBERS, *FLOATS):
             raise _NoTallyError
-        if (number := numeric_term(self._scan, argument)) is not None:
+        if (number := numeric_term(TermColumns.of(self._scan), argument)) is not None:
             column = self._measure(argument, number.term, function)
             return Sql("CAST({} AS {})", column, SQL_TYPES[number.type]) if function in ("min", "max") else column
         if function == "count" and stored_type(self._scan, argument) is not None:

@@ -1,7 +1,7 @@
 """The physical operators that produce a result from the rows of one scan without the engine.
 
-They move, drop and order rows, and finish aggregation states. None evaluates an expression of the user, and none can
-fail, so a query's errors always come from the engine.
+They move, drop and order rows, and finish aggregation states. Only a program's operators also compute terms and states.
+Rows on which they could fail are left to the engine, so a query's errors always come from there.
 """
 
 from __future__ import annotations
@@ -11,6 +11,9 @@ from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.query.requests import Needs
+from iotdb_cluster.table_sql.expressions.temporal.bins import Bins
+from iotdb_cluster.tables.scans.terms import Term
 from iotdb_cluster.tables.scans.value_tests import RowFilter
 
 
@@ -20,6 +23,13 @@ class WindowStart(NamedTuple):
     time: str
     width: int
     origin: int
+
+
+class CalendarWindow(NamedTuple):
+    """The label of the calendar window that contains the scan's `time`."""
+
+    time: str
+    bins: Bins
 
 
 class WindowSeconds(NamedTuple):
@@ -51,7 +61,9 @@ class RepeatedConstant(NamedTuple):
     type: ClientType
 
 
-ColumnSource: TypeAlias = str | WindowStart | WindowSeconds | StateMean | EndValue | RepeatedConstant
+ColumnSource: TypeAlias = (
+    str | WindowStart | CalendarWindow | WindowSeconds | StateMean | EndValue | RepeatedConstant | Term
+)
 
 
 class SortColumn(NamedTuple):
@@ -85,6 +97,17 @@ class RequireWholeGroups:
 
 
 @dataclass(frozen=True, slots=True)
+class ReduceRows:
+    """Returns a row for each group of the `grouping` columns, with its `keys` and its states as in `StateColumns`."""
+
+    grouping: tuple[str, ...]
+    keys: tuple[str, ...]
+    time: str
+    fields: Mapping[str, Needs]
+    columns: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
 class NumberRows:
     """Adds a column that numbers the rows of each partition from 1."""
 
@@ -109,7 +132,9 @@ class LimitRows:
     limit: int | None
 
 
-PhysicalOperator: TypeAlias = ProjectRows | FilterRows | RequireWholeGroups | NumberRows | SortRows | LimitRows
+PhysicalOperator: TypeAlias = (
+    ProjectRows | FilterRows | RequireWholeGroups | ReduceRows | NumberRows | SortRows | LimitRows
+)
 
 
 @dataclass(frozen=True, slots=True)

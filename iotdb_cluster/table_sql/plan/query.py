@@ -14,6 +14,7 @@ from iotdb_cluster.table_sql.expressions.values import ColumnNames, SqlValue
 from iotdb_cluster.table_sql.expressions.variables import Late
 from iotdb_cluster.table_sql.plan.nodes import PlanNode, SharedRead, TableRead, subtree
 from iotdb_cluster.table_sql.plan.operators import DirectPlan
+from iotdb_cluster.table_sql.plan.programs import TableProgram
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.table_sql.plan.subqueries import Subqueries
 
@@ -108,6 +109,7 @@ class QueryPlan:
     view_calendars: Sequence[Calendar] = ()
     fallbacks: Fallbacks = NO_FALLBACKS
     direct: Late[DirectPlan] | None = None
+    program: Late[TableProgram] | None = None
     probes: dict[Probe, PlanNode] = field(default_factory=dict)
     lookups: dict[tuple[ScanPlan, bool], Lookup] = field(default_factory=dict)
     stages: dict[PlanNode, Stage] = field(default_factory=dict)  # by their roots

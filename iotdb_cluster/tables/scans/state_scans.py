@@ -152,7 +152,7 @@ class _AlignedStates:
 
     def arrays(self, name: str, kind: ClientType) -> list[pa.Array]:
         """Return one part of the states, such as "min", as an array for each field."""
-        values = _state_values(self._partials, name)
+        values = state_values(self._partials, name)
         if values is None or not len(self._rows):
             return self._by_field(pa.nulls(self._count, ARROW_TYPES[kind]))
         if len(self._rows) == self._count:
@@ -204,7 +204,8 @@ def _state_columns(needs: Needs, kind: ClientType, has_exact_sums: bool) -> Iter
         yield from (("first", kind), ("last", kind), ("first_time", ClientType.INT64), ("last_time", ClientType.INT64))
 
 
-def _state_values(states: Partials, name: str) -> Values | None:
+def state_values(states: Partials, name: str) -> Values | None:
+    """Return one part of some states, such as "min", or None if they lack it."""
     if name == "sum":
         return None if states.sum_hi is None or states.sum_lo is None else states.sum_hi + states.sum_lo
     values: Values | None = getattr(states, {"min": "low", "max": "high", "remainder": "sum_lo"}.get(name, name))

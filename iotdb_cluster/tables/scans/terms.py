@@ -15,6 +15,7 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.read.text_matching import matches_exactly
 from iotdb_cluster.tables.scans.value_tests import COMPARISONS
 
+WHOLE_DOUBLES_FROM = 1 << 52  # from here on, every DOUBLE is an integer
 ARITHMETIC = {"+": operator.add, "-": operator.sub, "*": operator.mul, "/": operator.truediv}
 
 
@@ -60,7 +61,14 @@ class Binary(_Term, frozen=True, tag="binary"):
     is_checked: bool
 
 
-Term = Stored | IsNull | HasText | AsDouble | Binary
+class Rounded(_Term, frozen=True, tag="rounded"):
+    """A DOUBLE that is multiplied by `scale`, rounded half to even, and divided again. Only programs have it."""
+
+    operand: Term
+    scale: float
+
+
+Term = Stored | IsNull | HasText | AsDouble | Binary | Rounded
 
 
 class UnsuitableRowsError(Exception):
@@ -82,6 +90,12 @@ def evaluate_term(term: Term, columns: Mapping[str, Column]) -> Column:
             return Column(DataType.DOUBLE, np.asarray(numbers.values, np.float64), numbers.valid)
         case Binary():
             return _binary(term, columns)
+        case Rounded(operand, scale):
+            numbers = evaluate_term(operand, columns)
+            values = np.asarray(numbers.values)
+            scaled = values * scale
+            rounded = np.where(np.abs(scaled) < WHOLE_DOUBLES_FROM, (np.rint(scaled) + 0.0) / scale, values)
+            return Column(DataType.DOUBLE, rounded, numbers.valid)
 
 
 def _binary(term: Binary, columns: Mapping[str, Column]) -> Column:

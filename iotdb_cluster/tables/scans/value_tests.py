@@ -1,4 +1,4 @@
-"""Filters that compare columns with constants, and so can be applied to Arrow arrays without an engine."""
+"""Filters that compare columns with constants, and so can be applied without an engine."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.tables.arrays import array_of, column_of, integer_array
+from iotdb_cluster.tables.arrays import Cells, array_of, arrow_of, column_of, integer_array, valid_rows
 
 IS_NULL = "IS NULL"
 IS_NOT_NULL = "IS NOT NULL"
@@ -45,7 +45,7 @@ RowFilter: TypeAlias = tuple[tuple[ValueTest, ...], ...]
 ALL_ROWS: RowFilter = ((),)
 
 
-def passing_rows(alternatives: RowFilter, columns: Mapping[str, pa.Array] | pa.RecordBatch) -> Int64Array:
+def passing_rows(alternatives: RowFilter, columns: Mapping[str, Cells] | pa.RecordBatch) -> Int64Array:
     """Return the positions of the rows that pass a filter."""
     masks = (reduce(operator.and_, (_passes(test, columns[test.column]) for test in tests)) for tests in alternatives)
     return np.flatnonzero(reduce(operator.or_, masks))
@@ -57,13 +57,13 @@ def filter_batch(alternatives: RowFilter, batch: pa.RecordBatch, names: Sequence
     return columns if alternatives == ALL_ROWS else columns.take(integer_array(passing_rows(alternatives, batch)))
 
 
-def _passes(test: ValueTest, array: pa.Array) -> BoolArray:
+def _passes(test: ValueTest, cells: Cells) -> BoolArray:
     if test.symbol in (IS_NULL, IS_NOT_NULL):
-        return _flags(array.is_null() if test.symbol == IS_NULL else array.is_valid())
+        return ~valid_rows(cells) if test.symbol == IS_NULL else valid_rows(cells)
     if isinstance(test.constant, str):
-        is_equal = _flags(pc.is_in(array, value_set=array_of([test.constant], ClientType.STRING)))
-        return is_equal if test.symbol == "=" else ~is_equal & _flags(array.is_valid())
-    column = column_of(array)
+        is_equal = _flags(pc.is_in(arrow_of(cells), value_set=array_of([test.constant], ClientType.STRING)))
+        return is_equal if test.symbol == "=" else ~is_equal & valid_rows(cells)
+    column = column_of(cells)
     values = np.asarray(column.values)
     # A Python float would be rounded to the precision of the column.
     constant = np.float64(test.constant) if isinstance(test.constant, float) else np.int64(test.constant)

@@ -1,0 +1,73 @@
+"""Runs programs on the event loop: in turns with other work, and after one round of read barriers if they need it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from functools import partial
+from typing import TypeAlias
+
+from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.errors import CallerError, SystemFault
+from iotdb_cluster.coordinator.buffered_result import BufferedResult
+from iotdb_cluster.coordinator.read.program_reads import ProgramReads, RoundNeeded
+from iotdb_cluster.coordinator.read.read_indexes import ReadIndexes
+from iotdb_cluster.coordinator.read.slow_shapes import SlowShapes
+from iotdb_cluster.coordinator.read.statement_reads import ReadServices
+from iotdb_cluster.coordinator.read.statement_statistics import RowsRead
+from iotdb_cluster.query.budget import MemoryAccount
+from iotdb_cluster.query.programs import NotAProgram
+from iotdb_cluster.rpc.handler import ResultHeader
+from iotdb_cluster.runtime.cancellation import Abandoned
+from iotdb_cluster.runtime.turns import TurnGate
+
+ROUNDS_MAX = 2  # a second one is needed if the first reveals a shard in another group
+TURN_MS = 2  # of programs in one turn of the event loop, after which writes get theirs
+
+ProgramCall: TypeAlias = Callable[[ProgramReads], tuple[ResultHeader, RowBatch]]
+"""Binds a statement to the node's present state and runs it."""
+
+
+class ProgramRunner:
+    """Runs the programs of one node's clients."""
+
+    def __init__(self, services: ReadServices) -> None:
+        self._node = services.node
+        self._catalog = services.catalog
+        self.gate = TurnGate(self._node.world.clock.monotonic_ms, TURN_MS)
+        self._slow = SlowShapes()
+
+    async def run(
+        self, call: ProgramCall, shape: Hashable, rows_max: int, indexes: ReadIndexes, rows_read: RowsRead
+    ) -> BufferedResult | None:
+        """Return a statement's result, or None if it needs the distributed path, which also reports any error.
+
+        A `shape` that has read too much, or returned more than `rows_max` rows, is not tried for a while.
+        """
+        if not self._node.clock.confirmed.is_set() or self._slow.should_skip(shape):
+            return None
+        reads = ProgramReads(self._node, self._catalog, indexes)
+        try:
+            for _ in range(ROUNDS_MAX + 1):
+                try:
+                    header, rows = await self.gate.run(partial(self._run_inline, call, reads))
+                except RoundNeeded as needed:
+                    await indexes.wait_until_current(needed.groups)
+                else:
+                    if len(rows) > rows_max:
+                        raise Abandoned
+                    self._slow.record_success(shape)
+                    rows_read.local += reads.rows_read
+                    return BufferedResult(header, rows)
+        except Abandoned:
+            self._slow.record_failure(shape)
+        except (NotAProgram, CallerError, SystemFault, RecursionError):
+            return None
+        return None
+
+    def _run_inline(self, call: ProgramCall, reads: ProgramReads) -> tuple[ResultHeader, RowBatch]:
+        node = self._node
+        account = MemoryAccount(node.query_budget, node.settings)
+        try:
+            return node.world.workers.inline(partial(account.run, call, reads))
+        finally:
+            account.close()

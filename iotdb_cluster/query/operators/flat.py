@@ -1,0 +1,56 @@
+"""A tree of operators as a flat list of steps, each of which takes all rows at once and keeps no state."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeAlias
+
+import numpy as np
+
+from iotdb_cluster.common.columns import Column, RowBatch
+from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.query.aggregation.windows import WindowBounds
+from iotdb_cluster.query.requests import SeriesInfo
+
+PLACEHOLDER = "root.device_of_a_program"  # the device for which a flat plan is compiled
+
+
+class FlatArguments(NamedTuple):
+    """What differs between the runs of a flat plan: the device as results show it, and the windows to aggregate."""
+
+    device: str
+    windows: WindowBounds
+
+
+FlatStep: TypeAlias = Callable[[RowBatch, FlatArguments], RowBatch]
+
+
+@dataclass(slots=True)
+class FlatPlan:
+    """The series that a plan reads of one device, and its steps, which get their rows in ascending order of time.
+
+    `window_range` is set for an aggregation: whether its windows descend, and `low` and `high` of `WindowRuns`.
+    For `end_rows` and `is_latest`, see `Program`.
+    """
+
+    series: Sequence[SeriesInfo] = ()
+    low: int = INT64_MIN
+    high: int = INT64_MAX
+    descending: bool = False
+    end_rows: int = 0
+    is_latest: bool = False
+    window_range: tuple[bool, int, int | None] | None = None
+    keeps_rows: bool = True  # no step so far adds or drops rows
+    steps: list[FlatStep] = field(default_factory=list)
+
+    def add(self, step: Callable[[RowBatch], RowBatch], types: Sequence[DataType], *, keeps_rows: bool) -> None:
+        """Add a step that returns columns of these types. It is called only if there are rows."""
+        no_columns = [Column.nulls(kind, 0) for kind in types]
+        self.steps.append(lambda rows, _: step(rows) if len(rows.times) else RowBatch(rows.times, no_columns))
+        self.keeps_rows &= keeps_rows
+
+
+def reversed_rows(rows: RowBatch) -> RowBatch:
+    return rows[np.arange(len(rows.times) - 1, -1, -1)]
