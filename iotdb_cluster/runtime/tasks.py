@@ -92,7 +92,7 @@ def resumed(work: Coroutine[Any, Any, T], awaited: object) -> Generator[Any, Non
             except StopIteration as stop:
                 return stop.value  # type: ignore[no-any-return]
         else:
-            return (yield from work)  # type: ignore[no-any-return,misc]
+            return (yield from work)  # type: ignore[no-any-return]
 
 
 async def completes_within(work: Awaitable[object], timeout_ms: float) -> bool:

@@ -23,7 +23,7 @@ _LONG_STRING = 64  # bytes
 _FEW_STRINGS = 64
 _SMALL_BYTES_MAX = 8 * INLINE_CONVERTED_MAX  # too small for many strings, each of which has an offset of 8 bytes
 _TYPE, _VALUE_BYTES = attrgetter("type"), attrgetter("values.nbytes")
-_WIRE_TYPES = {kind: kind.wire_dtype for kind in DataType if kind is not DataType.TEXT}
+_WIRE_TYPES: dict[DataType, Any] = {kind: kind.wire_dtype for kind in DataType if kind is not DataType.TEXT}
 _WIRE_TIMES = DataType.INT64.wire_dtype
 
 

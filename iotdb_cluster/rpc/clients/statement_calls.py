@@ -52,15 +52,14 @@ async def _first_response(
         raise
     header = cursor.header
     message = with_warnings(header.undo or EXECUTED, header.warnings) if header.undo or header.warnings else None
-    columns = list(header.columns)
     names = header.type_names if login.session.dialect.extended_types else None
-    types = list(names or map(TYPE_NAMES.__getitem__, header.types))
     success = status(Status.SUCCESS, message) if message else plain_success()
-    response = client().TSExecuteStatementResp(success, query_id, columns, header.operation, header.ignore_time, types)
+    response = client().TSExecuteStatementResp(success, query_id, list(header.columns), header.operation)
+    response.ignoreTimeStamp = bool(header.ignore_time) if blocks else header.ignore_time
+    response.dataTypeList = list(names or map(TYPE_NAMES.__getitem__, header.types))
     response.columnNameIndexMap = header.positions_by_name() if blocks else header.name_index
     if blocks:
         response.columnIndex2TsBlockColumnIndexList = header.column_positions()
-        response.ignoreTimeStamp = bool(header.ignore_time)
         response.queryResult = block
         response.moreData = has_more
         response.tableModel = login.session.tables and bool(header.ignore_time)
@@ -143,22 +142,8 @@ async def raw_query(caller: CallContext, req: Any) -> Any:
     login = login_of(caller, req.sessionId)
     if login.session.dialect.exact_patterns:
         return await typed_query_handler(raw_sql)(caller, req)
-    query_id = caller.next_query_id()
-    rows, timeout_ms = fetch_rows(req.fetchSize), timeout_ms_of(caller, req.timeout)
-
-    async def run() -> Any:
-        result = await caller.handler.raw_query(
-            login.session,
-            req.paths,
-            req.startTime,
-            req.endTime,
-            fetch_rows=rows,
-            timeout_ms=timeout_ms,
-            query_id=query_id,
-        )
-        return await _first_response(caller, login, query_id, req.statementId, result, rows, blocks=False)
-
-    return await with_query_timeout(timeout_ms, run())
+    start = partial(caller.handler.raw_query, login.session, req.paths, req.startTime, req.endTime)
+    return await _execute(caller, login, req, start, "query", blocks=False)
 
 
 def fetch_handler(*, blocks: bool = False) -> MethodHandler:

@@ -180,7 +180,7 @@ def _map_reader(wire: Wire, declared: Any) -> _Reader:
 def decode(wire: Wire, struct_type: type[T], frame: Buffer, offset: int) -> T:
     """Validate and decode the struct at `offset`. Raises MalformedMessage if it is invalid."""
     try:
-        value: T = _struct_reader(wire, struct_type)(frame, offset, 0)[0]
+        value: T = _struct_reader(wire, struct_type)(frame, offset, 0)[0]  # type: ignore[arg-type]
     except READ_ERRORS as error:
         raise malformed(error) from None
     return value
