@@ -262,12 +262,12 @@ class SessionExecutor:
         return "COMMIT" if commits else "ROLLBACK"
 
     async def _open(self, query: commands.RunQuery, portal: Portal, batch_rows: int) -> RowStream:
-        views = {name: await self._view_rows(name) for name in query.views}
+        views = {name: await self._view_rows(name) for name in query.views} if query.views else {}
         self.transaction.has_queried = True
-        session = portal.environment.session._replace(
-            views=views, waiting_tables=frozenset(self.transaction.rows.counts)
-        )
-        environment = portal.environment._replace(session=session)
+        environment, waiting_tables = portal.environment, self.transaction.rows.counts
+        if views or waiting_tables:
+            session = environment.session._replace(views=views, waiting_tables=frozenset(waiting_tables))
+            environment = environment._replace(session=session)
         with self._resources.messages.reserve(session_views.ROW_BYTES * sum(map(len, views.values()))):
             result = await self._queries.execute(query, environment, portal.parameters, batch_rows)
         views.clear()  # the query has copied them into its own budget

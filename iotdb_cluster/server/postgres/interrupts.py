@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import Callable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager
+from types import TracebackType
 
 from iotdb_cluster.server.postgres.errors import FatalError, PostgresError, SqlState
 
@@ -21,21 +22,33 @@ class Interrupts:
         self._is_cancel_pending = False
         self._timeout: asyncio.Timeout | None = None
         self._is_statement = False
+        self._timeout_error = SqlState.CANCELED, ""
         self._ending: tuple[SqlState, str] | None = None
 
-    @asynccontextmanager
-    async def step(self, timeout_ms: int, state: SqlState, reason: str) -> AsyncIterator[None]:
+    def step(self, timeout_ms: int, state: SqlState, reason: str) -> AbstractAsyncContextManager[None]:
         """Run a block with a timeout, or without one for 0. Its error is fatal unless `state` is CANCELED."""
         self._is_statement = state is SqlState.CANCELED
         self._raise_if_interrupted()
+        self._timeout = asyncio.timeout(timeout_ms / 1000) if timeout_ms else asyncio.timeout_at(None)
+        self._timeout_error = state, reason
+        return self  # a generator would double the cost, and each message takes several steps
+
+    async def __aenter__(self) -> None:
+        if self._timeout is not None:
+            await self._timeout.__aenter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        timeout, self._timeout = self._timeout, None
         try:
-            async with asyncio.timeout(timeout_ms / 1000 or None) as self._timeout:
-                yield
-        except TimeoutError:
+            if timeout is not None:
+                await timeout.__aexit__(kind, error, traceback)
+        except TimeoutError as expiry:
+            error = expiry
+        if isinstance(error, TimeoutError):
             self._raise_if_interrupted()
-            raise (PostgresError if self._is_statement else FatalError)(state, reason) from None
-        finally:
-            self._timeout = None
+            raise (PostgresError if self._is_statement else FatalError)(*self._timeout_error) from None
 
     @contextmanager
     def serving(self) -> Iterator[None]:

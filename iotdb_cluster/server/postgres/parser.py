@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import re
 import shlex
+import string
 from collections.abc import Callable
 from functools import partial
 from itertools import pairwise
 
+from iotdb_cluster.common.lexical_rules import DOUBLE_QUOTED, POSTGRES, opening, unambiguous
+from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.common.postgres.queries import SESSION_VIEWS
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.server.postgres import commands
@@ -15,7 +18,7 @@ from iotdb_cluster.server.postgres.commands import SessionCommand
 from iotdb_cluster.server.postgres.copy_options import parse_copy_options
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState, not_supported
 from iotdb_cluster.server.postgres.insert_parser import parse_insert, parse_target
-from iotdb_cluster.server.postgres.session_calls import parse_session_calls
+from iotdb_cluster.server.postgres.session_calls import EFFECT_FUNCTIONS, parse_session_calls
 from iotdb_cluster.server.postgres.settings import ISOLATION_LEVELS
 from iotdb_cluster.server.postgres.tokens import TokenStream, split_statements
 
@@ -45,9 +48,20 @@ _SETTING_PHRASES = {
 }
 _SINGLE_ROWS = {"next": ("forward", 1), "first": ("absolute", 1), "prior": ("backward", 1), "last": ("absolute", -1)}
 
+# One query without comments and dollar quotes. Unless it has one of the names, its tokens are of no use to the port.
+_SINGLE_QUERY = re.compile(
+    rf"""\s*+(?P<query>(?i:select|with)\s
+    (?>[^'";$/-]++|{unambiguous("'")}|{DOUBLE_QUOTED.closed}|\$[0-9]|(?!{opening(POSTGRES.comments)})[/-])*+)[;\s]*+""",
+    re.ASCII | re.VERBOSE,
+)
+_NAMES_FOR_PORT = re.compile("|".join(sorted({"insert", *EFFECT_FUNCTIONS, *SESSION_VIEWS})))
+
 
 def parse_commands(text: str) -> list[SessionCommand]:
     """Parse the statements of a message: at least one, which may be empty. Raises PostgresError or LexicalError."""
+    match = _SINGLE_QUERY.fullmatch(text) if len(text) <= STATEMENT_TOKENS_MAX else None
+    if match and not _NAMES_FOR_PORT.search(text.lower()):
+        return [commands.RunQuery(match["query"].rstrip(string.whitespace), offset=match.start("query"))]
     parsed = []
     for tokens in split_statements(text):
         parsed.append(_command(tokens))

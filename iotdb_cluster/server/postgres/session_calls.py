@@ -25,7 +25,7 @@ SESSION_FUNCTIONS = {
     "pg_sleep": (("float8",), "void"),
 }
 SESSION_CALLS_MAX = 100  # per statement
-_EFFECTS = SESSION_FUNCTIONS.keys() - {"current_setting"}
+EFFECT_FUNCTIONS = SESSION_FUNCTIONS.keys() - {"current_setting"}
 # These would read the results of the calls, or drop rows after the calls have run.
 _REFUSED_CLAUSES = ("union", "intersect", "except", "group", "order", "offset")
 _ITEM_ENDS = (",", "from", "where", "having", "limit", "fetch", *_REFUSED_CLAUSES)
@@ -40,11 +40,11 @@ class _SelectItem(NamedTuple):
 def parse_session_calls(tokens: TokenStream) -> commands.CallFunctions | None:
     """Parse a SELECT that calls a function with an effect. For any other query, consume nothing and return None."""
     items = []
-    if tokens.names_among(_EFFECTS) and tokens.accept("select") and not tokens.accept("distinct"):
+    if tokens.names_among(EFFECT_FUNCTIONS) and tokens.accept("select") and not tokens.accept("distinct"):
         with suppress(PostgresError):  # the translator reports syntax errors
             items = tokens.separated(lambda: _item(tokens))
     calls = {index: item.call for index, item in enumerate(items) if item.call is not None}
-    effect = next((call.function for call in calls.values() if call.function in _EFFECTS), None)
+    effect = next((call.function for call in calls.values() if call.function in EFFECT_FUNCTIONS), None)
     if effect is None:
         tokens.position = 0
         return None

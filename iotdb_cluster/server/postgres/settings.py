@@ -193,7 +193,8 @@ class SessionSettings:
         self._initial = {name: setting.default for name, setting in _SETTINGS.items()} | dict(server_values)
         self.state = SettingValues(self._initial, self._initial)
         self._initial |= {name: self.validate(name, value) for name, value in client_values.items()}
-        self._reported: dict[str, str] = {}
+        self._reported: Mapping[str, str] = {}  # the values at the last call of `take_reports`
+        self._settled: SettingValues | None = None  # the state after the last transaction
         self.end_transaction()
 
     @property
@@ -206,7 +207,8 @@ class SessionSettings:
         return self.state.current[name]
 
     def duration_ms(self, name: str) -> int:
-        return parse_duration(self.get(name))
+        text = self.state.current[name]
+        return 0 if text == "0" else parse_duration(text)
 
     def validate(self, name: str, text: str | None) -> str:
         """Return a value in canonical form, or the initial value for None. This may read the file of a time zone."""
@@ -243,13 +245,15 @@ class SessionSettings:
 
     def end_transaction(self) -> None:
         """Discard the values of SET LOCAL and SET TRANSACTION."""
-        lasting = self.state.lasting
-        values = {**lasting, **{name: lasting[f"default_{name}"] for name in TRANSACTION_MODES}}
-        self.state = SettingValues(values, values)
+        if self.state is not self._settled:
+            lasting = self.state.lasting
+            values = {**lasting, **{name: lasting[f"default_{name}"] for name in TRANSACTION_MODES}}
+            self.state = self._settled = SettingValues(values, values)
 
     def take_reports(self) -> list[tuple[str, str]]:
         """Return the settings that drivers track and that have changed since the last call."""
         current = self.state.current
-        changes = {name: current[name] for name in _REPORTED if self._reported.get(name) != current[name]}
-        self._reported |= changes
-        return [(display_name(name), value) for name, value in changes.items()]
+        reported, self._reported = self._reported, current
+        if current is reported:
+            return []
+        return [(display_name(name), current[name]) for name in _REPORTED if reported.get(name) != current[name]]

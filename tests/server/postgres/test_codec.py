@@ -4,7 +4,7 @@ import os
 import random
 import struct
 from collections import Counter
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, tzinfo
 from decimal import Decimal
 from fractions import Fraction
 from zoneinfo import ZoneInfo
@@ -20,9 +20,9 @@ from psycopg.pq import Format
 from iotdb_cluster.common.postgres.queries import PostgresColumn
 from iotdb_cluster.common.postgres.quoting import LexicalError
 from iotdb_cluster.common.postgres.types import TYPES_BY_NAME
-from iotdb_cluster.server.postgres import messages
+from iotdb_cluster.server.postgres import commands, messages
 from iotdb_cluster.server.postgres.errors import PostgresError, state_of
-from iotdb_cluster.server.postgres.formats.rows import data_rows
+from iotdb_cluster.server.postgres.formats.rows import ARRAY_ROWS_MIN, data_rows
 from iotdb_cluster.server.postgres.formats.text import text_values
 from iotdb_cluster.server.postgres.parameters import bind_parameters
 from iotdb_cluster.server.postgres.parser import parse_commands
@@ -64,6 +64,9 @@ def test_psycopg_decodes_both_formats_of_sliced_columns(name: str, data: st.Data
             assert (count, len(body)) == (1, 6 + max(size, 0))
             decoded.append(None if size < 0 else loader.load(body[6:]))
         assert decoded == expected
+        repeated = pa.concat_batches([batch] * ARRAY_ROWS_MIN)
+        many = data_rows([PostgresColumn("v", kind)], [bool(wire_format)], ZoneInfo("America/St_Johns"), repeated)
+        assert bytes(many) == bytes(encoded) * ARRAY_ROWS_MIN
 
 
 @pytest.mark.parametrize(("dtype", "fixed_below"), [(np.float32, 6), (np.float64, 15)])
@@ -93,6 +96,56 @@ def test_years_outside_the_range_of_python_are_formatted() -> None:
     instants = pa.array([day * 86_400_000_000 for day in days], pa.timestamp("us", "UTC"))
     expected = ["0001-12-31 00:53:28+00:53:28 BC", "10000-01-01 01:00:00+01"]
     assert text_values(instants, ZoneInfo("Europe/Berlin")).to_pylist() == expected
+
+
+@pytest.mark.parametrize("zone", [None, UTC, ZoneInfo("Pacific/Kiritimati"), ZoneInfo("America/St_Johns")])
+@pytest.mark.parametrize("fractions", [(0,), (500_000, 10, 1), (0, 120_000)])
+def test_timestamps_have_no_trailing_zeros(zone: tzinfo | None, fractions: tuple[int, ...]) -> None:
+    days = (
+        datetime(2, 1, 1),
+        datetime(987, 6, 5, 4, 3, 20),
+        datetime(1969, 12, 31, 23, 59, 50),
+        datetime(9999, 12, 29),
+    )
+    instants = [day.replace(microsecond=fraction, tzinfo=zone and UTC) for day in days for fraction in fractions]
+    expected = []
+    for instant in instants:
+        text = (instant.astimezone(zone) if zone else instant).isoformat(" ", "microseconds")
+        expected.append(text[:26].rstrip("0").rstrip(".") + text[26:].removesuffix(":00"))
+    assert text_values(pa.array(instants), zone or UTC).to_pylist() == expected
+
+
+def test_a_query_is_the_same_command_whether_or_not_the_port_reads_its_tokens() -> None:
+    rng = random.Random(1)
+    starts = ("select ", " \n\vSELECT\t", "With ", "selected ", "select\xa0", "ſelect ")
+    pieces = [
+        *"'\"$;\\-/* \n1eü\xa0",
+        "';'",
+        '";"',
+        "''",
+        "$1",
+        "$a$",
+        "E'\\''",
+        "U&",
+        "x",
+        "PG_Sleep(1)",
+        "pg_cursors",
+    ]
+    pieces += ["insert into", "/*+ NO_PUSHDOWN */"]
+
+    def outcome(text: str) -> object:
+        try:
+            return parse_commands(text)
+        except (LexicalError, PostgresError) as error:
+            return type(error)
+
+    queries = 0
+    for _ in range(5_000):
+        text = rng.choice(starts) + "".join(rng.choices(pieces, k=rng.randrange(6)))
+        parsed = outcome(f"    {text}")
+        assert parsed == outcome(f"/**/{text}"), text  # a comment makes the port use its lexer
+        queries += isinstance(parsed, list) and isinstance(parsed[0], commands.RunQuery)
+    assert queries > 1_000
 
 
 def test_mutated_input_is_decoded_or_gets_a_client_error() -> None:

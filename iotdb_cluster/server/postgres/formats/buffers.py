@@ -47,9 +47,16 @@ def bytes_of(array: pa.Array) -> memoryview:
     return memoryview(array.buffers()[2] or b"").cast("B")[offsets[0] : offsets[-1]]
 
 
-def arrow_array(values: NDArray[Any]) -> pa.Array:
+def cells_of(array: pa.Array) -> list[Any]:
+    """Return the bytes of each value of a string array, or None for null."""
+    return list(array.view(pa.large_binary()).to_pylist())
+
+
+def arrow_array(values: NDArray[Any], kind: pa.DataType | None = None) -> pa.Array:
+    """Wrap values as an array of their own type, or of another `kind` with the same width."""
     data = np.packbits(values, bitorder="little") if values.dtype == bool else np.ascontiguousarray(values)
-    return pa.Array.from_buffers(pa.from_numpy_dtype(values.dtype), len(values), [None, pa.py_buffer(data)])
+    kind = pa.from_numpy_dtype(values.dtype) if kind is None else kind
+    return pa.Array.from_buffers(kind, len(values), [None, pa.py_buffer(data)])
 
 
 def split_bytes(data: bytes | NDArray[Any], sizes: NDArray[Any]) -> pa.Array:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Sequence
 from datetime import tzinfo
+from itertools import chain, starmap
 
 import numpy as np
 import pyarrow as pa
@@ -11,6 +13,7 @@ import pyarrow.compute as pc
 
 from iotdb_cluster.common.postgres.copy_escapes import ESCAPE_LETTERS
 from iotdb_cluster.common.postgres.queries import PostgresColumn
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.server.postgres import messages
 from iotdb_cluster.server.postgres.copy_options import ALL_COLUMNS, CopyOptions
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
@@ -26,7 +29,10 @@ from iotdb_cluster.server.postgres.formats.binary import (
 )
 from iotdb_cluster.server.postgres.formats.text import text_values
 
+ARRAY_ROWS_MIN = tunable(200, tests=(0,))  # for fewer rows, the fixed cost of joining arrays exceeds its gain
 _BINARY_HEADER = COPY_SIGNATURE + bytes(8)
+_NULL_FIELD = (-1).to_bytes(4, signed=True)
+_ROW_HEAD = struct.Struct("!ciH")  # the type of the message, its length, and the number of fields
 
 
 def _frame(kind: bytes, pieces: Sequence[Piece]) -> memoryview:
@@ -35,22 +41,29 @@ def _frame(kind: bytes, pieces: Sequence[Piece]) -> memoryview:
     return buffers.bytes_of(join_pieces([np.full(rows, kind[0], np.uint8), lengths, *pieces]))
 
 
-def _fields(
-    columns: Sequence[PostgresColumn], formats: Sequence[bool], zone: tzinfo, batch: pa.RecordBatch
-) -> list[Piece]:
-    pieces: list[Piece] = [np.full(batch.num_rows, len(columns), ">u2")]
-    for column, is_binary, array in zip(columns, formats, batch.columns, strict=True):
-        if pa.types.is_dictionary(array.type):
-            array = array.dictionary_decode()
-        pieces += field_pieces(array, binary_values(array, column.type) if is_binary else text_values(array, zone))
-    return pieces
+def _fields(array: pa.Array, values: Piece) -> list[bytes]:
+    """Return what `field_pieces` does, as one string for each row."""
+    cells = values.view(f"V{values.itemsize}").tolist() if isinstance(values, np.ndarray) else buffers.cells_of(values)
+    if array.null_count:
+        for index in buffers.flags_of(array.is_null()).nonzero()[0].tolist():
+            cells[index] = None
+    return [_NULL_FIELD if cell is None else len(cell).to_bytes(4) + cell for cell in cells]
 
 
 def data_rows(
-    columns: Sequence[PostgresColumn], formats: Sequence[bool], zone: tzinfo, batch: pa.RecordBatch
-) -> memoryview:
-    """Encode a batch that is not empty as DataRow messages. A format is True if it is binary."""
-    return _frame(b"D", _fields(columns, formats, zone, batch))
+    columns: Sequence[PostgresColumn], formats: Sequence[bool], zone: tzinfo, batch: pa.RecordBatch, kind: bytes = b"D"
+) -> bytes | memoryview:
+    """Encode a batch that is not empty as messages of the DataRow layout. A format is True if it is binary."""
+    encoded: list[tuple[pa.Array, Piece]] = []
+    for column, is_binary, array in zip(columns, formats, batch.columns, strict=True):
+        if isinstance(array, pa.DictionaryArray):
+            array = array.dictionary_decode()
+        encoded.append((array, binary_values(array, column.type) if is_binary else text_values(array, zone)))
+    width = len(columns)
+    if width and batch.num_rows < ARRAY_ROWS_MIN:
+        rows = map(b"".join, zip(*starmap(_fields, encoded), strict=True))
+        return b"".join([_ROW_HEAD.pack(kind, 6 + len(row), width) + row for row in rows])
+    return _frame(kind, [np.full(batch.num_rows, width, ">u2"), *chain.from_iterable(starmap(field_pieces, encoded))])
 
 
 class CopyEncoder:
@@ -73,7 +86,7 @@ class CopyEncoder:
     def rows(self, batch: pa.RecordBatch) -> bytes | memoryview:
         if not self._is_binary:
             return self._lines(batch)
-        data = _frame(b"d", _fields(self._columns, [True] * len(self._columns), self._zone, batch))
+        data = data_rows(self._columns, [True] * len(self._columns), self._zone, batch, b"d")
         header, self._unsent_header = self._unsent_header, b""
         if not header:
             return data

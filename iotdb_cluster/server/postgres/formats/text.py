@@ -15,6 +15,7 @@ from iotdb_cluster.server.postgres.formats.buffers import STRING, choose, concat
 
 # The decimal exponents at which Arrow's notation differs from PostgreSQL's, by the width of the type.
 _DIFFERING_EXPONENTS = {4: (*range(-9, -4), *range(6, 10)), 8: (*range(-9, -4), *range(10, 15))}
+_PLAIN_BELOW = {4: 1e6, 8: 1e10}  # from 1e-4 up to this, the notations agree
 _NEEDS_QUOTES = r'(?i)^$|^null$|[{},"\\ \t\n\r\v\f]'
 
 
@@ -96,7 +97,7 @@ def _floats(array: pa.Array) -> pa.Array:
     strings, width = array.cast(STRING), array.type.byte_width
     values = buffers.numbers_of(array, f"f{width}")
     sizes = np.abs(values)
-    if (((sizes >= 1e-4) & (sizes < 1e6)) | (sizes == 0)).all():
+    if (((sizes >= 1e-4) & (sizes < _PLAIN_BELOW[width])) | (sizes == 0)).all():
         return strings
     if width == 4 and (sizes >= 2**24).any():
         strings = _avoid_real_midpoints(strings, values)
