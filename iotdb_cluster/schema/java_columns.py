@@ -6,8 +6,11 @@ import msgspec
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, TextColumn, Values, concat_values, offsets_of
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.schema.javatext import PLAIN_MAX, PLAIN_MIN, java_text
+
+ARRAY_FLOATS_MIN = tunable(64, tests=(0,))  # for fewer values, the fixed cost of the fast path exceeds its gain
 
 
 def split_terminated(data: bytes, terminator: bytes) -> TextColumn:
@@ -76,6 +79,8 @@ def printed_floats(values: Array) -> Array:
     """
     values = np.ascontiguousarray(values, np.float32)
     with np.errstate(invalid="ignore"):  # signalling NaNs
+        if len(values) < ARRAY_FLOATS_MIN:
+            return _through_strings(values)
         wide = values.astype(np.float64)
     doubles, size = wide.copy(), np.abs(wide)
     # Below a power of two floats are closer together, so its shortest digits need not be the nearest ones.
@@ -93,5 +98,9 @@ def printed_floats(values: Array) -> Array:
         pending = pending[~same]
     on_slow_path = np.isfinite(wide) & ~on_fast_path & (size > 0)
     if on_slow_path.any():
-        doubles[on_slow_path] = values[on_slow_path].astype(np.str_).astype(np.float64)
+        doubles[on_slow_path] = _through_strings(values[on_slow_path])
     return doubles
+
+
+def _through_strings(values: Array) -> Array:
+    return values.astype(np.bytes_).astype(np.float64)

@@ -7,8 +7,10 @@ import contextlib
 import logging
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
+from functools import partial
 from typing import Any, TypeVar
 
 import uvloop
@@ -21,16 +23,18 @@ T = TypeVar("T")
 
 STOP_S_MAX = 2  # time for responses in progress to finish when the node stops
 STUCK_S = 60  # how long the node's loop may leave a probe unanswered
+QUERIES_PER_TURN = 8  # of one port; a small query runs to its end without letting other tasks run
 
 
 class _Job:
     """A coroutine for the node's loop. `task` belongs to that loop, and `waiter` to the port's."""
 
-    __slots__ = ("is_done", "task", "waiter", "work")
+    __slots__ = ("is_done", "is_query", "task", "waiter", "work")
     task: asyncio.Task[Any]
 
-    def __init__(self, work: Coroutine[Any, Any, Any], waiter: asyncio.Future[None]) -> None:
+    def __init__(self, work: Coroutine[Any, Any, Any], waiter: asyncio.Future[None], is_query: bool) -> None:
         self.work = work
+        self.is_query = is_query
         self.waiter = waiter
         self.is_done = False
 
@@ -45,8 +49,10 @@ class NodeLoop:
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._submitted: list[_Job] = []  # used by the port's thread
-        self._running: dict[asyncio.Task[Any], _Job] = {}  # used by the node's thread, as is the next
+        self._running: dict[asyncio.Task[Any], _Job] = {}  # used by the node's thread, as are the next three
         self._finished: list[_Job] = []
+        self._waiting_queries = deque[_Job]()
+        self._starting_queries = 0  # whose first step is in the next turn
         self._probed_s: float | None = None  # when the unanswered probe was sent
 
     def is_stuck(self) -> bool:
@@ -60,13 +66,14 @@ class NodeLoop:
     def _answer_probe(self) -> None:
         self._probed_s = None
 
-    async def run(self, work: Coroutine[Any, Any, T], *, interruptible: bool = True) -> T:
+    async def run(self, work: Coroutine[Any, Any, T], *, interruptible: bool = True, is_query: bool = False) -> T:
         """Run a coroutine on the node's loop and return its result. Raises RuntimeError if the node has stopped.
 
         Cancelling the caller cancels interruptible work. Other work finishes first, so the caller keeps its permits.
+        Only a few queries start in each turn, so that a flood of them does not delay other work.
         """
         port_loop = asyncio.get_running_loop()
-        job = _Job(work, port_loop.create_future())
+        job = _Job(work, port_loop.create_future(), is_query)
         if not self._submitted:
             port_loop.call_soon(self._send_jobs)
         self._submitted.append(job)
@@ -74,9 +81,8 @@ class NodeLoop:
             await job.waiter
         except asyncio.CancelledError:
             if interruptible:
-                self._send_jobs()  # the task must exist before it is cancelled
-                with contextlib.suppress(RuntimeError):  # the node has stopped
-                    self._loop.call_soon_threadsafe(lambda: job.task.cancel())
+                self._send_jobs()  # the job must arrive before its cancellation
+                self.notify(partial(self._cancel, job))
             elif not job.is_done:
                 job.waiter = port_loop.create_future()
                 await job.waiter
@@ -95,6 +101,8 @@ class NodeLoop:
     async def cancel_jobs(self) -> None:
         """Cancel the jobs that a closed port has left, and wait until they end. Call this on the node's loop."""
         await next_turn()  # starts the jobs that the port submitted while it was closing
+        while self._waiting_queries:
+            self._waiting_queries.pop().work.close()
         await cancel_and_wait(*self._running)
 
     def _send_jobs(self) -> None:
@@ -108,23 +116,53 @@ class NodeLoop:
                 if not job.waiter.done():
                     job.waiter.set_exception(error)
 
-    def _start(self, jobs: list[_Job]) -> None:
+    def _cancel(self, job: _Job) -> None:
+        if job in self._waiting_queries:
+            self._waiting_queries.remove(job)
+            job.work.close()
+        elif hasattr(job, "task"):  # unless `cancel_jobs` has dropped it
+            job.task.cancel()
+
+    def _start(self, arrived: list[_Job]) -> None:
+        jobs: list[_Job] = []
+        for job in arrived:
+            (self._waiting_queries if job.is_query else jobs).append(job)
+        while self._waiting_queries and self._starting_queries < QUERIES_PER_TURN:
+            self._starting_queries += 1
+            jobs.append(self._waiting_queries.popleft())
         for job in jobs:
             job.task = task = self._loop.create_task(job.work)
             self._running[task] = job
-            task.add_done_callback(self._finish)
+        if jobs:
+            self._loop.call_soon(self._collect, jobs)
+
+    def _collect(self, jobs: list[_Job]) -> None:
+        """Return the results of the jobs that have ended in their first step. A callback would take two more turns."""
+        for job in jobs:
+            self._starting_queries -= job.is_query
+            if job.task.done():
+                self._finish(job.task)
+            else:
+                job.task.add_done_callback(self._finish_later)
+        if self._waiting_queries:
+            self._start([])
+        self._send_results()
+
+    def _finish_later(self, task: asyncio.Task[Any]) -> None:
+        if not self._finished:
+            self._loop.call_soon(self._send_results)
+        self._finish(task)
 
     def _finish(self, task: asyncio.Task[Any]) -> None:
         if not task.cancelled():
             task.exception()  # marks it as retrieved: the client may have disconnected
-        if not self._finished:
-            self._loop.call_soon(self._send_results)
         self._finished.append(self._running.pop(task))
 
     def _send_results(self) -> None:
         jobs, self._finished = self._finished, []
-        with contextlib.suppress(RuntimeError):  # the port has closed
-            jobs[0].waiter.get_loop().call_soon_threadsafe(_wake, jobs)
+        if jobs:
+            with contextlib.suppress(RuntimeError):  # the port has closed
+                jobs[0].waiter.get_loop().call_soon_threadsafe(_wake, jobs)
 
 
 def _wake(jobs: list[_Job]) -> None:

@@ -21,7 +21,7 @@ from iotdb_cluster.server import open_files
 from iotdb_cluster.server.http import connections
 from iotdb_cluster.server.http.listener import start_web
 from iotdb_cluster.server.mqtt.listener import start_mqtt
-from iotdb_cluster.server.port_threads import NodeLoop
+from iotdb_cluster.server.port_threads import QUERIES_PER_TURN, NodeLoop
 from tests.support import mqtt_packets as mqtt
 from tests.support.write_interfaces import reserved_port
 
@@ -176,6 +176,33 @@ async def test_cancelling_a_caller_stops_only_its_interruptible_work(turns: int)
     released.set()
     await asyncio.wait([write, neighbor])
     assert (write.cancelled(), neighbor.result(), finished) == (True, "neighbor", ["write", "neighbor"])
+
+
+async def test_a_write_overtakes_a_flood_of_queries_that_never_wait() -> None:
+    node_loop, loop = NodeLoop(), asyncio.get_running_loop()
+    turns: list[list[int]] = [[]]  # the queries that ran in each; -1 is the write
+
+    def count_turns() -> None:
+        turns.append([])
+        if not all(task.done() for task in callers):
+            loop.call_soon(count_turns)
+
+    async def work(number: int) -> int:
+        turns[-1].append(number)
+        return number
+
+    callers = [asyncio.create_task(node_loop.run(work(number), is_query=number >= 0)) for number in (*range(100), -1)]
+    count_turns()
+    while not any(turns):  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    callers[90].cancel()
+    await asyncio.wait(callers)
+
+    assert -1 in next(filter(None, turns))
+    queries = [[number for number in turn if number >= 0] for turn in turns]
+    assert max(map(len, queries)) == QUERIES_PER_TURN
+    assert [number for turn in queries for number in turn] == [*range(90), *range(91, 100)]
+    assert [task.result() for task in callers if not task.cancelled()] == [*range(90), *range(91, 100), -1]
 
 
 @pytest.mark.parametrize(("hard", "raised"), [(4_096, 4_096), (resource.RLIM_INFINITY, 160_000)])

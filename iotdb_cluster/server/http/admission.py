@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
-from contextlib import asynccontextmanager
-from enum import StrEnum
+from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
 from typing import TypeVar
 
@@ -18,7 +16,7 @@ from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.limits import KIB, WEB_BODY_BYTES_MAX, WEB_LARGE_BODIES_MAX, WEB_SMALL_BODY_BYTES
 from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES, RESERVED_CONNECTIONS, SMALL_REQUEST_BYTES, LimitLog
 from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
-from iotdb_cluster.server.http.permits import Permit, RequestPool
+from iotdb_cluster.server.http.permits import HttpWorkload, Permit, RequestPool
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.transfers import (
     DEFAULT_UPLOAD,
@@ -26,6 +24,7 @@ from iotdb_cluster.server.http.transfers import (
     UploadRules,
     content_encoding,
     decompress,
+    take_small_body,
     too_large,
 )
 
@@ -46,16 +45,6 @@ _ADMINISTRATION = re.compile(
     re.IGNORECASE,
 )
 _INSERT = re.compile(_SQL + rb"insert\b(?!.*select\b)", re.IGNORECASE)
-
-
-class HttpWorkload(StrEnum):
-    """The kinds of HTTP request. Each has its own pool."""
-
-    SMALL_WRITE = "small writes"
-    WRITE = "writes"
-    QUERY = "queries"
-    STATEMENT = "statements"
-    ADMINISTRATION = "administrative requests"
 
 
 def workload_of_route(path: str, is_query: bool) -> HttpWorkload:
@@ -116,27 +105,32 @@ class HttpAdmission:
         self, request: web.Request, store: Callable[[bytes], Awaitable[T]], rules: UploadRules = DEFAULT_UPLOAD
     ) -> T:
         """Call `store` with the decompressed body when the write may run. Raises HttpError."""
-        connection, encoding, content = self._connections.of(request), content_encoding(request), request.content
-        if not encoding and content.is_eof() and content.total_bytes <= SMALL_REQUEST_BYTES and not content.exception():
-            return await self._small_write(connection, content.read_nowait(), store, rules)
+        connection, encoding = self._connections.of(request), content_encoding(request)
+        if not encoding and (body := take_small_body(request)) is not None:
+            return await self._small_write(connection, body, store, rules)
         permit = Permit(connection)
         with self._write_bodies.transfer(connection.client) as transfer:
             data = await self._write_bodies.receive(request, transfer, rules)
             body = await decompress(data, encoding, SMALL_REQUEST_BYTES) if len(data) <= SMALL_REQUEST_BYTES else data
             if len(body) <= SMALL_REQUEST_BYTES:
                 return await self._small_write(connection, body, store, rules)
-            async with self._start(permit, HttpWorkload.WRITE, data, encoding, rules) as body:
-                return await store(body)
+            try:
+                return await store(await self._start(permit, HttpWorkload.WRITE, data, encoding, rules))
+            finally:
+                self.leave(permit)
 
     async def _small_write(
         self, connection: HttpConnection, body: bytes, store: Callable[[bytes], Awaitable[T]], rules: UploadRules
     ) -> T:
-        """Run a small write. Unless it must wait, this avoids context managers, which would add a tenth to its cost."""
+        """Run a small write. Unless it must wait, it needs no `Permit`, which would add to its cost."""
         client, workload = connection.client, HttpWorkload.SMALL_WRITE
         pool = self._pools[workload]
         if not pool.try_acquire(client):
-            async with self._start(Permit(connection), workload, body, "", rules):
-                return await store(body)
+            permit = Permit(connection)
+            try:
+                return await store(await self._start(permit, workload, body, "", rules))
+            finally:
+                self.leave(permit)
         try:
             self._enqueue(workload, connection)
             try:
@@ -146,22 +140,24 @@ class HttpAdmission:
         finally:
             pool.release(client)
 
-    @asynccontextmanager
-    async def admit(
-        self, request: web.Request, route: HttpWorkload, permit: Permit, *, may_try: bool = False
-    ) -> AsyncIterator[bytes]:
-        """Yield the decompressed body when a query or statement may run. Raises HttpError.
+    async def admit(self, request: web.Request, route: HttpWorkload, permit: Permit, *, may_try: bool = False) -> bytes:
+        """Return the decompressed body when a query or statement may run. Raises HttpError. Always `leave` afterwards.
 
         If it `may_try`, a query that would have to wait starts as a trial; see `Session.is_trial`.
         """
         encoding = content_encoding(request)
-        with self._other_bodies.transfer(permit.client) as transfer:
-            data = await self._other_bodies.receive(request, transfer)
-            may_try &= len(data) <= PROGRESS_BYTES
-            async with self._start(permit, _classify(route, data), data, encoding, may_try=may_try) as body:
-                yield body
+        data = await self._other_bodies.receive(request, permit.body)
+        may_try &= len(data) <= PROGRESS_BYTES
+        return await self._start(permit, _classify(route, data), data, encoding, may_try=may_try)
 
-    @asynccontextmanager
+    def leave(self, permit: Permit) -> None:
+        """Release what a request holds, whether or not it has started. This may be repeated."""
+        permit.end()
+        if permit.workload is not None:
+            self._dequeue(permit.workload, permit.connection)
+            permit.workload = None
+        self._other_bodies.release(permit.body)
+
     async def _start(
         self,
         permit: Permit,
@@ -171,36 +167,32 @@ class HttpAdmission:
         rules: UploadRules = DEFAULT_UPLOAD,
         *,
         may_try: bool = False,
-    ) -> AsyncIterator[bytes]:
-        """Wait for a permit from the pool that suits the body's size, and yield the decompressed body."""
+    ) -> bytes:
+        """Wait for a permit from the pool that suits the body's size, and return the decompressed body."""
         self._enqueue(workload, permit.connection)
-        try:
-            if len(data) <= WEB_SMALL_BODY_BYTES:
-                pool = self._pools[workload]
-                self._refuse_if_hopeless(pool, permit.client, rules)
-                if workload is HttpWorkload.WRITE:
-                    await self._start_write(permit, _write_permits(data, encoding))
-                elif workload is HttpWorkload.QUERY and may_try:
-                    await permit.start_or_try(pool, self._trials)
-                else:
-                    await permit.start(pool)
-                body = await decompress(data, encoding, WEB_SMALL_BODY_BYTES)
-                if len(body) <= WEB_SMALL_BODY_BYTES:
-                    yield body
-                    return
-                del body
-                permit.end()
-
-            pool = self._large_writes if workload is HttpWorkload.WRITE else self._large_others
+        permit.workload = workload
+        if len(data) <= WEB_SMALL_BODY_BYTES:
+            pool = self._pools[workload]
             self._refuse_if_hopeless(pool, permit.client, rules)
-            await permit.start(pool)
-            body = await decompress(data, encoding, WEB_BODY_BYTES_MAX)
-            if len(body) > WEB_BODY_BYTES_MAX:
-                raise too_large()
-            yield body
-        finally:
+            if workload is HttpWorkload.WRITE:
+                await self._start_write(permit, _write_permits(data, encoding))
+            elif workload is HttpWorkload.QUERY and may_try:
+                await permit.start_or_try(pool, self._trials)
+            else:
+                await permit.start(pool)
+            body = await decompress(data, encoding, WEB_SMALL_BODY_BYTES)
+            if len(body) <= WEB_SMALL_BODY_BYTES:
+                return body
+            del body
             permit.end()
-            self._dequeue(workload, permit.connection)
+
+        pool = self._large_writes if workload is HttpWorkload.WRITE else self._large_others
+        self._refuse_if_hopeless(pool, permit.client, rules)
+        await permit.start(pool)
+        body = await decompress(data, encoding, WEB_BODY_BYTES_MAX)
+        if len(body) > WEB_BODY_BYTES_MAX:
+            raise too_large()
+        return body
 
     def _start_write(self, permit: Permit, permits: int) -> Awaitable[None]:
         """Wait for a write's permits. A client need not await the responses to its first `web_max_requests` writes."""

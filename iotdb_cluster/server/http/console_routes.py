@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import replace
+from functools import partial
 from typing import Any, Protocol, TypeAlias
 
 import msgspec
@@ -23,7 +23,6 @@ from iotdb_cluster.server.http.rest.bodies import JsonBody, RestVersion
 from iotdb_cluster.server.http.rest.calls import CallService, RestCall, read_statement, success, update
 from iotdb_cluster.server.http.rest.queries import QueryCall, read_query
 from iotdb_cluster.server.http.rest.responses import JsonColumnEncoder, Outline
-from iotdb_cluster.server.http.rest.tables import read_table_query
 from iotdb_cluster.sql.lexer import KEYWORDS as LATER_KEYWORDS
 from iotdb_cluster.sql.v012.lexer import KEYWORDS
 
@@ -51,8 +50,8 @@ class _FirstRows(JsonColumnEncoder):
 
 # POST routes, relative to the console's path. Queries return the first rows instead of failing at the row limit.
 CONSOLE_CALLS: dict[str, RestCall | QueryCall] = {
-    "query": QueryCall(lambda data: replace(read_query(RestVersion.V2, data), truncates=True), _FirstRows),
-    "table-query": QueryCall(lambda data: replace(read_table_query(data), truncates=True), _FirstRows),
+    "query": QueryCall(partial(read_query, RestVersion.V2, truncates=True), _FirstRows),
+    "table-query": QueryCall(partial(read_query, RestVersion.V2, tables=True, truncates=True), _FirstRows),
     "update": RestCall(lambda data: read_statement(RestVersion.V2, data), update, success),  # it names the undo
 }
 

@@ -30,7 +30,6 @@ class Download:
 
     def __init__(self, request: web.Request, must_yield: Callable[[], bool]) -> None:
         self._request, self._must_yield = request, must_yield
-        self._response = web.StreamResponse(headers=JSON_HEADERS)
         self._timer: asyncio.TimerHandle | None = None
         self._checks = 0
         self._blocked_since: int | None = None  # the value of `_checks` when the current write began
@@ -56,6 +55,7 @@ class Download:
             with suppress(OSError):  # it is closed, or the kernel lacks the option
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 2 * PROGRESS_BYTES)
         self._timer = asyncio.get_running_loop().call_later(CHECK_S, self._check)
+        self._response = web.StreamResponse(headers=JSON_HEADERS)
         self._response.content_length = length
         await self._await_write(self._response.prepare(self._request))
 

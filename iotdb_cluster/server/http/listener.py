@@ -12,8 +12,7 @@ import json
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, contextmanager, suppress
-from dataclasses import replace
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar, cast
 
@@ -22,6 +21,7 @@ from aiohttp import web
 import iotdb_cluster
 from iotdb_cluster.cluster.config import NodeMemory, Settings
 from iotdb_cluster.common.addresses import format_host_ports
+from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import WEB_IDLE_MS_MAX, WEB_METRICS_MS_MAX
 from iotdb_cluster.operations.metrics import Metric, not_serving_metrics
@@ -34,7 +34,7 @@ from iotdb_cluster.runtime.channels import LINK_PATH
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import Network
-from iotdb_cluster.server.http.admission import HttpAdmission, HttpWorkload, workload_of_route
+from iotdb_cluster.server.http.admission import HttpAdmission, workload_of_route
 from iotdb_cluster.server.http.connections import PROXY_HEADERS, HttpConnection, HttpConnections
 from iotdb_cluster.server.http.console_routes import CONSOLE, Handler, OverviewSource, add_console
 from iotdb_cluster.server.http.downloads import Download
@@ -42,17 +42,17 @@ from iotdb_cluster.server.http.influx_routes import add_influx_api, add_influx_p
 from iotdb_cluster.server.http.link_route import serve_link
 from iotdb_cluster.server.http.machine_routes import MachineRoutes
 from iotdb_cluster.server.http.metrics import MetricsPage
-from iotdb_cluster.server.http.permits import Permit
+from iotdb_cluster.server.http.permits import HttpWorkload, Permit
 from iotdb_cluster.server.http.query_responses import QueryResponse, ResponseResources
 from iotdb_cluster.server.http.readiness import ReadinessProbe
 from iotdb_cluster.server.http.rest.bodies import HttpError
-from iotdb_cluster.server.http.rest.calls import SUCCESS, CallService, RestCall, failure
+from iotdb_cluster.server.http.rest.calls import SUCCESS, CallService, RestCall, copy_session, failure
 from iotdb_cluster.server.http.rest.logins import claimed_user, login
 from iotdb_cluster.server.http.rest.queries import Consumer, QueryCall, ResultTail, run_query
 from iotdb_cluster.server.http.rest.routes import CALLS, LOGINS, PING
 from iotdb_cluster.server.http.screen_routes import SCREEN_CALLS, open_screen
 from iotdb_cluster.server.http.spool_files import SpoolSpace
-from iotdb_cluster.server.http.transfers import DEFAULT_UPLOAD, TransferBudget, UploadRules
+from iotdb_cluster.server.http.transfers import DEFAULT_UPLOAD, Transfer, TransferBudget, UploadRules
 from iotdb_cluster.server.local_zone import machine_zone
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.port_threads import STOP_S_MAX, NodeLoop, PortThread
@@ -62,6 +62,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 ZONE_HEADER = "IoTDB-Time-Zone"
+ZONES_CACHED_MAX = 1_000
 _JSON = "application/json"
 _REALM = {"WWW-Authenticate": 'Basic realm="IoTDB"'}
 
@@ -111,6 +112,7 @@ class _Site:
         self._node_loop = node_loop
         self._metrics = MetricsPage()
         self._zone = machine_zone()
+        self._canonical_zones = Cache[str, str]("web_time_zones", entries_max=ZONES_CACHED_MAX)
         log = LimitLog("Influx" if is_influx else "web")
         self.connections = HttpConnections(node.settings.web_connections_max, descriptors, log)
         port = "influx" if is_influx else "web"
@@ -230,17 +232,21 @@ class _Site:
         return address
 
     async def _statement_session(self, path: str, request: web.Request) -> Session:
-        """Log in, and apply the request's time zone to a copy, because browser tabs share connections."""
+        """Log in, and return a copy of the session with the request's time zone. Browser tabs share connections."""
         log_in = self._screen_session if path in SCREEN_CALLS else self.session
-        session = await log_in(request, request.headers.get("Authorization"))
-        name = request.headers.get(ZONE_HEADER)
-        if name is None:
-            return session
+        session = copy_session(await log_in(request, request.headers.get("Authorization")))
+        if (name := request.headers.get(ZONE_HEADER)) is not None:
+            session.zone = self._canonical_zones.get(name) or await self._look_up_zone(name)
+        return session
+
+    async def _look_up_zone(self, name: str) -> str:
         try:
-            return replace(session, zone=await self.on_node(self.clients().canonical_zone(name)))
+            zone = await self.on_node(self.clients().canonical_zone(name))
         except ValueError:
             text = f"the node does not know the time zone {name!r}: choose another, such as UTC or Europe/Berlin"
             raise HttpError(400, Status.ILLEGAL_PARAMETER, text) from None
+        self._canonical_zones.put(name, zone)
+        return zone
 
     def _accepts_passwords(self, connection: HttpConnection) -> bool:
         return self._node.settings.web_plain_passwords or is_encrypted(connection.transport) or connection.is_local
@@ -279,10 +285,10 @@ class _Site:
                 Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, f"serving {path}")
             ) from None
 
-    async def on_node(self, work: Coroutine[Any, Any, T]) -> T:
+    async def on_node(self, work: Coroutine[Any, Any, T], *, is_query: bool = False) -> T:
         """Run a cancellable coroutine on the node's loop."""
         try:
-            return await self._node_loop.run(work)
+            return await self._node_loop.run(work, is_query=is_query)
         except SessionEnded as error:
             raise HttpError(401, error.code, error.message) from None
 
@@ -319,10 +325,14 @@ class _Site:
         _require_json(request)
         connection = self.connections.of(request)
         with self._responses.transfer(connection.client) as transfer, self._delivery(connection) as delivery:
-            workload = workload_of_route(path, call.is_query)
-            async with self._admission.admit(request, workload, Permit(connection)) as body:
-                result = await self._execute(path, call, clients, replace(session, delivery=delivery), body)
+            session.delivery = delivery
+            permit = Permit(connection)
+            try:
+                body = await self._admission.admit(request, workload_of_route(path, call.is_query), permit)
+                result = await self._execute(path, call, clients, session, body)
                 await self._responses.reserve(transfer, len(result))
+            finally:
+                self._admission.leave(permit)
             del body
             if not transfer.reserved_bytes:
                 return _json_response(result)
@@ -351,17 +361,17 @@ class _Site:
         _require_json(request)
         permit = Permit(self.connections.of(request))
 
-        async def execute(parsed: Any, admitted: Session, consume: Consumer) -> ResultTail:
+        async def execute(parsed: Any, consume: Consumer) -> ResultTail:
             query = await call.prepare(clients, session, parsed)
-            return await clients.track_call(path, session, run_query(clients, admitted, query, consume))
+            return await clients.track_call(path, session, run_query(clients, session, query, consume))
 
         def attempt(parsed: Any, consume: Consumer) -> Awaitable[ResultTail]:
-            admitted = replace(session, waited_ms=permit.age_ms, is_trial=permit.is_trial)
-            return self.on_node(execute(parsed, admitted, consume))
+            session.waited_ms = permit.age_ms
+            session.is_trial = permit.is_trial
+            return self.on_node(execute(parsed, consume), is_query=True)
 
         async def run(consume: Consumer) -> ResultTail:
-            admit = self._admission.admit(request, HttpWorkload.QUERY, permit, may_try=True)
-            body = await admission.enter_async_context(admit)
+            body = await self._admission.admit(request, HttpWorkload.QUERY, permit, may_try=True)
             parsed = await self._parse(call.read, body)
             del body  # a stream outlasts its permit
             with suppress(Deferred):
@@ -369,16 +379,17 @@ class _Site:
             await permit.start_after_trial()
             return await attempt(parsed, consume)
 
-        with self._responses.transfer(permit.client) as transfer:
-            async with AsyncExitStack() as admission:
-                try:
-                    response = QueryResponse(request, transfer, self._resources, call.make_encoder, admission.aclose)
-                    return await response.respond(run)
-                except (CallerError, ConnectionError):
-                    raise
-                except Exception as error:
-                    text = clients.report_unexpected(error, f"serving {path}")
-                    raise CallerError(Status.INTERNAL_SERVER_ERROR, text) from None
+        transfer, leave = Transfer(permit.client), partial(self._admission.leave, permit)
+        try:
+            return await QueryResponse(request, transfer, self._resources, call.make_encoder, leave).respond(run)
+        except (CallerError, ConnectionError):
+            raise
+        except Exception as error:
+            text = clients.report_unexpected(error, f"serving {path}")
+            raise CallerError(Status.INTERNAL_SERVER_ERROR, text) from None
+        finally:
+            leave()
+            self._responses.release(transfer)
 
     async def _execute(self, path: str, call: RestCall, clients: CallService, session: Session, body: bytes) -> bytes:
         """Parse a request body, run the call on the node's loop, and return the encoded result."""

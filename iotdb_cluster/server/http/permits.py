@@ -4,12 +4,24 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Hashable
+from enum import StrEnum
 
 from iotdb_cluster.runtime.fair_pool import FairPool
 from iotdb_cluster.runtime.patience import Patience
 from iotdb_cluster.server.http.connections import HttpConnection, now_ms
+from iotdb_cluster.server.http.transfers import Transfer
 
 UNAWAITED_MS_MAX = 2_000  # a client that leaves this soon after its upload did not mean to read the response
+
+
+class HttpWorkload(StrEnum):
+    """The kinds of HTTP request. Each has its own pool."""
+
+    SMALL_WRITE = "small writes"
+    WRITE = "writes"
+    QUERY = "queries"
+    STATEMENT = "statements"
+    ADMINISTRATION = "administrative requests"
 
 
 class RequestPool(FairPool):
@@ -29,6 +41,8 @@ class Permit:
     def __init__(self, connection: HttpConnection) -> None:
         self.connection = connection
         self.client = connection.client
+        self.body = Transfer(self.client)  # the memory of the request's body, unless it is a write
+        self.workload: HttpWorkload | None = None  # set while the request counts as pending
         self._arrived_ms = now_ms()
         self._pool: RequestPool | None = None  # where it waits or runs
         self._permits = 0

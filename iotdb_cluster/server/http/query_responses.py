@@ -10,9 +10,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
-import numpy as np
 from aiohttp import web
 
 from iotdb_cluster.common.columns import RowBatch, concat_rows
@@ -56,7 +55,7 @@ class QueryResponse:
         transfer: Transfer,
         resources: ResponseResources,
         make_encoder: Callable[[ResultHeader], JsonEncoder],
-        release_permit: Callable[[], Awaitable[None]],
+        release_permit: Callable[[], None],
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._resources, self._make_encoder, self._release_permit = resources, make_encoder, release_permit
@@ -64,7 +63,6 @@ class QueryResponse:
         self._download = Download(request, lambda: resources.memory.must_yield(transfer, spool.holds_scarce_space))
         self._encoder: JsonEncoder | None = None
         self._stream: JsonRowEncoder | None = None  # the encoder, once the response is streamed
-        self._section_bytes: Any = 0  # an array after the first batch
         self._value_bytes = self._due_bytes = 0
         self._consumer: asyncio.Task[Any] | None = None
         self._is_closed = False
@@ -121,28 +119,32 @@ class QueryResponse:
         def encode() -> SpoolBlock:
             return SpoolBlock.of(self._encoder_for(header).encode(concat_rows(batches)))
 
-        size = sum(batch.nbytes for batch in batches)
+        size = sum([batch.nbytes for batch in batches])
         cost = max(size / INLINE_BYTES_MAX, len(header.columns) / INLINE_COLUMNS_MAX)
         block = await run_by_cost(self._resources.json_workers(size), cost, encode)
         self._value_bytes += size
-        self._section_bytes += np.diff(block.offsets)
         await self._spool.append(block)
         return block.size
 
     async def _add_last(self, last: ResultTail) -> _SizedOutline:
         await self._add(last.header, last.batches)
-        return await run_by_cost(DEFAULT_EXECUTOR, len(last.header.columns) / INLINE_COLUMNS_MAX, self._outline, last)
+        cost = len(last.header.columns) * max(len(self._spool.blocks), 1) / INLINE_COLUMNS_MAX
+        return await run_by_cost(DEFAULT_EXECUTOR, cost, self._outline, last)
 
     def _outline(self, last: ResultTail) -> _SizedOutline:
         items = self._encoder_for(last.header).outline(last.truncated)
-        sections = [item for item in items if isinstance(item, int)]
-        literal_bytes = sum(len(item) for item in items if isinstance(item, bytes))
-        section_bytes = int(self._section_bytes[sections].sum()) if self._value_bytes else 0
+        literal_bytes = section_bytes = 0
+        for item in items:
+            if isinstance(item, bytes):
+                literal_bytes += len(item)
+            else:
+                for block in self._spool.blocks:
+                    section_bytes += block.offsets[item + 1] - block.offsets[item]
         return _SizedOutline(items, literal_bytes, literal_bytes + section_bytes)
 
     async def _send_block(self, encoder: JsonRowEncoder) -> int:
         if not self._download.has_started:
-            await self._release_permit()
+            self._release_permit()
             await self._download.start(None)
             await self._download.write(encoder.opening)
         block = self._spool.blocks[0]
@@ -160,15 +162,14 @@ class QueryResponse:
         else:
             if outline.literal_bytes > PROGRESS_BYTES:
                 await self._spool.charge(outline.literal_bytes)
-            await self._release_permit()
+            self._release_permit()
             await self._download.start(outline.total_bytes)
         async for chunk in self._spool.chunks(items, blocks):
             await self._download.write(chunk)
         return await self._download.finish()
 
 
-@dataclass(frozen=True, slots=True)
-class _SizedOutline:
+class _SizedOutline(NamedTuple):
     items: Outline
     literal_bytes: int
     total_bytes: int

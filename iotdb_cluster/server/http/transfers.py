@@ -48,6 +48,14 @@ def content_encoding(request: web.Request) -> str:
     return encoding
 
 
+def take_small_body(request: web.Request) -> bytes | None:
+    """Return a small body that has arrived completely, which needs neither a budget nor a timeout. Else return None."""
+    content = request.content
+    if content.is_eof() and content.total_bytes <= SMALL_REQUEST_BYTES and not content.exception():
+        return content.read_nowait()
+    return None
+
+
 async def decompress(data: bytes, encoding: str, limit: int) -> bytes:
     """Return the decompressed body, cut off after `limit` + 1 bytes."""
     if encoding not in _DECOMPRESSORS or not data:
@@ -113,7 +121,10 @@ class TransferBudget:
         try:
             yield transfer
         finally:
-            self._shrink(transfer, 0)
+            self.release(transfer)
+
+    def release(self, transfer: Transfer) -> None:
+        self._shrink(transfer, 0)
 
     def _shrink(self, transfer: Transfer, size: int) -> None:
         if size < transfer.reserved_bytes:
@@ -184,6 +195,8 @@ class TransferBudget:
 
     async def receive(self, request: web.Request, transfer: Transfer, rules: UploadRules = DEFAULT_UPLOAD) -> bytes:
         """Read a request's body within the budget, without decompressing it. Raises HttpError."""
+        if (body := take_small_body(request)) is not None:
+            return body
         if (request.content_length or 0) > rules.bytes_max:
             raise too_large(rules.bytes_max)
         loop = asyncio.get_running_loop()

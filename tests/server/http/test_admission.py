@@ -16,9 +16,9 @@ import pytest
 from iotdb_cluster.common.budget_accounts import unlimited_account
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.rpc.port_limits import LimitLog
-from iotdb_cluster.server.http.admission import HttpAdmission, HttpWorkload
+from iotdb_cluster.server.http.admission import HttpAdmission
 from iotdb_cluster.server.http.connections import HttpConnection, HttpConnections
-from iotdb_cluster.server.http.permits import Permit
+from iotdb_cluster.server.http.permits import HttpWorkload, Permit
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.transfers import DEFAULT_UPLOAD, UploadRules
 from iotdb_cluster.simulation.nodes import node_settings
@@ -170,11 +170,12 @@ async def test_a_query_without_a_permit_gets_a_trial_and_then_waits_for_one() ->
     async def query(name: str, is_cheap: bool) -> None:
         request = port.request(b"{}")
         permit = Permit(port.connections.of(request))
-        async with port.admission.admit(request, HttpWorkload.QUERY, permit, may_try=True):
-            if permit.is_trial and not is_cheap:
-                await permit.start_after_trial()
-            events.append((name, permit.is_trial, round(permit.age_ms)))
-            await asyncio.sleep(0 if is_cheap else 2)
+        await port.admission.admit(request, HttpWorkload.QUERY, permit, may_try=True)
+        if permit.is_trial and not is_cheap:
+            await permit.start_after_trial()
+        events.append((name, permit.is_trial, round(permit.age_ms)))
+        await asyncio.sleep(0 if is_cheap else 2)
+        port.admission.leave(permit)
 
     await asyncio.gather(query("first", False), query("second", False), query("cheap", True))
     assert events == [("first", False, 0), ("cheap", True, 0), ("second", False, 2_000)]

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import ClientType, DataType
-from iotdb_cluster.server.http.rest.cells import printed_floats, read_column, write_cells
+from iotdb_cluster.schema.java_columns import ARRAY_FLOATS_MIN, printed_floats
+from iotdb_cluster.server.http.rest.cells import read_column, write_cells
 from iotdb_cluster.server.http.rest.json_rows import ARRAY_ROWS_MIN, SLICE_ROWS, encode_column, encode_rows
 
 STRINGS = st.text(st.characters(exclude_categories=["Cs"]) | st.sampled_from('"\\\x1e\x1f\x00u01f,'))
@@ -69,15 +70,19 @@ def test_batch_json_encoding_matches_per_cell_encoding(data: st.DataObject, kind
         expected.append(([naive(kind, cell) for cell in cells] * count)[:count])
         assert encode_column(columns[-1]) == b"," + msgspec.json.encode(expected[-1])[1:-1]
     assert encode_rows(columns) == b"," + msgspec.json.encode(list(zip(*expected, strict=True)))[1:-1]
+    wide = [cells[:30] for cells in expected] * 150
+    assert encode_rows([column[:30] for column in columns] * 150) == (
+        b"," + msgspec.json.encode(list(zip(*wide, strict=True)))[1:-1]
+    )
 
 
 @given(st.lists(st.floats(width=32, allow_nan=False, allow_infinity=False), min_size=1, max_size=50))
 @settings(max_examples=150, deadline=None)
 def test_float32_prints_with_shortest_round_trip_digits(cells: list[float]) -> None:
-    values = np.array(cells, np.float32)
-    printed = printed_floats(values)
-    assert (printed.astype(np.float32) == values).all()
-    assert printed.tolist() == [float(str(value)) for value in values]
+    for values in (np.array(cells, np.float32), np.resize(np.array(cells, np.float32), ARRAY_FLOATS_MIN)):
+        printed = printed_floats(values)
+        assert (printed.astype(np.float32) == values).all()
+        assert printed.tolist() == [float(str(value)) for value in values]
 
 
 def test_json_numbers_and_booleans_convert_to_text_column() -> None:

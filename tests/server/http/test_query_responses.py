@@ -49,7 +49,7 @@ class Site:
         self.running = self.batches = self.peak_memory = self.peak_disk = self.released_permits = 0
         self.get: Any = None
 
-    async def release_permit(self) -> None:
+    def release_permit(self) -> None:
         self.released_permits += 1
 
     async def handle(self, request: web.Request) -> web.StreamResponse:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum
+from functools import cache
 from typing import Any, TypeVar
 
 import msgspec
@@ -20,6 +21,7 @@ CHUNK_BYTES = 256 * KIB
 T = TypeVar("T")
 INVALID_FIELD = 305  # Apache IoTDB's status code for a field that is missing or has the wrong type
 _NULL = msgspec.Raw(b"null")
+_RAW_FIELDS = dict[str, msgspec.Raw]
 _V1_NAMES = {"device": "deviceId"}
 
 
@@ -66,14 +68,21 @@ def _check_size(body: bytes) -> None:
         raise HttpError(413, Status.ILLEGAL_PARAMETER, f"{text}: send fewer rows per request")
 
 
+@cache
+def _decoder(kind: Any) -> msgspec.json.Decoder[Any]:
+    """Return the decoder of a type. Only the source names types, which limits this cache."""
+    return msgspec.json.Decoder(kind)
+
+
 def read_json(body: bytes | msgspec.Raw, kind: type[T], label: str) -> T:
     """Decode JSON as the given type. Raises CallerError with a message that starts with `label`."""
     if isinstance(body, bytes):  # a `Raw` is part of a body that was checked
         _check_size(body)
     try:
-        return msgspec.json.decode(body, type=kind)
+        value: T = _decoder(kind).decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise CallerError(Status.ILLEGAL_PARAMETER, f"{label}: {error}", detailed_code=INVALID_FIELD) from None
+    return value
 
 
 class JsonBody:
@@ -82,7 +91,7 @@ class JsonBody:
     def __init__(self, data: bytes, version: RestVersion) -> None:
         self._version = version
         try:
-            self._fields: dict[str, msgspec.Raw] = read_json(data or b"{}", dict[str, msgspec.Raw], "the body")
+            self._fields = read_json(data or b"{}", _RAW_FIELDS, "the body")
         except HttpError:
             raise
         except CallerError as error:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
+from operator import attrgetter
 from typing import Any, Protocol, TypeVar
 
 import msgspec
@@ -19,6 +20,7 @@ from iotdb_cluster.server.http.rest.bodies import INVALID_FIELD, JsonBody, RestV
 from iotdb_cluster.server.http.rest.inserts import RestInsert
 
 T = TypeVar("T")
+_session_fields = attrgetter(*(field.name for field in fields(Session)))
 
 
 class CallService(Protocol):
@@ -62,6 +64,11 @@ class RestCall:
     run: Callable[[CallService, Session, Any], Awaitable[Any]]
     write: Callable[[Any], bytes]
     is_query: bool = False
+
+
+def copy_session(session: Session) -> Session:
+    """Return a copy that one request may change. `dataclasses.replace` takes several times as long."""
+    return Session(*_session_fields(session))
 
 
 def _status_json(code: int, message: str) -> bytes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import binascii
+import math
 from collections.abc import Sequence
 from typing import Any, cast
 
@@ -10,7 +11,6 @@ import msgspec
 import numpy as np
 
 from iotdb_cluster.common.columns import (
-    Array,
     BoolArray,
     Column,
     TextColumn,
@@ -20,9 +20,12 @@ from iotdb_cluster.common.columns import (
     spread,
 )
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.schema.java_columns import printed_floats
 
+JOINED_STRINGS_MIN = tunable(100, tests=(1,))  # fewer are encoded one by one
+_NON_FINITE_NAMES = {math.inf: "Infinity", -math.inf: "-Infinity"}
 _INTEGER_TYPES = (DataType.INT32, DataType.INT64)
 _FLOAT_TYPES = (DataType.FLOAT, DataType.DOUBLE)
 _JSON_NAMES = {str: "string", int: "integer", float: "number", bool: "boolean", list: "list", dict: "object"}
@@ -101,19 +104,33 @@ def _values(kind: DataType, cells: Sequence[Any]) -> Values:
 # --- to JSON ----------------------------------------------------------------------------------------------------------
 
 
-def write_cells(column: Column, *, blob: bool = False, separator: bytes = b",") -> bytes:
-    """Return the JSON of the cells with the separator between them. A `blob` becomes 0x and hexadecimal digits."""
-    values, valid = column.values, column.valid
-    if valid is not None and valid.all():
-        valid = None
+def json_values(column: Column, *, blob: bool = False) -> list[Any]:
+    """Return the cells as Python values that JSON can hold. A `blob` becomes 0x and hexadecimal digits."""
+    values = column.values
+    cells: list[Any]
     if isinstance(values, TextColumn):
-        return _write_strings(_hexadecimal(decode_blobs(values)) if blob else values, valid, separator)
-    if column.type not in _FLOAT_TYPES:
-        return _write(values, valid).replace(b",", separator)
-    non_finite = ~np.isfinite(values)
-    if column.type is DataType.FLOAT:
-        values = printed_floats(values)
-    return _write(values, valid, non_finite if non_finite.any() else None).replace(b",", separator)
+        texts = _hexadecimal(decode_blobs(values)) if blob else values
+        cells = [text.decode("utf-8", "replace") for text in texts.tolist()]
+    else:
+        cells = (printed_floats(values) if column.type is DataType.FLOAT else values).tolist()
+        if column.type in _FLOAT_TYPES and not math.isfinite(sum(cells)):
+            for index in np.flatnonzero(~np.isfinite(values)).tolist():
+                cells[index] = _NON_FINITE_NAMES.get(cells[index], "NaN")
+    if column.valid is not None:
+        for index in (~column.valid).nonzero()[0].tolist():
+            cells[index] = None
+    return cells
+
+
+def write_cells(column: Column, *, blob: bool = False, separator: bytes = b",") -> bytes:
+    """Return the JSON of the `json_values` with the separator between them."""
+    values = column.values
+    if not isinstance(values, TextColumn):
+        return msgspec.json.encode(json_values(column))[1:-1].replace(b",", separator)
+    texts = _hexadecimal(decode_blobs(values)) if blob else values
+    if len(texts) >= JOINED_STRINGS_MIN and (written := _write_strings(texts, column.valid, separator)) is not None:
+        return written
+    return separator.join(map(msgspec.json.encode, json_values(Column(column.type, texts, column.valid))))
 
 
 def _hexadecimal(blobs: TextColumn) -> TextColumn:
@@ -123,35 +140,21 @@ def _hexadecimal(blobs: TextColumn) -> TextColumn:
     return TextColumn(2 * (offsets + np.arange(len(offsets))), prefixed.tobytes())
 
 
-def _write(values: Array, valid: BoolArray | None, non_finite: BoolArray | None = None) -> bytes:
-    if valid is not None or non_finite is not None:
-        values = values.astype(object)
-        if non_finite is not None:
-            names = np.array(["NaN", "Infinity", "-Infinity"], object)
-            special = values[non_finite].astype(np.float64)
-            values[non_finite] = names[np.where(np.isnan(special), 0, np.where(special > 0, 1, 2))]
-        if valid is not None:
-            values[~valid] = None
-    return msgspec.json.encode(values.tolist())[1:-1]
-
-
 # All strings are escaped in one call, with two control characters marking the separators and the nulls.
 _SEPARATOR, _NULL = 0x1F, 0x1E
 
 
-def _write_strings(values: TextColumn, valid: BoolArray | None, separator: bytes) -> bytes:
+def _write_strings(values: TextColumn, valid: BoolArray | None, separator: bytes) -> bytes | None:
+    """Encode one or more strings together. Return None if they contain the marks."""
     count = len(values)
-    if not count:
-        return b""
+    if valid is not None and valid.all():
+        valid = None
     if valid is not None:
         valid_rows = np.flatnonzero(valid)
         values = cast(TextColumn, spread(values[valid_rows], valid_rows, count))
     data = values.packed()
     if b"\x1e" in data or b"\x1f" in data or b"\\u001" in data:
-        strings = np.array([*(text.decode("utf-8", "replace") for text in values.tolist()), None], object)[:-1]
-        if valid is not None:
-            strings[~valid] = None
-        return separator.join(map(msgspec.json.encode, strings.tolist()))
+        return None
     offsets = values.offsets - values.offsets[0]
     if valid is None:
         positions, marks = offsets[1:-1], np.full(count - 1, _SEPARATOR, np.uint8)

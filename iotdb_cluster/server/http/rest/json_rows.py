@@ -8,16 +8,21 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from functools import cache
+from itertools import islice
+from typing import Any
 
+import msgspec
 import numpy as np
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, TextColumn, concat_columns
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.schema.java_columns import printed_floats
-from iotdb_cluster.server.http.rest.cells import write_cells
+from iotdb_cluster.server.http.rest.cells import json_values, write_cells
 
 SLICE_ROWS = 8_192  # encoded at a time, so that the arrays stay in the CPU's cache
 ARRAY_ROWS_MIN = 400  # for fewer rows, the fixed cost of the array operations exceeds their gain
+SEPARATE_COLUMNS_MAX = tunable(8, tests=(0,))
 PADDED_BYTES_MAX, PADDING_FACTOR_MAX = 256, 8  # limits on a padded cell, and on padding per column
 _GROUP = 10_000  # numbers are converted four digits at a time
 _DECIMAL_MAX = 1e11  # with four decimals that makes 15 digits, which a double always reproduces
@@ -39,35 +44,36 @@ def encode_column(column: Column, *, blob: bool = False) -> bytes:
 def encode_rows(columns: Sequence[Column], blobs: Collection[int] = ()) -> bytes:
     """Encode each row as a JSON array preceded by a comma. `blobs` has the indexes of the BLOB columns."""
     pieces = []
-    for start in range(0, len(columns[0]) if columns else 0, SLICE_ROWS):
-        sliced = (
-            columns if len(columns[0]) <= SLICE_ROWS else [column[start : start + SLICE_ROWS] for column in columns]
-        )
+    total = len(columns[0]) if columns else 0
+    for start in range(0, total, SLICE_ROWS):
+        sliced = columns if total <= SLICE_ROWS else [column[start : start + SLICE_ROWS] for column in columns]
         parts = [(column, index in blobs) for index, column in enumerate(sliced)]
-        count = len(parts[0][0])
+        count = min(total - start, SLICE_ROWS)
         if count >= ARRAY_ROWS_MIN and (fields := _row_fields(parts)):
             pieces.append(_interleave(fields, count))
-        else:
-            cells = _cells(parts)
-            pieces += [b",[", b"],[".join(map(b",".join, zip(*cells, strict=True))), b"]"]
+            continue
+        cells = _cells(parts, count)
+        rows = zip(*cells, strict=True)
+        while some_rows := list(islice(rows, 1 + SLICE_ROWS // len(cells))):  # other threads wait during each call
+            pieces += [b",", msgspec.json.encode(some_rows)[1:-1]]
     return b"".join(pieces)
 
 
-def _cells(columns: Sequence[tuple[Column, bool]]) -> list[list[bytes]]:
-    """Return the JSON of each cell, by column. Short columns of one type are encoded together."""
-    count = len(columns[0][0])
+def _cells(columns: Sequence[tuple[Column, bool]], count: int) -> list[list[Any]]:
+    """Return the `json_values` of each column. Those of a wide result are converted together, by type."""
+    if len(columns) <= SEPARATE_COLUMNS_MAX:
+        return [json_values(column, blob=blob) for column, blob in columns]
     by_type: dict[tuple[DataType, bool], list[int]] = {}
     for index, (column, blob) in enumerate(columns):
         by_type.setdefault((column.type, blob), []).append(index)
-    cells: list[list[bytes]] = [[]] * len(columns)
+    cells: list[list[Any]] = [[]] * len(columns)
     step = SLICE_ROWS // count
     for (_, blob), indexes in by_type.items():
         for first in range(0, len(indexes), step):
             chosen = indexes[first : first + step]
-            joined = concat_columns([columns[index][0] for index in chosen]) if chosen[1:] else columns[chosen[0]][0]
-            encoded = write_cells(joined, blob=blob, separator=_NUL).split(_NUL)
-            for index, begin in zip(chosen, range(0, len(encoded), count), strict=True):
-                cells[index] = encoded[begin : begin + count]
+            values = json_values(concat_columns([columns[index][0] for index in chosen]), blob=blob)
+            for index, begin in zip(chosen, range(0, len(values), count), strict=True):
+                cells[index] = values[begin : begin + count]
     return cells
 
 

@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import FETCH_ROWS_MAX, MIB, WEB_ROWS_DEFAULT
 from iotdb_cluster.rpc.clients.calls import TIMED_OUT
 from iotdb_cluster.rpc.handler import Completion, ResultHeader, ResultSet, Session
+from iotdb_cluster.runtime.tasks import resumed
 from iotdb_cluster.server.http.rest.bodies import INVALID_FIELD, JsonBody, RestVersion
-from iotdb_cluster.server.http.rest.calls import CallService
+from iotdb_cluster.server.http.rest.calls import CallService, copy_session
 from iotdb_cluster.server.http.rest.responses import JsonEncoder
 
 STREAMED_BATCH_BYTES = MIB  # small, so that a slow client's query is not closed as idle between two fetches
@@ -23,8 +24,7 @@ SCREEN_QUERY_MS_MAX = 20_000
 _RESULT_TOO_LARGE = 708
 
 
-@dataclass(frozen=True, slots=True)
-class RestQuery:
+class RestQuery(NamedTuple):
     """The SQL of a REST query, with its session settings and the limits on its result."""
 
     sql: str
@@ -67,13 +67,18 @@ def result_too_large(message: str) -> CallerError:
     return CallerError(Status.QUERY_PROCESS_ERROR, message, detailed_code=_RESULT_TOO_LARGE)
 
 
-def read_query(version: RestVersion, data: bytes) -> RestQuery:
+def read_query(version: RestVersion, data: bytes, *, tables: bool = False, truncates: bool = False) -> RestQuery:
     body = JsonBody(data, version)
+    database = database_of(body) if tables else None
     sql, rows = body.required("sql", str), body.optional("row_limit", int)
     if rows is not None and rows <= 0:
         text = f"{version.wire_name('row_limit')} should be positive"
         raise CallerError(Status.ILLEGAL_PARAMETER, text, detailed_code=INVALID_FIELD)
-    return RestQuery(sql, rows or WEB_ROWS_DEFAULT)
+    return RestQuery(sql, rows or WEB_ROWS_DEFAULT, truncates, tables=tables, database=database)
+
+
+def database_of(body: JsonBody) -> str | None:
+    return (body.optional("database", str) or "").lower() or None
 
 
 def read_last(version: RestVersion, data: bytes) -> RestQuery:
@@ -90,23 +95,35 @@ async def run_query(clients: CallService, session: Session, query: RestQuery, co
     """Run a query and pass its batches to `consume`. Return the last ones, saving small results a thread switch."""
     handler, query_id = clients.handler, clients.next_query_id()
     timeout_ms, fetch_rows = handler.query_timeout_ms(query.sql), min(query.rows_max + 1, FETCH_ROWS_MAX)
+    session = copy_session(session)
     if query.is_for_screen:
-        session = replace(session, screen=None)
+        session.screen = None
         timeout_ms = min(timeout_ms, SCREEN_QUERY_MS_MAX)
     if query.tables:
-        session = replace(session, tables=True, database=query.database)
+        session.tables = True
+        session.database = query.database
+    scope = asyncio.timeout(timeout_ms / 1000)
+
+    async def execute() -> ResultTail:
+        result = await handler.execute(
+            session, query.sql, "query", fetch_rows=fetch_rows, timeout_ms=timeout_ms, query_id=query_id
+        )
+        if result is None or isinstance(result, Completion):
+            raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is not a query statement.")
+        try:
+            return await _read(result, query, fetch_rows, consume, scope)
+        finally:
+            await result.close()
+
     try:
         with session.credential.watch(lambda: handler.cancel(query_id)):
-            async with asyncio.timeout(timeout_ms / 1000) as scope:
-                result = await handler.execute(
-                    session, query.sql, "query", fetch_rows=fetch_rows, timeout_ms=timeout_ms, query_id=query_id
-                )
-                if result is None or isinstance(result, Completion):
-                    raise CallerError(Status.EXECUTE_STATEMENT_ERROR, "Statement is not a query statement.")
-                try:
-                    return await _read(result, query, fetch_rows, consume, scope)
-                finally:
-                    await result.close()
+            work = execute()
+            try:
+                awaited = work.send(None)
+            except StopIteration as stop:  # a query that never waits needs no timer
+                return cast(ResultTail, stop.value)
+            async with scope:
+                return await resumed(work, awaited)
     except TimeoutError:
         raise CallerError(Status.TIME_OUT, TIMED_OUT) from None
 
@@ -122,7 +139,8 @@ async def _read(
     while (batch := await result.fetch(fetch_rows)) is not None:
         if query.time_divisor > 1:
             batch = RowBatch(batch.times // query.time_divisor, batch.columns)
-        count, size = count + len(batch), size + batch.nbytes
+        batch_bytes = batch.nbytes
+        count, size = count + len(batch), size + batch_bytes
         if count > query.rows_max:
             if query.truncates:
                 return ResultTail(header, [*group, batch[: query.rows_max - count]], truncated=True)
@@ -130,7 +148,7 @@ async def _read(
         if query.bytes_max is not None and size > query.bytes_max:
             raise result_too_large(f"the response exceeds {query.bytes_max // MIB} MiB: select fewer rows or columns")
         group.append(batch)
-        group_bytes += batch.nbytes + COLUMN_OVERHEAD_BYTES * len(batch.columns)
+        group_bytes += batch_bytes + COLUMN_OVERHEAD_BYTES * len(batch.columns)
         del batch  # not held while the next fetch waits
         if result.done:
             break

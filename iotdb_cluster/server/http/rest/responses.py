@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable
 
 import msgspec
 
@@ -60,7 +59,7 @@ class JsonRowEncoder(JsonEncoder):
         return members[:-1] + self._warnings_member() + b',"values":['
 
     def _items(self, batch: RowBatch) -> list[bytes]:
-        blobs = {index for index, source in enumerate(self._positions) if source in self._blobs}
+        blobs = self._blobs and {index for index, source in enumerate(self._positions) if source in self._blobs}
         return [encode_rows([batch.columns[source] for source in self._positions], blobs)]
 
     def outline(self, _truncated: bool) -> Outline:
@@ -81,30 +80,18 @@ class JsonColumnEncoder(JsonEncoder):
         return [times, *(encode_column(cells, blob=index in self._blobs) for index, cells in enumerate(batch.columns))]
 
     def outline(self, _truncated: bool) -> Outline:
-        names, types = (msgspec.json.encode(list(items) or None) for items in (self.header.columns, self._types))
-        members: dict[str, Outline] = {
-            "expressions": [b"null" if self._is_listing else names],
-            "column_names": [names if self._is_listing else b"null"],
-            "data_types": [b"null" if self._is_listing else types],
-            "timestamps": [b"[", 0, b"]"] if self._has_times else [b"null"],
-            "values": [
-                b"[",
-                *_with_commas([b"[", 1 + index, b"]"] for index in self._positions if self._has_items),
-                b"]",
-            ],
-        }
+        names = msgspec.json.encode(list(self.header.columns) or None)
+        expressions, column_names = (b"null", names) if self._is_listing else (names, b"null")
         if self._version is RestVersion.V1:
-            del members["data_types"]
-        wire_name = self._version.wire_name
-        pairs = _with_commas([b'"%b":' % wire_name(name).encode(), *value] for name, value in members.items())
-        return [b"{", *pairs, b"}"]
-
-
-def _with_commas(items: Iterable[Outline]) -> Outline:
-    outline: Outline = []
-    for item in items:
-        outline += [b",", *item]
-    return outline[1:]
+            head = b'{"expressions":%b,"columnNames":%b' % (expressions, column_names)
+        else:
+            types = msgspec.json.encode(None if self._is_listing else self._types or None)
+            head = b'{"expressions":%b,"column_names":%b,"data_types":%b' % (expressions, column_names, types)
+        times: Outline = [b',"timestamps":[', 0, b"]"] if self._has_times else [b',"timestamps":null']
+        if not (self._has_items and self._positions):
+            return [head, *times, b',"values":[]', b"}"]
+        values: Outline = [item for index in self._positions for item in (b"],[", 1 + index)]
+        return [head, *times, b',"values":[[', *values[1:], b"]]", b"}"]
 
 
 class JsonChoicesEncoder(JsonEncoder):

@@ -12,7 +12,7 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.server.http.rest.bodies import JsonBody, RequestFields, RestVersion
 from iotdb_cluster.server.http.rest.calls import CallService, RestCall, read_statement, success, update
 from iotdb_cluster.server.http.rest.inserts import invalid, tablet_of
-from iotdb_cluster.server.http.rest.queries import QueryCall, RestQuery, read_query
+from iotdb_cluster.server.http.rest.queries import QueryCall, database_of, read_query
 from iotdb_cluster.server.http.rest.responses import JsonRowEncoder
 
 T = TypeVar("T")
@@ -40,21 +40,12 @@ def in_table_session(call: RestCall) -> RestCall:
     """Return a call that runs in a table session, in the database that the field `database` names."""
 
     def read(data: bytes) -> _InDatabase[Any]:
-        return _InDatabase(_database(data), call.read(data))
+        return _InDatabase(database_of(JsonBody(data, RestVersion.V2)), call.read(data))
 
     def run(clients: CallService, session: Session, parsed: _InDatabase[Any]) -> Awaitable[Any]:
         return call.run(clients, replace(session, tables=True, database=parsed.database), parsed.request)
 
     return replace(call, read=read, run=run)
-
-
-def _database(data: bytes) -> str | None:
-    return (JsonBody(data, RestVersion.V2).optional("database", str) or "").lower() or None
-
-
-def read_table_query(data: bytes) -> RestQuery:
-    database = _database(data)
-    return replace(read_query(RestVersion.V2, data), tables=True, database=database)
 
 
 def _read_tablet(data: bytes) -> tuple[str | None, Tablet, bytes]:
@@ -78,7 +69,7 @@ async def _insert(clients: CallService, session: Session, request: tuple[str | N
 
 
 TABLE_CALLS: dict[str, RestCall | QueryCall] = {
-    "/rest/table/v1/query": QueryCall(read_table_query, JsonRowEncoder),
+    "/rest/table/v1/query": QueryCall(partial(read_query, RestVersion.V2, tables=True), JsonRowEncoder),
     "/rest/table/v1/nonQuery": in_table_session(RestCall(partial(read_statement, RestVersion.V2), update, success)),
     "/rest/table/v1/insertTablet": RestCall(_read_tablet, _insert, success),
 }
