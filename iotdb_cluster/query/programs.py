@@ -34,7 +34,7 @@ class ProgramRows(NamedTuple):
 class Program:
     """Reads the rows with low <= time <= high that have a value in one of the `series` or in the `marker`.
 
-    * `finish` computes the result from a column for each series. It may raise NotAProgram.
+    * `finish` computes the result from a column for each series. It may raise Abandoned or CallerError.
     * `end_rows`: if not 0, it needs only that many first rows of each device, or last ones if it is negative.
     * `is_latest`: it needs only the last row of each device, and the last value of each series.
     * `bounds`: it drops the rows outside any of them.

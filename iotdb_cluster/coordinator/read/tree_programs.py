@@ -76,7 +76,8 @@ class TreePrograms:
 
     def _program(self, query: Query, parts: DeviceQuery, context: QueryContext, schema: SchemaVersion) -> TreeProgram:
         series = schema.tree.measurements(parts.device)  # a set that only one device has is edited in place
-        key = parts.shape, id(series), series.digest, dialect_for(query, context.dialect), context.zone
+        settings = dialect_for(query, context.dialect), context.zone, context.series_max
+        key = parts.shape, id(series), series.digest, settings
         if (program := self._programs.get(key)) is None:
             size = PROGRAM_BYTES + CHAR_BYTES * len(repr(parts.shape))
             try:

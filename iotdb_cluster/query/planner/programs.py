@@ -22,7 +22,7 @@ from iotdb_cluster.query.planner.choice import dialect_for
 from iotdb_cluster.query.planner.compiler import keeps_state
 from iotdb_cluster.query.planner.conditions import without_time_bounds
 from iotdb_cluster.query.planner.series import expressions_of
-from iotdb_cluster.query.programs import NotAProgram, Program, ProgramRows
+from iotdb_cluster.query.programs import SERIES_MAX, NotAProgram, Program, ProgramRows
 from iotdb_cluster.query.requests import MatchSeries, Request, SeriesInfo
 from iotdb_cluster.sql.ast.expressions import paths_of
 from iotdb_cluster.sql.ast.queries import Query
@@ -47,7 +47,9 @@ class DeviceQuery(NamedTuple):
 def device_query(query: Query) -> DeviceQuery | None:
     """Divide a query into its shape and its arguments. Return None if it certainly is no program."""
     grouping, where = query.grouping, query.where
-    if len(query.from_) != 1 or "*" in query.from_[0] or not isinstance(grouping, GroupByTime | None):
+    if len(query.from_) != 1 or "*" in query.from_[0] or len(query.items) > SERIES_MAX:
+        return None
+    if not isinstance(grouping, GroupByTime | None):
         return None
     intervals, is_exact = time_intervals_of(where)
     if len(intervals) != 1 or (query.last and intervals[0][1] != INT64_MAX):  # dialects differ in that upper bound

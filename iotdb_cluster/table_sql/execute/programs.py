@@ -10,7 +10,8 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Column, DictionaryText, Int64Array, RowBatch, TextColumn
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.query.programs import DEVICES_MAX, FILTERED_DEVICES_MAX, NotAProgram, Program, ProgramRows
+from iotdb_cluster.query.programs import DEVICES_MAX, FILTERED_DEVICES_MAX, Program, ProgramRows
+from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.schema import SchemaView
 from iotdb_cluster.storage import ValueBounds
 from iotdb_cluster.table_sql.execute.engine import EngineNeededError
@@ -90,7 +91,7 @@ def _finish(
     try:
         result = run_operators(program.operators, OperatorRows(count, columns))
     except (EngineNeededError, UnsuitableRowsError):
-        raise NotAProgram from None
+        raise Abandoned from None  # its rows have been read in vain, so the shape is tried less often
     return convert(result.length, [result.columns[name] for name in program.results])
 
 
