@@ -86,7 +86,7 @@ class WriteBatcher(Generic[K, T, R]):
             node.world.clock.monotonic_ms,
             self._start,
             load_max.bytes,
-            lambda: 0 if node.is_single else GATHER_ROUNDS,
+            lambda: GATHER_ROUNDS,
             merges=True,
         )
 

@@ -96,6 +96,9 @@ class DestinationPredictor:
         partition = low // interval
         if partition != high // interval:
             return set(), None
+        if len(names) == 1 and (only := self._cache.profiles.get(names[0])) is not None:  # the same key, sooner
+            shards = only.database.id, self._layouts.buckets(only.database, partition, names)
+            return {only.database.id}, (frozenset([shards]), partition, False)
         profiles = set(map(self._cache.profiles.get, names))
         databases = {profile.database for profile in profiles if profile is not None}
         if is_new := None in profiles:  # such rows also wait for the schema slot

@@ -19,6 +19,7 @@ import numpy as np
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Block, device_numbers, span_of
+from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.columns import pick
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INSERTED_TIME_MS_MAX, INT64_MAX, INT64_MIN, MIB
@@ -34,7 +35,7 @@ from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.coordinator.write.untyped_rows import UntypedRows, UntypedRowsWriter
 from iotdb_cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.data.splitting import Batch, batch_of, shape_with
-from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT
+from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, most_severe, outcome_of
 from iotdb_cluster.query.requests import Write
 from iotdb_cluster.rpc.handler import Session, TextRow
@@ -48,6 +49,7 @@ from iotdb_cluster.tables.line_protocol.counters import FAR_FUTURE
 
 ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 NAMES_CACHED_BYTES_MAX = 8 * MIB
+OPTIONS_CACHED_MAX = 1_024
 INSERTS_TOGETHER_MAX = 1_000  # untyped inserts per step; other tasks run between the steps
 _TABLE_ROWS, _COMPARED_ROWS = WriteOptions(CURRENT_DIALECT), WriteOptions(CURRENT_DIALECT, compared=True)
 _GUARDED_ROWS = _COMPARED_ROWS._replace(keeps_values=True)
@@ -310,10 +312,12 @@ class WriteService:
 
 
 def _options(session: Session, aligned: bool, *, typed: bool = False) -> WriteOptions:
-    formats_text = typed and session.dialect.extended_types
-    return WriteOptions(
-        session.dialect, aligned, session.user, widens=not session.sent_version, formats_text=formats_text
-    )
+    return _shared_options(session.dialect, aligned, session.user, not session.sent_version, typed)
+
+
+@cached(None, OPTIONS_CACHED_MAX)
+def _shared_options(dialect: Dialect, aligned: bool, user: str, widens: bool, typed: bool) -> WriteOptions:
+    return WriteOptions(dialect, aligned, user, widens=widens, formats_text=typed and dialect.extended_types)
 
 
 def _text_quoting(session: Session, device: str) -> NameQuoting:

@@ -92,29 +92,31 @@ async def write(caller: CallContext, insert: InsertCall) -> Any:
 
 async def _write_with_single_error(caller: CallContext, session: Session, insert: InsertCall) -> Any:
     """Write an insert for a 1.0+ client: report at most one error, and ignore records without measurements."""
-    failures = {item: error for item, error in insert.errors.items() if error.message != NO_MEASUREMENTS}
+    errors = insert.errors
     redirect: Redirect | None = None
-
-    def record_failure(error: CallerError, items: Sequence[int]) -> None:
-        if len(error.parts) == len(items):  # parts are in block order, which is not the order of the call
-            failures.update({item: part for item, part in zip(items, error.parts, strict=True) if part is not None})
-        else:
-            failures.setdefault(items[0], most_severe(error.parts) or error)
-
+    if errors:
+        errors = {item: error for item, error in errors.items() if error.message != NO_MEASUREMENTS}
     if insert.blocks:
         try:
             redirect = await caller.handler.insert(session, insert.blocks, insert.kind, aligned=insert.aligned)
         except CallerError as error:
-            record_failure(error, insert.block_items)
+            _assign_most_severe(error, insert.block_items, errors)
     if insert.rows:
         try:
             redirect = await caller.handler.insert_text(session, insert.rows, insert.kind, aligned=insert.aligned)
         except CallerError as error:
-            record_failure(error, insert.row_items)
-    failure = most_severe(failures[item] for item in sorted(failures))
-    if failure is not None:
+            _assign_most_severe(error, insert.row_items, errors)
+    if errors and (failure := most_severe(map(errors.get, sorted(errors)))) is not None:
         return _report_failure(caller, session, insert.kind, failure)
-    return redirect if insert.kind.one_device else None
+    return redirect if redirect is not None and insert.kind.one_device else None
+
+
+def _assign_most_severe(error: CallerError, items: Sequence[int], errors: dict[int, CallerError]) -> None:
+    """Assign the failures of a handler call to its items, or the most severe one to the first item."""
+    if len(error.parts) == len(items):  # parts are in block order, which is not the order of the call
+        _assign_errors(error, items, errors)
+    else:
+        errors.setdefault(items[0], most_severe(error.parts) or error)
 
 
 def _report_failure(caller: CallContext, session: Session, kind: InsertKind, error: CallerError) -> Any:

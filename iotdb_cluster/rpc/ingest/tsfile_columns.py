@@ -78,6 +78,8 @@ class ColumnDecoder:
         except self._error as error:
             raise _unavailable_error(error) from None
         self._memory, self._decode = exports["memory"], exports["decode"]
+        signature = self._decode.type(self._store)
+        self._decode.type = lambda _: signature  # each call asks for it, which costs more than a small tablet
         self._trap = wasmtime.Trap
         self._refresh_view()
 

@@ -34,7 +34,7 @@ async def write_concurrently(trial: Trial, rows: int, *, may_fail: bool = False)
     """Insert `rows` rows from each of several concurrent clients, spread over all nodes."""
 
     async def insert_rows(number: int) -> None:
-        client = trial.client(number % 3 + 1)
+        client = trial.client(trial.numbers[number % len(trial.numbers)])
         for _ in range(rows):
             with suppress(*([CallerError] if may_fail else [])):
                 await write(trial, client, number)
