@@ -368,6 +368,7 @@ class ClusterNode:
         async def probe(node: int, timeout_ms: float) -> None:
             await calls.call(node, messages.IS_MEMBER, messages.IsMember(0), Deadline(world, timeout_ms))
 
+        driver.paired_reads.is_enabled = lambda: machine.state.level >= 12
         calls.features_of = lambda node: machine.state.features_of(node)
         calls.runs_older_release = lambda node: machine.state.runs_older_release(node)
         leaders = Leaders(world, driver.leader_node, members, probe, calls.patience_ms)
@@ -403,7 +404,7 @@ class ClusterNode:
             requests=requests,
             proposals=Proposals(calls, leaders, requests, world.random),
             tasks=self.tasks,
-            runner=MaintenanceRunner(world.clock),
+            runner=MaintenanceRunner(world.clock, driver.idle),
             addresses=known_nodes.addresses,
             fault=self._fault,
             exit_stack=self._exit_stack,

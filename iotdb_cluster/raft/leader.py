@@ -236,6 +236,13 @@ def _requester_confirms(core: RaftCore, requester: int) -> bool:
     )
 
 
+def read_partners(core: RaftCore) -> list[int]:
+    """Return the replicas with which this one can confirm a read alone: one of each pair is the leader."""
+    if core.leader != core.id:
+        return [core.leader] if core.leader != NO_NODE and _requester_confirms(core, core.leader) else []
+    return [voter for voter in core.other_ids if _requester_confirms(core, voter)] if core.committed_in_term else []
+
+
 def _start_read(core: RaftCore, message: Message) -> None:
     if core.is_singleton or core.config.lease_reads or _requester_confirms(core, message.source):
         respond_to_read(core, message, core.log.committed)

@@ -20,7 +20,7 @@ from iotdb_cluster.common.errors import check
 from iotdb_cluster.raft import fast_path
 from iotdb_cluster.raft.config import Config
 from iotdb_cluster.raft.election import ordered_timeout
-from iotdb_cluster.raft.leader import respond_to_read
+from iotdb_cluster.raft.leader import read_partners, respond_to_read
 from iotdb_cluster.raft.membership import Configuration
 from iotdb_cluster.raft.message import (
     LOCAL_APPEND,
@@ -408,6 +408,10 @@ class RawNode:
     def read_index(self, context: bytes) -> None:
         """Request a read index, which arrives as a `ReadState` with `context`. Retry if the request is lost."""
         self.core.step(Message(MessageType.READ_INDEX, context=context))
+
+    def read_partners(self) -> list[int]:
+        """Return the replicas that form a majority with this one, such that one of the two can give a read index."""
+        return read_partners(self.core)
 
     def respond_to_read(self, request: Message) -> None:
         """Respond to a read-index request without a quorum check.

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from functools import partial
 
 from iotdb_cluster.common.errors import check
+from iotdb_cluster.runtime.idle import IdleRounds, pause
 from iotdb_cluster.runtime.job_activity import JobActivity, JobDelay
 from iotdb_cluster.runtime.node_tasks import NodeTasks
-from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.time_share import TimeShare
 from iotdb_cluster.runtime.world import Clock
 
@@ -23,7 +23,7 @@ class MaintenanceJob:
 
     name: str
     run_round: Callable[[], Awaitable[None]]
-    interval_ms: float | Callable[[], float]  # the shortest pause before each round
+    interval_ms: float | Callable[[], float]  # the pause before each round, unless the node is idle
     share: float  # of the elapsed time; 1 for work that writes depend on
     paces_itself: bool = False  # the job applies its share to the costly parts of a round, instead of the whole
     wakeup: asyncio.Event | None = None  # ends the pause; the round must clear it
@@ -33,8 +33,9 @@ class MaintenanceJob:
 class MaintenanceRunner:
     """The maintenance jobs of a node and their activities, by name. Each has a task, so that none holds up another."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, idle: IdleRounds | None = None) -> None:
         self._clock = clock
+        self._pause = pause if idle is None else idle.pause
         self.jobs: dict[str, MaintenanceJob] = {}
         self.activities: dict[str, JobActivity] = {}
 
@@ -59,10 +60,7 @@ class MaintenanceRunner:
         share = TimeShare(self._clock, job.share, pause_ms_max=PAUSE_MS_MAX)
         while True:
             pause_ms = max(job.interval_ms() if callable(job.interval_ms) else job.interval_ms, share.pause_ms)
-            if job.wakeup is None:
-                await asyncio.sleep(pause_ms / 1000)
-            else:
-                await completes_within(job.wakeup.wait(), pause_ms)
+            await self._pause(pause_ms, job.wakeup)
 
             began_ms = self._clock.monotonic_ms()
             with activity.round(*job.retried):

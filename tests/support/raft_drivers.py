@@ -176,7 +176,7 @@ class RaftCluster:
 
     Group ids start at 7. `groups` and `machines` hold the replicas of group 7 by node, and `every` holds all replicas
     by node and group. `plain` disables heartbeat coalescing, `promise_ms` enables leader leases, and `drift` is the
-    largest relative error of a clock's rate.
+    largest relative error of a clock's rate. `paired` enables paired reads.
     """
 
     def __init__(
@@ -189,6 +189,7 @@ class RaftCluster:
         log_cache_bytes: int = LOG_CACHE_BYTES_MAX,
         promise_ms: int = 0,
         drift: float = 0.0,
+        paired: bool = False,
     ) -> None:
         self.random = random.Random(seed)
         self.loss = 0.0
@@ -211,6 +212,7 @@ class RaftCluster:
         self._apply_bytes_max = apply_bytes_max
         self._group_count = group_count
         self._plain = plain
+        self._paired = paired
         self._log_cache_bytes = log_cache_bytes
         self.promise_ms = promise_ms
         self._drift = drift
@@ -240,6 +242,7 @@ class RaftCluster:
         assert isinstance(world.clock, SimulatedClock)
         world.clock.rate = 1 + random.Random(self._seed + node).uniform(-self._drift, self._drift)
         driver = RaftDriver(world, log, outbox, node, TICK_MS, fault)
+        driver.paired_reads.is_enabled = lambda: self._paired
         if self._plain:
             driver.timers.try_coalesce = lambda *_: False  # type: ignore[method-assign]
         self.drivers[node], self.logs[node], self.every[node] = driver, log, {}

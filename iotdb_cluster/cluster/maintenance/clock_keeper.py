@@ -34,7 +34,7 @@ class ClockKeeper:
         while True:
             await self._check()
             self._log_change()
-            await asyncio.sleep((CHECK_MS if self._clock.confirmed.is_set() else FIRST_CHECK_MS) / 1000)
+            await self._node.driver.idle.pause(CHECK_MS if self._clock.confirmed.is_set() else FIRST_CHECK_MS)
 
     async def _check(self) -> None:
         node, clock = self._node, self._clock

@@ -71,7 +71,7 @@ class MemoryPressure:
         node.memory.caches.measure = node.world.caches.used_bytes
         node.memory.log.measure = node.log.memory_bytes
         node.exit_stack.callback(self.stop)
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer: asyncio.TimerHandle | asyncio.Task[None] | None = None
         self._warnings: list[WarningText] = []
         self._high_bytes = 0  # the most that caches and buffers have held since memory was last returned
         self._released_ms = -math.inf
@@ -124,7 +124,14 @@ class MemoryPressure:
             self._collect_garbage()
         self._release(cached, is_large=room_bytes(CACHE_MARGINS) < 0)
         delay_ms = CHECK_AGAIN_MS if freed else CHECK_EVERY_MS
-        self._timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._check)
+        if not freed and self._node.driver.idle.covers(delay_ms):  # memory cannot grow without CPU time
+            self._timer = self._node.tasks.start(self._check_in_idle_round(), "timers")
+        else:
+            self._timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._check)
+
+    async def _check_in_idle_round(self) -> None:
+        await self._node.driver.idle.pause(CHECK_EVERY_MS)
+        self._check()
 
     def _collect_garbage(self) -> None:
         """Free reference cycles if that is due. Python's own schedule ignores the size of the buffers in them."""

@@ -155,11 +155,9 @@ class Reconcilers:
             while True:
                 self._changed.clear()
                 self._launch()
-                if await completes_within(self._changed.wait(), ROUND_MS) or (
-                    not self._running
-                    and not self._unfinished
-                    and await completes_within(self._changed.wait(), IDLE_ROUND_MS)
-                ):
+                if not (await completes_within(self._changed.wait(), ROUND_MS) or self._running or self._unfinished):
+                    await self._node.driver.idle.pause(IDLE_ROUND_MS, self._changed)
+                if self._changed.is_set():
                     await asyncio.sleep(PAUSE_MS / 1000)
         finally:
             tasks = list(self._running.values())

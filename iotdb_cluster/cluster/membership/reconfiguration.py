@@ -109,7 +109,7 @@ class Reconfiguration:
     async def run(self) -> None:
         """Periodically advance the reconfiguration of the groups that this node leads, until cancelled."""
         while True:
-            await asyncio.sleep((QUICK_ROUND_MS if self._quick_rounds else ROUND_MS) / 1000)
+            await self._node.driver.idle.pause(QUICK_ROUND_MS if self._quick_rounds else ROUND_MS)
             self._quick_rounds = max(0, self._quick_rounds - 1)
             if self._node.meta.state.bootstrapped:
                 await self._round()

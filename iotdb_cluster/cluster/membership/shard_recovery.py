@@ -56,7 +56,7 @@ class ShardRecovery:
     async def run(self) -> None:
         """Recover rolled-back schema slots whenever this node leads the meta group, until cancelled."""
         while True:
-            await asyncio.sleep(ROUND_MS / 1000)
+            await self._node.driver.idle.pause(ROUND_MS)
             if self._node.meta.state.cluster.rolled_back and self._node.meta.leads:
                 try:
                     await self._recover_all()

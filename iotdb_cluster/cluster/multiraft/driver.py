@@ -22,6 +22,7 @@ from iotdb_cluster.cluster.multiraft.fast_path import AckRow, Acks, AppendRow, A
 from iotdb_cluster.cluster.multiraft.group import ApplyOutcome, Proposal, RaftGroup
 from iotdb_cluster.cluster.multiraft.heartbeats import CoalescedHeartbeat, GroupHeartbeat, HeartbeatResponse
 from iotdb_cluster.cluster.multiraft.outbox import NodeMessage
+from iotdb_cluster.cluster.multiraft.paired_reads import PairedRead, PairedReads
 from iotdb_cluster.cluster.multiraft.reads import ReadRounds
 from iotdb_cluster.cluster.multiraft.timers import Timers
 from iotdb_cluster.common.errors import CallerError, Status, check
@@ -40,6 +41,7 @@ from iotdb_cluster.raft import (
     UnknownPeer,
     decode_conf_change,
 )
+from iotdb_cluster.runtime.idle import IdleRounds
 from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)
@@ -93,6 +95,7 @@ class RaftDriver:
         self.ignored_nodes: frozenset[int] = frozenset()  # their messages are dropped, as by a partition
         self._stopped = False
         self.groups: dict[int, RaftGroup] = {}
+        self.idle = IdleRounds(tick_ms, world.cpu_seconds)
         self._budget = ApplyBudget()
         self.timers = Timers(world.random.getrandbits(63) | 1, self.groups, self.step, self._mark_dirty)
         self.reads = ReadRounds(node, rounds, world.clock, self.timers, self._poll_each_tick)
@@ -108,6 +111,7 @@ class RaftDriver:
             self._apply_entries,
             self._run_guarded,
         )
+        self.paired_reads = PairedReads(self.reads, self.wake, self.fast_path.deferral.on_follower_read)
 
     # --- groups -------------------------------------------------------------------------------------------------------
 
@@ -121,6 +125,7 @@ class RaftDriver:
         if self._ticker is not None:
             self._ticker.cancel()
         self.fast_path.deferral.stop()
+        self.idle.tick(is_active=True)  # no tick will end the pauses any more
 
     def add(self, group: RaftGroup) -> None:
         check(group.id not in self.groups, "group %d is already registered", group.id)
@@ -212,6 +217,12 @@ class RaftDriver:
             self.fast_path.receive_appends(node, message)
         elif isinstance(message, Acks):
             self.fast_path.receive_acks(node, message)
+        elif isinstance(message, PairedRead):
+            if message.is_response:
+                self.paired_reads.on_response(node, message)
+            else:
+                self._outbox.send(node, self.paired_reads.respond(node, message))
+                self._schedule_turn()
         elif isinstance(message, HeartbeatResponse):
             self.timers.on_response(node, message)
         elif isinstance(message, CoalescedHeartbeat):
@@ -271,20 +282,34 @@ class RaftDriver:
             await self.wait_applied(group, index)
         return index
 
-    def request_read_index(self, group: RaftGroup) -> asyncio.Future[int]:
-        """Return a future for the group's read index, which is requested from the leader at the end of the turn."""
+    def request_read_index(self, group: RaftGroup, awaited_node: int = 0) -> asyncio.Future[int]:
+        """Return a future for the group's read index, which is requested at the end of the turn.
+
+        If the caller must wait for `awaited_node` anyway, a leader asks no other node to confirm it.
+        """
         if group.closed:
             raise group.not_leader()
         confirmed: asyncio.Future[int] = self._loop.create_future()
         group.reads_unsent.append(confirmed)
         self._polled[group.id] = group
-        self._mark_dirty(group)
+        if self.paired_reads.due.setdefault(group, awaited_node) != awaited_node:
+            self.paired_reads.due[group] = 0
+        self._schedule_turn()
         return confirmed
 
     async def read_barriers(self, groups: Sequence[RaftGroup]) -> None:
         """Pass a read barrier in several groups at once, so that they share the messages of a turn."""
-        for group, index in zip(groups, await asyncio.gather(*map(self.request_read_index, groups)), strict=True):
-            await self.wait_applied(group, index)
+        awaited_node = next((group.leader_node for group in groups if not group.raw.is_leader), 0)
+        requests: list[asyncio.Future[int]] = []
+        try:
+            requests.extend(self.request_read_index(group, awaited_node) for group in groups)
+            for group, confirmed in zip(groups, requests, strict=True):
+                if (index := await confirmed) > group.applied:
+                    await self.wait_applied(group, index)
+        except BaseException:
+            for confirmed in requests:
+                confirmed.cancel()  # also marks its exception as retrieved
+            raise
 
     def try_local_read(self, group: RaftGroup) -> bool:
         """Return whether a read needs no barrier: the replica is fully applied, and votes alone or has a lease."""
@@ -390,9 +415,11 @@ class RaftDriver:
         except Exception as error:
             self._fail(error)
             return
-        self._heartbeats_due = True
-        self._schedule_turn()
         self._schedule_tick()
+        self.idle.tick(is_active=not self.timers.is_quiet)
+        self._heartbeats_due = True
+        if not self._turn_due:
+            self._turn()
 
     def _poll_each_tick(self, group: RaftGroup) -> None:
         self._polled[group.id] = group
@@ -425,11 +452,14 @@ class RaftDriver:
 
     def _turn(self) -> None:
         """Process all groups that received input in this turn, then submit their records and send their messages."""
-        self._turn_due = False
         if self._stopped:
             return
         budget = self._budget
         try:
+            if self.paired_reads.due:
+                for node, request in self.paired_reads.requests():
+                    self._outbox.send(node, request)
+            self._turn_due = False  # only now, because this turn handles the groups that were just woken
             budget.begin()
             self.fast_path.process_commits()
             dirty, self._dirty = self._dirty, {}

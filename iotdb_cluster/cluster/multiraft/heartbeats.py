@@ -20,11 +20,12 @@ equal, u32 count of rejected, and for each u32 group.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Sequence
+from itertools import starmap
 from typing import NamedTuple
 
 import mmh3
+import msgspec
 
 from iotdb_cluster.common.errors import CorruptData
 
@@ -51,17 +52,16 @@ class GroupHeartbeat(NamedTuple):
         return int(mmh3.hash64(packed, signed=False)[0])
 
 
-@dataclass(slots=True, frozen=True)
-class CommitNotices:
+class CommitNotices(msgspec.Struct, frozen=True):
     """A batch of commit notices: one-way heartbeats to members that already have the committed entries.
 
     The encoding is the fields of a `GroupHeartbeat` for each group.
     """
 
-    notices: tuple[GroupHeartbeat, ...]
+    notices: Sequence[GroupHeartbeat]
 
     def encode(self) -> bytes:
-        return b"".join([_QUIESCED.pack(*beat) for beat in self.notices])
+        return b"".join(starmap(_QUIESCED.pack, self.notices))
 
     @classmethod
     def decode(cls, data: memoryview) -> CommitNotices:
@@ -71,8 +71,7 @@ class CommitNotices:
         return cls(tuple(map(GroupHeartbeat._make, _QUIESCED.iter_unpack(data))))
 
 
-@dataclass(slots=True, frozen=True)
-class CoalescedHeartbeat:
+class CoalescedHeartbeat(msgspec.Struct, frozen=True):
     """One node's heartbeat to a peer for all quiesced groups, with the changes to that set."""
 
     session: int
@@ -85,6 +84,8 @@ class CoalescedHeartbeat:
     def encode(self) -> bytes:
         counts = len(self.quiesced), len(self.dropped)
         header = _HEARTBEAT.pack(self.session, self.number, self.complete, self.hash, *counts)
+        if not any(counts):
+            return header
         named = b"".join(_QUIESCED.pack(*beat) for beat in self.quiesced)
         return header + named + struct.pack(f">{len(self.dropped)}I", *self.dropped)
 
@@ -97,14 +98,15 @@ class CoalescedHeartbeat:
         offset = _HEARTBEAT.size + quiesced * _QUIESCED.size
         if len(data) != offset + 4 * dropped:
             raise CorruptData(f"a coalesced heartbeat of {quiesced} and {dropped} groups has {len(data)} bytes")
+        if not quiesced and not dropped:
+            return cls(session, number, bool(complete), combined_hash, (), ())
         named = tuple(map(GroupHeartbeat._make, _QUIESCED.iter_unpack(data[_HEARTBEAT.size : offset])))
         return cls(
             session, number, bool(complete), combined_hash, named, struct.unpack_from(f">{dropped}I", data, offset)
         )
 
 
-@dataclass(slots=True, frozen=True)
-class HeartbeatResponse:
+class HeartbeatResponse(msgspec.Struct, frozen=True):
     """The response to a coalesced heartbeat. `equal` reports whether both nodes computed the same hash."""
 
     session: int
@@ -217,6 +219,8 @@ class HeartbeatSender:
         if not response.equal:
             self._complete = True
             return False, ()
+        if not (self._unconfirmed or self._dropped or response.rejected):
+            return True, ()
         for changes in (self._unconfirmed, self._dropped):
             for group in [group for group, first in changes.items() if 0 < first <= response.number]:
                 del changes[group]
@@ -263,10 +267,11 @@ class HeartbeatReceiver:
         self._number = heartbeat.number
         if heartbeat.complete:
             self._forget_all(released)
-        resumed = [group for group in heartbeat.dropped if group in self.quiesced]
-        released([group for group in resumed if group not in self.rejected])
-        for group in resumed:
-            self._forget(group)
+        if heartbeat.dropped:
+            resumed = [group for group in heartbeat.dropped if group in self.quiesced]
+            released([group for group in resumed if group not in self.rejected])
+            for group in resumed:
+                self._forget(group)
         for beat in heartbeat.quiesced:
             self._forget(beat.group)
             self.quiesced[beat.group] = beat

@@ -3,8 +3,9 @@
 A batch, big-endian: u8 version (4), u32 node and u64 incarnation of the sender, then for each message u32 group, u32
 generation, u64 target replica, u32 length, and the message as `raft.wire` encodes it. Replica 0 addresses the node
 itself, and the group field then holds the message kind: a coalesced heartbeat (0), its response (1) or commit notices
-(2), see `heartbeats`; entries (3) or acknowledgements (4) of the fast path, see `fast_path`. The receiver drops
-messages for replicas that it does not have, and batches from an unknown incarnation.
+(2), see `heartbeats`; entries (3) or acknowledgements (4) of the fast path, see `fast_path`; since level 12,
+`paired_reads` (5). The receiver drops messages for replicas that it does not have, and batches from an unknown
+incarnation.
 
 The incarnation is followed by the u64 token of the sender's start and the u64 number of a batch that its
 log has synced. That batch is at least as new as all that the messages vouch for.
@@ -25,11 +26,13 @@ from iotdb_cluster.cluster.multiraft.heartbeats import (
     GroupHeartbeat,
     HeartbeatResponse,
 )
+from iotdb_cluster.cluster.multiraft.paired_reads import PairedRead
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.raft import Message, decode_message, encode_message
 
 VERSION = 4
-NodeMessage: TypeAlias = CoalescedHeartbeat | HeartbeatResponse | CommitNotices | Appends | Acks  # concerns many groups
+# A message that concerns many groups.
+NodeMessage: TypeAlias = CoalescedHeartbeat | HeartbeatResponse | CommitNotices | Appends | Acks | PairedRead
 _HEADER = struct.Struct(">BIQ")
 _PROGRESS = struct.Struct(">QQ")
 _MESSAGE = struct.Struct(">IIQI")
@@ -39,6 +42,7 @@ _NODE_MESSAGES: dict[int, type[NodeMessage]] = {
     2: CommitNotices,
     3: Appends,
     4: Acks,
+    5: PairedRead,
 }
 _KIND_NUMBERS = {kind: number for number, kind in _NODE_MESSAGES.items()}
 
@@ -127,7 +131,7 @@ class PeerOutbox:
         return parts
 
     def send(self, node: int, message: NodeMessage) -> None:
-        """Queue a coalesced heartbeat or its response on a heartbeat connection."""
+        """Queue a coalesced heartbeat, a paired read or a response to either on a heartbeat connection."""
         _add(self._unordered_to(node, Channel.DATA_HEARTBEAT), message)
 
     def committed(self, node: int, group: RaftGroup, notice: GroupHeartbeat) -> None:

@@ -1,6 +1,6 @@
 """Linearizable reads: read-index rounds that confirm the leader, and leases that make those rounds unnecessary.
 
-All reads of one group in one turn share a *round*: a single read-index request to the core.
+All reads of one group in one turn share a *round*: a single read-index request to the core, or a paired read.
 
 A *lease* (section 6.4.1 of the Raft thesis) trusts clocks, so it is used only if the node's settings allow it. A
 follower that confirms a round has received a heartbeat sent after the round began, and promises in its response not to
@@ -56,14 +56,30 @@ class ReadRounds:
         self._begin(group, waiting)
 
     def _begin(self, group: RaftGroup, waiting: list[asyncio.Future[int]]) -> None:
-        self.last_round += 1
-        context = struct.pack(">IQ", self.node, self.last_round)
         raw = group.raw
         lease = Lease(raw.term, raw.configuration, self.clock.elapsed_ms()) if raw.promise_ms else None
+        self.ask_core(group, self.add(group, self.next_number(), waiting, lease))
+
+    def next_number(self) -> int:
+        self.last_round += 1
+        return self.last_round
+
+    def context_of(self, number: int) -> bytes:
+        return struct.pack(">IQ", self.node, number)
+
+    def add(
+        self, group: RaftGroup, number: int, waiting: list[asyncio.Future[int]], lease: Lease | None = None
+    ) -> bytes:
+        """Register a round whose request has not been sent yet, and return its context."""
+        context = self.context_of(number)
         group.read_rounds[context] = ReadRound(self.timers.ticks, waiting, lease)
         self.poll_each_tick(group)
+        return context
+
+    def ask_core(self, group: RaftGroup, context: bytes) -> None:
+        """Request a round's read index from the group's core. The caller must have its Ready handled."""
         self.timers.touch(group)
-        raw.read_index(context)
+        group.raw.read_index(context)
         self.timers.resume_if_changed(group)
 
     def retry_expired(self, group: RaftGroup) -> None:

@@ -11,7 +11,7 @@ again.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 
 from iotdb_cluster.cluster.multiraft.group import RaftGroup
@@ -34,7 +34,16 @@ REJECTED_TICKS = 5  # a group that a peer rejected uses ordinary heartbeats for 
 class _Peer:
     """The state of coalesced heartbeats between this node and one peer, in both directions."""
 
-    __slots__ = ("heartbeat_tick", "heartbeats_alive", "message_tick", "node", "receiver", "response_tick", "sender")
+    __slots__ = (
+        "heartbeat_tick",
+        "heartbeats_alive",
+        "held_response",
+        "message_tick",
+        "node",
+        "receiver",
+        "response_tick",
+        "sender",
+    )
 
     def __init__(self, node: int, session: int) -> None:
         self.node = node
@@ -44,6 +53,7 @@ class _Peer:
         self.response_tick = 0  # tick of its last response with an equal hash
         self.heartbeat_tick = 0  # tick of its last heartbeat with an equal hash
         self.heartbeats_alive = False  # whether that is recent enough to count
+        self.held_response: HeartbeatResponse | None = None  # to that heartbeat; sent with this node's heartbeats
 
     def has_heartbeat_since(self, tick: int) -> bool:
         """Return whether the peer sent a heartbeat since `tick`, the tick in which a follower was last used.
@@ -76,6 +86,12 @@ class Timers:
         self._due = due
         self._heap: list[tuple[int, int]] = []
         self._peers: dict[int, _Peer] = {}
+        self._changed_tick = 0  # of the last change in any group
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no group has a running timer, or has changed since the previous tick."""
+        return not self._heap and self.ticks - self._changed_tick > 1
 
     # --- the time of one group ----------------------------------------------------------------------------------------
 
@@ -130,7 +146,7 @@ class Timers:
         if state == group.state:
             return
         before, group.state = group.state, state
-        group.idle_since = self.ticks
+        group.idle_since = self._changed_tick = self.ticks
         for node in list(group.quiesced_on):
             self._resume(group, node)
         if before[:2] != state[:2]:
@@ -180,10 +196,14 @@ class Timers:
             self.schedule(group)
             self._due(group)
 
-    def heartbeats(self) -> list[tuple[int, CoalescedHeartbeat]]:
-        """Return (node, coalesced heartbeat) for each peer that needs one in this tick."""
-        by_node = [(node, peer.sender.heartbeat()) for node, peer in self._peers.items()]
-        return [(node, heartbeat) for node, heartbeat in by_node if heartbeat is not None]
+    def heartbeats(self) -> Iterator[tuple[int, CoalescedHeartbeat | HeartbeatResponse]]:
+        """Yield the coalesced heartbeats and held responses of this tick, each with its target node."""
+        for node, peer in self._peers.items():
+            if (heartbeat := peer.sender.heartbeat()) is not None:
+                yield node, heartbeat
+            # It is repeated if the next heartbeat is late, so that responses are as regular as this node's ticks.
+            if peer.held_response is not None and peer.heartbeats_alive and not peer.receiver.rejected:
+                yield node, peer.held_response
 
     # --- as a leader --------------------------------------------------------------------------------------------------
 
@@ -255,14 +275,22 @@ class Timers:
     # --- as a follower ------------------------------------------------------------------------------------------------
 
     def on_heartbeat(self, node: int, heartbeat: CoalescedHeartbeat) -> HeartbeatResponse | None:
-        """Process a peer's coalesced heartbeat, and return the response to send, if any."""
+        """Process a peer's coalesced heartbeat, and return the response to send now, if any.
+
+        A response without news is held for this node's next heartbeat, which halves the frames of an idle cluster.
+        """
         peer = self._peer(node)
         peer.message_tick = self.ticks
         response = peer.receiver.receive(heartbeat, partial(self._deliver_heartbeat, node), self._restart_timers)
-        if response is not None and response.equal:
+        if response is None:
+            return None
+        is_first_of_tick = peer.heartbeat_tick != self.ticks  # a peer with shorter ticks needs more responses
+        if response.equal:
             peer.heartbeat_tick = self.ticks
             peer.heartbeats_alive = True
-        return response
+        has_news = heartbeat.complete or heartbeat.quiesced or heartbeat.dropped or response.rejected
+        peer.held_response = response if response.equal and not has_news and peer.sender.quiesced else None
+        return None if peer.held_response is not None and is_first_of_tick else response
 
     def on_node_down(self, node: int) -> None:
         """Schedule early elections in the groups led by a node that has exited, except on replicas with a backlog."""

@@ -184,7 +184,7 @@ class Gossip:
                     if node != self._node.id and node not in self._in_flight:
                         self._in_flight.add(node)
                         self._tasks.start(self._send(node, load, vitals))
-                await asyncio.sleep(GOSSIP_MS / 1000)
+                await self._node.driver.idle.pause(GOSSIP_MS)
         finally:
             await self._tasks.close()
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
@@ -88,7 +87,7 @@ class Health:
     async def run(self) -> None:
         """Evaluate the gossiped vitals periodically, until cancelled."""
         while True:
-            await asyncio.sleep(ROUND_MS / 1000)
+            await self._links.pause(ROUND_MS, is_urgent=bool(self._scores))  # `SICK_ROUNDS` measures time
             self._run_once()
 
     def _run_once(self) -> None:

@@ -18,7 +18,6 @@ new leader might have to repeat.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -135,7 +134,7 @@ class Leadership:
     async def run(self) -> None:
         """Check each second whether any group should change its leader, until cancelled."""
         while True:
-            await asyncio.sleep(ROUND_MS / 1000)
+            await self._driver.idle.pause(ROUND_MS)
             self._run_once(self._world.clock.monotonic_ms())
 
     def _run_once(self, now: float) -> None:

@@ -121,6 +121,15 @@ class PeerLinks:
         """Return the other members of the cluster."""
         return [peer for peer in self._node.leaders.members(META_GROUP) if peer != self._node.id]
 
+    async def pause(self, round_ms: float, *, is_urgent: bool = False) -> None:
+        """Wait between two checks of the links. An idle node waits longer, if no link can become cut meanwhile."""
+        idle = self._node.driver.idle
+        silences_ms = (self.silent_ms(peer, port) for peer in self.peers() for port in (Channel.META, Channel.DATA))
+        if is_urgent or not idle.covers(round_ms) or max(silences_ms, default=0.0) > self.cut_ms / 2:
+            await asyncio.sleep(round_ms / 1000)
+        else:
+            await idle.pause(round_ms)
+
     async def run(self) -> None:
         """Ping every peer's data port each second, until cancelled."""
         try:
@@ -129,7 +138,7 @@ class PeerLinks:
                     if peer not in self._pinging:
                         self._pinging.add(peer)
                         self._tasks.start(self._measure(peer))
-                await asyncio.sleep(PING_MS / 1000)
+                await self._node.driver.idle.pause(PING_MS)
         finally:
             await self._tasks.close()
 

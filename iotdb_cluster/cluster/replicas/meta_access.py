@@ -31,7 +31,7 @@ class MetaAccess:
     _requests: RequestIds
 
     def __post_init__(self) -> None:
-        self._changed = asyncio.Event()
+        self.changed = asyncio.Event()  # set, and replaced, at the next change
         self._calls.serve(messages.META_APPLIED, self._handle_applied)
 
     @property
@@ -104,11 +104,11 @@ class MetaAccess:
 
     async def wait_for_change(self) -> None:
         """Wait until the local replica of the meta group applies a command."""
-        await self._changed.wait()
+        await self.changed.wait()
 
     def notify_change(self) -> None:
         """Wake the tasks that are waiting for the meta state to change."""
-        changed, self._changed = self._changed, asyncio.Event()
+        changed, self.changed = self.changed, asyncio.Event()
         changed.set()
 
     async def settle(self, deadline: Deadline) -> None:

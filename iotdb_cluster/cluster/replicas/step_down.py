@@ -7,7 +7,6 @@ ports that are cut.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from dataclasses import dataclass
 
@@ -48,7 +47,7 @@ class StepDown:
     async def run(self) -> None:
         """Check the links and the progress of all groups periodically, until cancelled."""
         while True:
-            await asyncio.sleep(ROUND_MS / 1000)
+            await self._links.pause(ROUND_MS)
             self._run_once()
 
     def _run_once(self) -> None:

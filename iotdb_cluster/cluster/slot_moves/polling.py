@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.runtime.tasks import completes_within
 
 IDLE_ROUND_MS = 1_000
 
@@ -19,4 +18,4 @@ async def next_round(node: NodeContext, round_ms: float, *, busy: bool = False) 
     if busy or node.meta.state.cluster.moves:
         await asyncio.sleep(round_ms / 1000)
     else:
-        await completes_within(node.meta.wait_for_change(), IDLE_ROUND_MS)
+        await node.driver.idle.pause(IDLE_ROUND_MS, node.meta.changed)

@@ -9,7 +9,6 @@ or it is salvaged.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
@@ -74,7 +73,7 @@ class ShardRepair:
     async def run(self) -> None:
         """Look for corrupt shards and repair them, until cancelled."""
         while True:
-            await asyncio.sleep(ROUND_MS / 1000)
+            await self._node.driver.idle.pause(ROUND_MS)
             now = self._node.world.clock.monotonic_ms()
             self._due_ms = {group_id: due_ms for group_id, due_ms in self._due_ms.items() if due_ms > now}
             for group_id, machine in list(self._node.machines.items()):

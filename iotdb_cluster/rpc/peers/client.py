@@ -47,6 +47,7 @@ from iotdb_cluster.runtime.world import World
 _log = logging.getLogger("iotdb_cluster.rpc.peer_client")
 Body: TypeAlias = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
 _BACKOFF = Backoff(first_ms=20, longest_ms=PEER_BACKOFF_MS_MAX)
+_TIMER_ERROR_MS = 5  # a timer may fire this much too early
 _CHECK_DNS = "check that name's record, and the name servers of this machine"
 _CHECK_RESPONDER = "check that the host name and the IP address lead to the right node, and that node's settings"
 
@@ -85,7 +86,7 @@ class _OutgoingConnection(FramedConnection):
         self.name = name
         self.calls: dict[int, asyncio.Future[memoryview]] = {}
         self.introduction = b""  # the peer's, from the handshake
-        self.written = False  # since the last check by `PeerClient._check_alive`
+        self.written = False  # since the last ping, or the response to the last call
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
         self._seqid = 0
@@ -113,6 +114,7 @@ class _OutgoingConnection(FramedConnection):
             future = self.calls.pop(success[0], None)
             if future is not None and not future.done():
                 future.set_result(success[1])
+            self.written = bool(self.calls)  # the response makes a ping unnecessary
             return
         try:
             message = read_checked(lambda: BINARY.message(frame, HEAD_BYTES))
@@ -426,7 +428,10 @@ class PeerClient:
     # keepalive
 
     def _schedule_keepalive(self) -> None:
-        self._keepalive_timer = asyncio.get_running_loop().call_later(PEER_PING_MS / 1000, self._check_alive)
+        """Schedule the next check at a multiple of `PEER_PING_MS`, so that the node wakes once for all connections."""
+        late_ms = (self._world.clock.monotonic_ms() + _TIMER_ERROR_MS) % PEER_PING_MS - _TIMER_ERROR_MS
+        delay_ms = PEER_PING_MS - late_ms
+        self._keepalive_timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._check_alive)
 
     def _check_alive(self) -> None:
         """Ping the peer if anything was sent since the last check; close the connection if a ping times out."""

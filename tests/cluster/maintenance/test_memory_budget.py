@@ -22,6 +22,7 @@ from iotdb_cluster.coordinator.views.services import STATES_CACHE
 from iotdb_cluster.coordinator.write import series_cache
 from iotdb_cluster.query.budget import NodeBudget
 from iotdb_cluster.raft import Entries
+from iotdb_cluster.runtime.idle import IdleRounds
 from iotdb_cluster.server import arguments
 from tests.support.raft_drivers import run_virtual
 
@@ -77,6 +78,7 @@ class Node:
         self.log = SimpleNamespace(memory_bytes=lambda: self.entries.bytes_held, shrink_cache=self.entries.shrink)
         self.query_budget = NodeBudget()
         self.exit_stack = AsyncExitStack()
+        self.driver = SimpleNamespace(idle=IdleRounds(100, float))
         node: Any = self
         MemoryPressure(node, lambda: self.memtable_mb * MIB).reconfigure()
 

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from iotdb_cluster.cluster.membership.reconcilers import Reconcilers
+from iotdb_cluster.runtime.idle import IdleRounds
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
@@ -45,7 +46,7 @@ def test_database_drop_reaches_a_group_created_during_the_drop() -> None:
         )
         node = context_of(
             world_of(1),
-            driver=SimpleNamespace(groups={}),
+            driver=SimpleNamespace(groups={}, idle=IdleRounds(100, float)),
             meta=SimpleNamespace(state=state, leads=True, propose=propose),
             proposals=SimpleNamespace(propose_when_ready=propose_when_ready),
         )

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Awaitable, Iterable
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -106,6 +107,36 @@ def test_idle_groups_keep_their_leaders_with_plain_or_coalesced_heartbeats(plain
                 assert group.machine.applied == [b"%d" % number]  # type: ignore[attr-defined]
         await asyncio.sleep(3)
         assert plain or active_timers(cluster) == 0
+        await cluster.close()
+
+    run_virtual(main, debug=False)
+
+
+@pytest.mark.parametrize("jitter_s", [0, TICK_S / 2])
+def test_idle_nodes_send_responses_with_their_own_heartbeats(jitter_s: float) -> None:
+    """Each node sends once per tick and peer. If delays vary, it sends more, and groups still stay quiesced."""
+
+    async def main() -> None:
+        cluster, watch = await quiet_cluster(1, group_count=12)
+        assert len({watch.leader_of(number) for number in cluster.every[1]}) == 3
+        loop, frames = asyncio.get_running_loop(), set()
+
+        def carry(source: int, target: int, group: int, data: Any, _: MessageType) -> None:
+            frames.add((loop.time(), source, target))
+            delay_s = 0.001 + random.Random(f"{loop.time()} {source} {target}").uniform(0, jitter_s)
+            loop.call_later(delay_s, cluster.deliver, source, target, group, data)
+
+        cluster.carry = carry  # type: ignore[method-assign,assignment]
+        cluster.delivered.clear()
+        await asyncio.sleep(100 * TICK_S)
+        assert set(cluster.delivered) == {HeartbeatResponse.__name__, CoalescedHeartbeat.__name__}
+        assert jitter_s or len(frames) <= 6 * 101
+        assert all(driver.idle.covers(TICK_MS) for driver in cluster.drivers.values())
+
+        node = watch.leader_of(7)
+        await cluster.drivers[node].propose(cluster.groups[node], [b"entry"])[0]
+        await asyncio.sleep(2 * TICK_S)
+        assert not any(driver.idle.covers(TICK_MS) for driver in cluster.drivers.values())
         await cluster.close()
 
     run_virtual(main, debug=False)
@@ -215,9 +246,10 @@ def test_matching_heartbeat_hash_implies_same_term_and_leader_under_faults(seed:
             def look(source: int, heartbeat: CoalescedHeartbeat) -> HeartbeatResponse | None:
                 nonlocal equal
                 response = heard_heartbeat(source, heartbeat)
-                if response is not None and response.equal:
+                peer = driver.timers._peers[source]
+                if peer.held_response is not None or (response is not None and response.equal):
                     equal += 1
-                    receiver = driver.timers._peers[source].receiver
+                    receiver = peer.receiver
                     for number in receiver.accepted_groups():
                         pair, group = receiver.quiesced[number], cluster.every[node][number]
                         assert (group.raw.term, group.raw.leader) == (pair.term, pair.leader)

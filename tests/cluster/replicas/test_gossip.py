@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.replicas.gossip import APPLIED_STALE_MS, GOSSIP_MS, S
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.messages import GOSSIP, GossipUpdate
 from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.runtime.idle import IdleRounds
 from iotdb_cluster.simulation.world import Simulation
 from tests.support.raft_drivers import context_of
 
@@ -36,7 +37,7 @@ class GossipNetwork:
             context = context_of(
                 simulation.world(f"node{node}"),
                 calls=self.calls[node],
-                driver=SimpleNamespace(groups={7: self.groups[node]}, running_ms=0.0),
+                driver=SimpleNamespace(groups={7: self.groups[node]}, running_ms=0.0, idle=IdleRounds(100, float)),
                 leaders=SimpleNamespace(members=lambda _: range(1, nodes + 1)),
                 fault=self.faults.append,
             )

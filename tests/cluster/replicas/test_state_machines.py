@@ -33,6 +33,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.meta import command_codec, commands
 from iotdb_cluster.raft import ConfState, Entries, Message, MessageType, RaftSnapshot
+from iotdb_cluster.runtime.idle import IdleRounds
 from iotdb_cluster.runtime.node_tasks import NodeTasks
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.simulation.disk import SimulatedDisk
@@ -591,7 +592,7 @@ def reconcilers(
     )
     node = context_of(
         world_of(1),
-        driver=SimpleNamespace(groups={}),
+        driver=SimpleNamespace(groups={}, idle=IdleRounds(100, float)),
         meta=SimpleNamespace(state=state, leads=drop is not None),
         proposals=SimpleNamespace(propose_when_ready=propose_when_ready),
         **parts,
