@@ -44,6 +44,12 @@ class IdleRounds:
         is_idle = self._quiet_ticks >= ACTIVE_ROUNDS * self._round_ticks
         return is_idle and self._tick_ms <= interval_ms <= SHARED_INTERVAL_MS_MAX
 
+    def next_round(self) -> asyncio.Future[None]:
+        """Return a future that the next round or activity completes. It is shared, so it must not be cancelled."""
+        if self._next_round is None:
+            self._next_round = asyncio.get_running_loop().create_future()
+        return self._next_round
+
     async def pause(self, interval_ms: float, wakeup: asyncio.Event | None = None) -> None:
         """Wait for the interval of a periodic check, on an idle node in whole rounds. `wakeup` ends the wait."""
         if not self.covers(interval_ms):
@@ -54,8 +60,7 @@ class IdleRounds:
         woken = [] if wakeup is None else [loop.create_task(wakeup.wait())]
         try:
             for _ in range(math.ceil(interval_ms / IDLE_ROUND_MS)):
-                self._next_round = self._next_round or loop.create_future()
-                await asyncio.wait([self._next_round, *woken], return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait([self.next_round(), *woken], return_when=asyncio.FIRST_COMPLETED)
                 if not self.covers(interval_ms):
                     await pause(max(0.0, due_s - loop.time()) * 1000, wakeup)
                     return

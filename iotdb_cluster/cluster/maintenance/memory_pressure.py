@@ -71,7 +71,8 @@ class MemoryPressure:
         node.memory.caches.measure = node.world.caches.used_bytes
         node.memory.log.measure = node.log.memory_bytes
         node.exit_stack.callback(self.stop)
-        self._timer: asyncio.TimerHandle | asyncio.Task[None] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._idle_round: asyncio.Future[None] | None = None  # replaces the timer on an idle node
         self._warnings: list[WarningText] = []
         self._high_bytes = 0  # the most that caches and buffers have held since memory was last returned
         self._released_ms = -math.inf
@@ -94,6 +95,7 @@ class MemoryPressure:
             memory.buffers.ceiling_bytes = memory.memtables.ceiling_bytes = UNLIMITED
 
     def stop(self) -> None:
+        self._idle_round = None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -125,13 +127,15 @@ class MemoryPressure:
         self._release(cached, is_large=room_bytes(CACHE_MARGINS) < 0)
         delay_ms = CHECK_AGAIN_MS if freed else CHECK_EVERY_MS
         if not freed and self._node.driver.idle.covers(delay_ms):  # memory cannot grow without CPU time
-            self._timer = self._node.tasks.start(self._check_in_idle_round(), "timers")
+            self._idle_round = self._node.driver.idle.next_round()
+            self._idle_round.add_done_callback(self._on_idle_round)
         else:
             self._timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._check)
 
-    async def _check_in_idle_round(self) -> None:
-        await self._node.driver.idle.pause(CHECK_EVERY_MS)
-        self._check()
+    def _on_idle_round(self, ended: asyncio.Future[None]) -> None:
+        if ended is self._idle_round:  # otherwise the checks were stopped meanwhile
+            self._idle_round = None
+            self._check()
 
     def _collect_garbage(self) -> None:
         """Free reference cycles if that is due. Python's own schedule ignores the size of the buffers in them."""

@@ -87,6 +87,21 @@ class Node:
         return self.large.bytes // MIB, self.small.bytes // MIB, self.entries.bytes_held // MIB
 
 
+def test_an_idle_node_checks_its_memory_at_the_first_tick_after_activity() -> None:
+    async def main() -> None:
+        node = Node()
+        for _ in range(31):
+            node.driver.idle.tick(is_active=False)
+        assert await node.settled_mb() == (300, 10, 60)
+        node.query_budget.reserved_bytes = 384 * MIB
+        node.memtable_mb = 100
+        assert await node.settled_mb() == (300, 10, 60)
+        node.driver.idle.tick(is_active=True)
+        assert await node.settled_mb() == (165, 10, 60)
+
+    run_virtual(main)
+
+
 def test_the_largest_cache_shrinks_first_then_the_log_and_memtables_keep_a_minimum() -> None:
     async def main() -> None:
         node = Node()
