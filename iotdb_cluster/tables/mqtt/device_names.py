@@ -30,8 +30,10 @@ def names_a_device(key: str) -> bool:
 
 
 def may_be_name(key: str, value: object) -> bool:
-    """Return whether a value is a text or an integer under a device's key, or a word under any key but a message's."""
+    """Return whether a value is a text under a device's key, or a word or an integer under any key but a message's."""
     if type(value) in (str, int) and names_a_device(key):
         return True
-    is_word = exact_kind(value) is ValueKind.TEXT and _DATE_AND_TIME.match(str(value)) is None
-    return is_word and not is_boolean_word(str(value)) and _MESSAGE_KEY.search(_words(key)) is None
+    is_text = exact_kind(value) is ValueKind.TEXT
+    is_word = is_text and _DATE_AND_TIME.match(str(value)) is None and not is_boolean_word(str(value))
+    is_integer = type(value) is int or (type(value) is str and value.isdecimal())
+    return (is_word or is_integer) and _MESSAGE_KEY.search(_words(key)) is None

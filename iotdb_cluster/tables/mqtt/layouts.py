@@ -146,11 +146,9 @@ class RowLayout:
 
     @cached_property
     def likely_names(self) -> list[int]:
-        """The positions of the values whose keys are usual for a device, and of all texts if the row has no tag."""
+        """The positions of the values whose keys are usual for a device, and of all values if the row has no tag."""
         return [
-            position
-            for position in self.value_positions
-            if names_a_device(self.keys[position]) or (not self.identity and self.kinds[position] is ValueKind.TEXT)
+            position for position in self.value_positions if names_a_device(self.keys[position]) or not self.identity
         ]
 
     def suits(self, values: list[Any]) -> bool:

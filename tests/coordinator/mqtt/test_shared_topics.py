@@ -48,7 +48,8 @@ class Mill:
 
 
 @pytest.mark.parametrize(
-    ("key", "names"), [("deviceId", ("m1", "m2", "m3")), ("sn", (7, 8, 9)), ("who", ("a", "b", "c"))]
+    ("key", "names"),
+    [("deviceId", ("m1", "m2", "m3")), ("sn", (7, 8, 9)), ("who", ("a", "b", "c")), ("who", (4, 5, 6))],
 )
 @pytest.mark.parametrize("batch", [1, 2, 9])
 def test_live_messages_of_other_devices_wait(trial: Trial, key: str, names: tuple[Any, ...], batch: int) -> None:
@@ -60,11 +61,20 @@ def test_live_messages_of_other_devices_wait(trial: Trial, key: str, names: tupl
     mill.check_repair()
 
 
+@pytest.mark.parametrize("channels", [(1, 2), ("1", "2")])
+def test_devices_behind_a_gateway_that_differ_only_in_an_integer_wait(trial: Trial, channels: tuple[Any, ...]) -> None:
+    fleet = Fleet(trial, "rule")
+    fleet.grant_all()
+    assert [fleet.publish({"channel": channel, "a": 0.5}) for channel in channels] == [["stored"], ["kept"]]
+    assert f"add 'channel' {channels}" in fleet.waiting()[0][1]
+    assert fleet.rows("channel, a") == [(1, 0.5)]
+
+
 def test_the_overwritten_rows_of_a_batch_wait_whatever_their_keys_are_called(trial: Trial) -> None:
-    mill = Mill(trial, "who", (1, 2, 3))
+    mill = Mill(trial, "who", (1.1, 1.2, 1.3))
     mill.set_rule(has_tag=False)
     assert mill.fleet.send(*mill.messages) == ["kept", "kept", "stored"] * 3
-    assert "add 'who'" in mill.fleet.waiting()[0][1]
+    assert "replaced 'who'" in mill.fleet.waiting()[0][1]
     mill.check_repair()
 
 
@@ -95,7 +105,7 @@ def cluster() -> Iterator[Trial]:
         yield trial
 
 
-@pytest.mark.parametrize(("key", "names"), [("sn", (7, 8, 9)), ("who", ("a", "b", "c"))])
+@pytest.mark.parametrize(("key", "names"), [("sn", (7, 8, 9)), ("who", ("a", "b", "c")), ("slave", (1, 2, 3))])
 def test_devices_that_publish_to_different_nodes_at_once_wait(cluster: Trial, key: str, names: tuple[Any, ...]) -> None:
     mill = Mill(cluster, key, names)
     mill.set_rule(has_tag=False)
@@ -121,10 +131,10 @@ def test_another_node_takes_copies_additions_and_corrections_of_the_same_device(
     for node, stamp in enumerate(stamps, 2):
         assert fleet.publish(first | stamp | {"a": node + 0.5}, first | {"t": node}, node=node) == ["stored"] * 2
     assert fleet.publish(first | {"device": "m2", "b": 9}, node=1) == ["kept"]
-    assert fleet.publish(first | {"t": 3, "device": "m2"}, first | {"t": 2, "a": 7}, node=1) == ["kept", "stored"]
+    assert fleet.publish(first | {"t": 3, "device": "m2"}, first | {"t": 2, "a": 7.5}, node=1) == ["kept", "stored"]
     assert fleet.rows("device, a, b, mode") == [
         ("m1", 3.5, None, "eco"),
-        ("m1", 7, None, None),
+        ("m1", 7.5, None, None),
         ("m1", 1.5, None, None),
     ]
 
@@ -153,8 +163,8 @@ def test_a_later_correction_replaces_its_value_unless_it_changes_a_text(trial: T
     fleet = Fleet(trial, "rule")
     fleet.grant_all()
     for number, (state, fate) in enumerate((("estimated", "stored"), ("estimated", "stored"), ("measured", "kept"))):
-        assert fleet.publish({"device": "m1", "message_id": number, "state": state, "a": number}) == [fate]
-    assert fleet.rows("state, a") == [("estimated", 1)]
+        assert fleet.publish({"device": "m1", "message_id": number, "state": state, "a": number + 0.5}) == [fate]
+    assert fleet.rows("state, a") == [("estimated", 1.5)]
 
 
 @pytest.mark.parametrize(("first", "second"), [("ON", "OFF"), ("false", "True")])
@@ -162,9 +172,9 @@ def test_a_switch_that_changes_within_the_same_time_is_no_other_device(cluster: 
     fleet = Fleet(cluster, "rule")
     fleet.grant_all()
     for node, state in (1, first), (1, second), (2, first), (3, second):
-        assert fleet.publish({"t": 1, "device": "m1", "state": state, "a": node}, node=node) == ["stored"]
+        assert fleet.publish({"t": 1, "device": "m1", "state": state, "a": node + 0.5}, node=node) == ["stored"]
     assert fleet.publish({"t": 1, "device": "m2", "state": first, "a": 9}, node=2) == ["kept"]
-    assert fleet.rows("device, state, a") == [("m1", second, 3)]
+    assert fleet.rows("device, state, a") == [("m1", second, 3.5)]
 
 
 @pytest.mark.parametrize("levels", ["+", "#", "{site}/+", "{site}/#", "+/{field}"])

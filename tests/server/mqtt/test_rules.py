@@ -210,7 +210,7 @@ def test_burst_keeps_every_message_in_order(trial: Trial) -> None:
 
 def test_last_message_for_a_time_wins(trial: Trial) -> None:
     site = Site(trial, "time='ts'")
-    errors = site.publish("a", {"ts": T0, "v": 1}, {"ts": T0, "v": 2, "w": 2}, {"ts": T0, "v": 3})
+    errors = site.publish("a", {"ts": T0, "v": 1}, {"ts": T0, "v": 2.5, "w": 2}, {"ts": T0, "v": 3})
     assert ["replaced 'v'" in error for error in errors] == [True, True, False]
     assert site.rows() == [{"v": 3, "w": 2}]
     assert site.publish("a", {"ts": T0, "v": 3}) == site.publish("a", {"ts": T0, "w": 4}) == [""]
