@@ -66,6 +66,27 @@ def test_counters_keep_devices_apart_after_unions_and_groups(run, rows, factor):
     assert run(f"SELECT increase(kwh), sum(counter_diff(kwh)) FROM ({rows}) AS combined") == [(total, total)]
 
 
+@pytest.mark.parametrize("port", ["query", "postgres_query"])
+@pytest.mark.parametrize("call", ["increase(n)", "sum(counter_diff(n))"])
+@pytest.mark.parametrize("operator", ["UNION ALL", "UNION"])
+@pytest.mark.parametrize("second", ["n FROM water", "spare FROM gas"])
+def test_a_union_of_different_fields_must_say_whether_they_are_one_series(port, call, operator, second):
+    columns = "meter STRING TAG, n DOUBLE, spare DOUBLE"
+    db = MemoryTables().create(
+        "gas", columns, [(1, "a", 20, None), (2, "a", 23, None), (3, "a", None, 700), (4, "a", None, 705)]
+    )
+    db.create("water", columns, [(3, "a", 700, None), (4, "a", 705, None)])
+
+    def growth(left, right):
+        rows = f"SELECT time, meter, {left} n FROM gas {operator} SELECT time, meter, {right} {second}"
+        return getattr(db, port)(f"SELECT {call} FROM ({rows}) AS combined")[1]
+
+    with pytest.raises(CallerError, match="select a constant string on each side"):
+        growth("", "")
+    assert growth("'gas' AS kind,", "'water',") == [(3 + 5,)]
+    assert growth("'gas' AS kind,", "'gas',") == [(705 - 20,)]
+
+
 @pytest.mark.parametrize("call", ["increase(kwh{})", "sum(counter_diff(kwh{}))"])
 def test_the_error_for_a_counter_over_a_join_names_the_argument_that_corrects_it(run, call):
     rows = "meters m JOIN (SELECT DISTINCT ON (meter) meter, time FROM meters) installed USING (meter)"

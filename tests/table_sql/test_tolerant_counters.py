@@ -107,6 +107,9 @@ def test_a_plain_counter_that_returns_to_its_level_is_refused(port, pushdown, qu
         ([0, 0, 730, 736], 736, False),
         ([730, 736, 0], 6, False),
         ([3, 0, 5, 0, 5], 10, False),
+        ([4.125, 0, 4.25], 4.25, True),
+        ([4.125, 4, 4.25], 4.25, True),
+        ([4.125, 0, 0.5], 0.5, False),
     ):
         db = meters("DOUBLE", readings)
         assert total_or_error(db, query.format(", strict => false"), port, pushdown=pushdown) == pytest.approx(

@@ -15,8 +15,9 @@ from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
 from iotdb_cluster.table_sql.expressions.nodes import And, Compare, Not, NullTest, Or
 from iotdb_cluster.table_sql.expressions.temporal.preimages import RecurringField
 from iotdb_cluster.table_sql.expressions.tree import Sql, joined
+from iotdb_cluster.table_sql.expressions.types import STRING_TYPES
 from iotdb_cluster.table_sql.plan.conditions import Condition
-from iotdb_cluster.table_sql.plan.nodes import Aggregate, AsofJoin, Filter, Join, PlanNode, Window
+from iotdb_cluster.table_sql.plan.nodes import Aggregate, AsofJoin, Filter, Join, PlanNode, SetOperation, Window
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -93,6 +94,30 @@ class _Checks:
                 f"{function} cannot tell the devices apart after DISTINCT or a set operation: select all tags there, "
                 "or use UNION ALL"
             )
+        origins = self._lineage.origins(value)
+        unions = (each for each in self._lineage.below(node) if isinstance(each, SetOperation))
+        if any(union.operator.startswith("UNION") and self._combines_fields(union, origins) for union in unions):
+            raise semantic_error(
+                f"{function} cannot tell whether equal tags in the different tables or fields of a UNION are one "
+                "series: select a constant string on each side. Different ones, such as 'gas' AS kind and 'water' AS "
+                "kind, keep the sides apart, and equal ones join them"
+            )
+
+    def _combines_fields(self, union: SetOperation, origins: set[str]) -> bool:
+        """Return whether a union takes a value with these origins from different fields, and labels neither side."""
+        fields = {
+            name: (scan.table.full_name, scan.columns[name].name)
+            for scan in self._scans
+            for name in self._row_columns[scan.name] - self._times
+        }
+        is_combined = False
+        for sides in union.columns.values():
+            left, right = (self._lineage.origins(side.sql) for side in sides)
+            if not (left or right) and sides[0].type in STRING_TYPES:
+                return False
+            first, second = ({fields[name] for name in side & origins & fields.keys()} for side in (left, right))
+            is_combined |= bool(first and second) and first != second
+        return is_combined
 
     def counter(self, node: PlanNode, value: Sql, own_conditions: Sequence[Condition] = ()) -> None:
         """Warn unless the conditions before a counter select only devices, one period, and plausible values."""

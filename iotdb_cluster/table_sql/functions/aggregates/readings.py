@@ -36,7 +36,7 @@ from iotdb_cluster.tables.errors import semantic_error
 ROLLOVER_SHARE_MIN = 0.9  # a counter that falls from a smaller share of its rollover was reset
 DIP_DIVISOR = 100  # a fall by less than this part of a counter's value is a dip
 RETURN_SHARE = 0.9  # a counter that is back above this share of its level in one step may not have been reset
-RETURN_LEVEL_MIN = 10  # a count of rare events returns to a lower level by chance
+RETURN_LEVEL_MIN = 10  # a count of rare events, which is a whole number, returns to a lower level by chance
 IMPOSSIBLE_READING_WARNING = WarningText(
     "A counter has a reading below 0 or above its rollover, or a fall that may be no reset, so the growth in that "
     "window is NaN. Correct the reading with UPDATE, or give counter_diff an option; see "
@@ -130,7 +130,9 @@ def plain_growth(call: SqlCall, value: Sql, previous: Sql, level: Sql | None) ->
 
 def _is_return(value: str, level: str) -> str:
     """Return SQL that tests whether a value is too near the level before a fall for that to be a certain reset."""
-    return f"{level} >= {RETURN_LEVEL_MIN} AND {value} > CAST({level} AS DOUBLE) * {RETURN_SHARE}"
+    number = f"CAST({level} AS DOUBLE)"
+    is_measured = f"({level} >= {RETURN_LEVEL_MIN} OR {number} > greatest(floor({number}), 0))"
+    return f"{is_measured} AND {value} > {number} * {RETURN_SHARE}"
 
 
 def _exact_type(call: SqlCall) -> str:
