@@ -12,6 +12,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import DataType, Encoding
 from iotdb_cluster.dialects import CURRENT_DIALECT, V1_0
 from iotdb_cluster.query import QueryContext, drive, prepare
+from iotdb_cluster.query.planner import into
 from iotdb_cluster.query.requests import SeriesInfo, Write
 from iotdb_cluster.schema import Glob, split_path
 from iotdb_cluster.sql import ParseContext, parse
@@ -49,6 +50,24 @@ class Database(NaiveDatabase):
         query = structs.replace(parse(text, ParseContext(), CURRENT_DIALECT), stored=stored)
         drive(prepare(query, QueryContext(dialect=V1_0)), self.respond)
         return self.written
+
+
+@pytest.mark.parametrize("align", ["", " ALIGN BY DEVICE"])
+@pytest.mark.parametrize("held_bytes", [0, into.HELD_BYTES_MAX])
+def test_a_query_that_fails_late_writes_nothing(monkeypatch: pytest.MonkeyPatch, held_bytes: int, align: str) -> None:
+    monkeypatch.setattr(into, "SCAN_BATCH_ROWS", 1)
+    monkeypatch.setattr(into, "HELD_BYTES_MAX", held_bytes)
+    database = Database()
+    database.create("root.s.d1.text", DataType.TEXT)
+    database.points["root.s.d1.text"] = {time: b"%d" % time for time in range(5)}
+    statement = f"SELECT CAST(text AS INT32) INTO root.o.d(n) FROM root.s.d1{align}"
+    assert database.run(statement) == {"root.o.d.n": {time: time for time in range(5)}}
+
+    database.written.clear()
+    database.points["root.s.d1.text"][5] = b"off"
+    with pytest.raises(CallerError, match="off"):
+        database.run(statement)
+    assert not database.written
 
 
 @pytest.mark.parametrize("align", ["", " ALIGN BY DEVICE"])

@@ -38,7 +38,7 @@ from iotdb_cluster.sql.times import integer_of
 COPY = "::"  # in a device, the rest of the source's device; as a measurement, the source's measurement
 _NODE = re.compile(r"\$\{([0-9]+)\}")  # one node of the source's path
 _ONLY_RAW = "select into: placeholders can only be used in raw time series data queries."
-HELD_BYTES_MAX = tunable(8_388_608, tests=(0, 2_000))  # of the rows that wait while they are compared with stored ones
+HELD_BYTES_MAX = tunable(8_388_608, tests=(0, 2_000))  # of the rows that wait for the end of their query
 HELD_COLUMN_BYTES = 400  # estimated memory of the objects of a column
 Prepare = Callable[[Query, QueryContext], Steps[QueryPlan]]
 
@@ -65,7 +65,8 @@ def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps
         raise invalid_query("select into: GROUP BY TAGS clause are not supported.")
     if not query.stored:
         _check_targets(query)
-    sink = _Sink(context.user, compares=context.records_loads and not query.stored)
+    # A continuous query repeats a range that has failed, so it can write its rows as they come.
+    sink = _Sink(context.user, holds=not query.stored, compares=context.records_loads and not query.stored)
     while True:
         plan = yield from prepare(structs.replace(query, into=()), context)
         routes: list[_Route] = []
@@ -74,7 +75,7 @@ def prepare_into(query: Query, context: QueryContext, prepare: Prepare) -> Steps
         yield from plan.close()  # after a failure, the runner closes the scans
         if (yield from sink.finish()):
             break
-        sink = _Sink(context.user, compares=False)
+        sink = _Sink(context.user, holds=False, compares=False)
     if sink.rejection is not None:
         raise sink.rejection
     return _report(routes, query.by_device)
@@ -195,20 +196,18 @@ def _check_routes(routes: Sequence[_Route], query: Query) -> Steps[None]:
 class _Sink:
     """Writes result rows as `user`. Rejected rows do not stop the others; `rejection` keeps the first such error.
 
-    While it `compares`, it holds rows back, because the first write must know whether any row changes a stored value.
-    If they become too many, it only compares, and the query has to run again.
+    If it `holds` the rows until the query has ended, a query that fails writes nothing. If they become too many, it
+    discards them, and the query has to run again. Meanwhile it `compares` them until one changes a stored value,
+    because the first write must know that.
     """
 
-    def __init__(self, user: str, *, compares: bool) -> None:
+    def __init__(self, user: str, *, holds: bool, compares: bool) -> None:
         self._user = user
+        self._holds = holds
         self._compares = compares
         self._held: list[Write] | None = []  # None once there were too many
         self._held_bytes = 0
         self.rejection: CallerError | None = None
-
-    @property
-    def wants_rows(self) -> bool:
-        return self._compares or self._held is not None
 
     def begin(self, routes: Sequence[_Route]) -> Steps[None]:
         if self._compares:
@@ -224,19 +223,17 @@ class _Sink:
         return True
 
     def _add(self, request: Write) -> Steps[None]:
-        if self._held is not None and not self._compares:
+        if not self._holds:
             yield from self._store(request)
             return
         tablet = request.tablet
         self._held_bytes += RowBatch(tablet.times, tablet.columns).nbytes + HELD_COLUMN_BYTES * len(tablet.columns)
         if self._compares and (yield FindChange(tablet)):
             self._compares = False
-        if self._held is not None and (self._held_bytes <= HELD_BYTES_MAX or not self._compares):
+        if self._held is not None and self._held_bytes <= HELD_BYTES_MAX:
             self._held.append(request)
         else:
             self._held = None
-        if not self._compares:
-            yield from self.finish()
 
     def _store(self, request: Write) -> Steps[None]:
         try:
@@ -295,7 +292,7 @@ def _copy_by_time(query: Query, plan: QueryPlan, context: QueryContext, sink: _S
         routes.append(_Route("", name, position, path, target.aligned, kind, kind))
     yield from _check_routes(routes, query)
     yield from sink.begin(routes)
-    while sink.wants_rows and len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
+    while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
         yield from sink.write(rows, routes)
     return routes
 
@@ -324,7 +321,7 @@ def _copy_by_device(query: Query, plan: QueryPlan, context: QueryContext, sink: 
     yield from _check_routes(all_routes, query)
     yield from sink.begin(all_routes)
     seen: dict[str, None] = {}  # devices without rows are not reported
-    while sink.wants_rows and len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
+    while len(rows := (yield from plan.fetch(SCAN_BATCH_ROWS))):
         by_label: dict[bytes, list[int]] = {}
         for row, cell in enumerate(string_cells(rows.columns[0])):
             by_label.setdefault(cell, []).append(row)
