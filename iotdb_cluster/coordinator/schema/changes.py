@@ -386,6 +386,11 @@ class SchemaChanges:
             for attempts_left in reversed(range(DELETE_ATTEMPTS_MAX)):
                 try:
                     async for intent in self._intents(database_ref(database), glob, choice, kind, times, deadline):
+                        aliased = [
+                            item for item in intent.patterns if not (item.has_wildcard or glob.matches(item.nodes))
+                        ]
+                        if aliased:
+                            self._select([database], effect, globs_of(aliased), *times[:2])
                         matched |= await self.delete_in(database_ref(database), intent, deadline)
                     break
                 except CallerError as error:
@@ -505,12 +510,15 @@ class SchemaChanges:
 
         Series that a wildcard pattern matches by alias are deleted first, because it does not match their points.
         """
+        if pattern.has_wildcard:
+            needs_aliases = intent.intent is IntentKind.TIMESERIES and not pattern.is_wildcard(pattern.nodes[-1])
+        else:  # the schema slot resolves this alias, but the undo of an earlier statement knows only real paths
+            needs_aliases = self._undo is not None and len(pattern.nodes) > len(split_path(database.path))
         matched = False
-        may_name_aliases = pattern.has_wildcard and not pattern.is_wildcard(pattern.nodes[-1])
-        if intent.intent is IntentKind.TIMESERIES and may_name_aliases:
-            aliased = await self.read_schema(database, PrefixAliases(pattern.text), deadline)
-            paths = iter(aliased)
-            while step := tuple(map(PathPattern.exact, islice(paths, PATTERNS_PER_DELETE))):
+        paths = iter(await self.read_schema(database, PrefixAliases(pattern.text), deadline) if needs_aliases else ())
+        while step := tuple(map(PathPattern.exact, islice(paths, PATTERNS_PER_DELETE))):
+            self._select([database], _EFFECTS[intent.intent], globs_of(step), intent.low, intent.high)
+            if pattern.has_wildcard:
                 matched |= await self.delete_in(database, DeleteIntent(IntentKind.TIMESERIES, step), deadline)
         return await self.delete_in(database, intent, deadline) or matched
 

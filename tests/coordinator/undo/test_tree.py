@@ -85,3 +85,22 @@ def test_a_database_returns_with_its_ttl_and_templates(tree):
     for mistake in ("DEACTIVATE DEVICE TEMPLATE pump FROM root.plant.pumps.p1", "DELETE DATABASE root.plant"):
         tree(f"UNDO {slip(tree, mistake)}")
         assert (contents(tree), tree("SHOW ALL TTL"), tree("SHOW PATHS SET DEVICE TEMPLATE pump")) == before
+
+
+@pytest.mark.parametrize(
+    ("delete", "times"),
+    [
+        ("DELETE FROM root.plant.d1.energy WHERE time < 4", [WEEK]),
+        ("DELETE TIMESERIES root.plant.d1.energy", []),
+        ("DELETE TIMESERIES root.plant.*.energy", []),
+        ("DELETE TIMESERIES root.**.ener*", []),
+    ],
+)
+def test_a_later_delete_by_alias_concerns_the_real_series(tree, delete, times):
+    first = slip(tree, "DELETE FROM root.plant.d1.*")
+    second = slip(tree, delete)
+    refuses(tree, f"UNDO {first}", f"first run UNDO {second}")
+    tree(f"PURGE UNDO {second}")
+    tree(f"UNDO {first}")
+    assert tree("SELECT wh FROM root.plant.d1") == [(wh,) for time, wh, *_ in POINTS if time in times]
+    assert tree("SELECT kw FROM root.plant.d1") == [(1.5,), (2.5,)]
