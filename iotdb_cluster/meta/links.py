@@ -25,19 +25,21 @@ DROPPED_TABLES_MAX = 16  # per link, for SHOW LINKS
 GAPS_MAX = 64  # per link and table; beyond that, the closest ones are merged
 
 
-def linked_tables(catalog: TableCatalog, link: Link) -> list[Table]:
-    """Return the tables and views that a link sends. A selected table stays linked when it is renamed.
+def is_linked(table: Table, link: Link) -> bool:
+    """Return whether a link sends a table or view. A selected table stays linked when it is renamed.
 
     A view with a query stores no rows, and is never sent.
     """
+    if table.database != link.database or table.query is not None:
+        return False
+    return link.selected is None or table.name in link.selected or any(known.id == table.id for known in link.tables)
+
+
+def linked_tables(catalog: TableCatalog, link: Link) -> list[Table]:
+    """Return the tables and views that a link sends."""
     if catalog.database(link.database) is None:
         return []
-    known = {table.id for table in link.tables}
-    return [
-        table
-        for table in catalog.tables(link.database)
-        if table.query is None and (link.selected is None or table.name in link.selected or table.id in known)
-    ]
+    return [table for table in catalog.tables(link.database) if is_linked(table, link)]
 
 
 class Links(NamedRecords[Link]):

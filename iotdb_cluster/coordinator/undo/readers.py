@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence, Set
+from itertools import product
 from typing import NamedTuple
 
 from iotdb_cluster.auth.grantors import Holder
@@ -22,6 +23,7 @@ from iotdb_cluster.coordinator.undo.reaches import (
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta import access_history as facts
 from iotdb_cluster.meta.access_history import Fact, PathRead, ScreenLink, TableRead
+from iotdb_cluster.meta.links import is_linked
 from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.charts.definition import parse_chart
@@ -98,7 +100,8 @@ class AccessComparison:
         self._state = state
         self._undo = undo
         self._changed = state.access_history.changed_since(undo)
-        self._tables = [*state.tables.all_tables(), *revived] if self._changed else []
+        self._new_links = [link for link in state.links.all() if link.id > undo]  # both ids are meta indexes
+        self._tables = [*state.tables.all_tables(), *revived] if self.has_changes else []
         self._views: dict[int, list[Table]] = {}
         for view in self._tables:
             for source_id in sorted(view.source_ids):
@@ -110,7 +113,7 @@ class AccessComparison:
 
     @property
     def has_changes(self) -> bool:
-        return bool(self._changed)
+        return bool(self._changed or self._new_links)
 
     # --- accounts -----------------------------------------------------------------------------------------------------
 
@@ -212,7 +215,7 @@ class AccessComparison:
         return await self._gains(self._routes(roots, None), is_of_tree=True)
 
     async def _gains(self, routes: Sequence[_Route], *, is_of_tree: bool) -> list[Gain]:
-        gains = list(self._link_gains(routes, is_of_tree=is_of_tree))
+        gains = [*self._link_gains(routes, is_of_tree=is_of_tree), *self._center_gains(routes)]
         for user in await self._candidates(routes):
             reads = self._user_reads[user]
             if reads.present:
@@ -259,6 +262,13 @@ class AccessComparison:
             return ""
         name = route.earlier.table
         return "" if catalog.get(*name) else f"ALTER TABLE {table.sql_name} RENAME TO {sql_name(name.table)}"
+
+    def _center_gains(self, routes: Sequence[_Route]) -> Iterator[Gain]:
+        """Yield the gains of the centers to which links have been created since the statement."""
+        for link, route in product(self._new_links, routes):
+            if is_linked(route.exposure.table, link):
+                reader, remedy = f"the center of the link {sql_name(link.name)}", f"DROP LINK {sql_name(link.name)}"
+                yield from (Gain(reader, reach, (), remedy) for reach in route.exposure.limits)
 
     def _link_gains(self, routes: Sequence[_Route], *, is_of_tree: bool) -> Iterator[Gain]:
         """Yield the gains of the links of screens. Those of their owners are found separately."""

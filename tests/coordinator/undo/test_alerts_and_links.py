@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from iotdb_cluster.common.errors import CallerError
 from tests.coordinator.alerts.harness import HOUR, MINUTE, AlertTrial
 from tests.coordinator.undo.support import slip
 from tests.support.linked_clusters import LinkedClusters
@@ -45,6 +46,24 @@ def pair() -> Iterator[LinkedClusters]:
         clusters.link()
         clusters.flush()
         yield clusters
+
+
+@pytest.mark.parametrize(
+    "mistake", ["DELETE FROM meters WHERE meter = 'a'", "ALTER TABLE meters DROP COLUMN kw", "DROP TABLE meters"]
+)
+def test_the_center_of_a_later_link_is_a_new_reader(mistake: str) -> None:
+    with LinkedClusters() as pair:
+        create_meters(pair.edge)
+        insert(pair.edge, range(6))
+        rows = pair.edge("SELECT * FROM meters ORDER BY 1, 2")
+        pair.edge(mistake)
+        (record,) = pair.edge.records("SHOW UNDO")
+        pair.link()
+        with pytest.raises(CallerError, match=r"the center of the link center could not read.*DROP LINK center"):
+            pair.edge(f"UNDO {record['Number']} FORCE")
+        pair.edge("DROP LINK center")
+        pair.edge(f"UNDO {record['Number']}")
+        assert pair.edge("SELECT * FROM meters ORDER BY 1, 2") == rows
 
 
 def replace_with_interim(pair: LinkedClusters, what: str, time: int) -> int:
