@@ -53,8 +53,12 @@ def test_renamed_widened_and_dropped_columns_are_followed() -> None:
             "INSERT INTO meters (time, site, model, ok) VALUES (1, 'a', 'new', true)",
         ):
             plant.sql(statement)
-        result = plant.job("restore", database="plant", table="n", merge=True)
-        assert result["warnings"] == ["These columns were added to plant.meters: note."]
+        before = plant.sql("SELECT * FROM meters")
+        cause, _, advice = plant.failure("restore", database="plant", merge=True).partition("first run ")
+        assert "dropped since the backup" in cause
+        assert plant.sql("SELECT * FROM meters") == before
+        plant.sql(advice)
+        plant.job("restore", database="plant", table="n", merge=True)
         assert plant.sql("SELECT time, site, model, energy, note, ok FROM meters ORDER BY time") == [
             (1, "a", "new", 5, "é", True),
             (2, "b", "y", None, None, None),

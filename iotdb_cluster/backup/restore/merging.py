@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 
 from msgspec import UNSET, structs
 
@@ -15,6 +15,7 @@ from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.common.blocks import Devices, Tablet
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.nodetool import RestoreResult
+from iotdb_cluster.common.sql_names import sql_name
 from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.coordinator.access.undoable import UndoableStatement
 from iotdb_cluster.coordinator.schema.catalog import database_ref
@@ -129,6 +130,8 @@ class MergingRestore:
         self._check_undo(
             lives[0].database, lives, [self._services.catalog.table_storage(live.storage_path) for live in lives]
         )
+        for table, live in pairs:
+            self._check_dropped_columns(table, live)
         storages = [self._backup.table_storage(table.storage_path) for table, _ in pairs]
         await self._data.prepare(list(filter(None, storages)))
         for (table, live), storage in zip(pairs, storages, strict=True):
@@ -164,9 +167,23 @@ class MergingRestore:
                     ids[column.id] = target.id
         return ids
 
+    def _check_dropped_columns(self, table: Table, live: Table) -> None:
+        """Refuse to bring back a dropped column, because the table may have gained readers who must not see it."""
+        dropped = _unmatched_columns(table, self._matching_columns(table, live))
+        if dropped and self._is_original(table, live):
+            statements = "; ".join(
+                f"ALTER TABLE {live.sql_name} ADD COLUMN {sql_name(column.name)} {column.type.name} {column.category.name}"
+                for column in (_new_column(column, live) for column in dropped)
+            )
+            raise _invalid(
+                f"nothing was restored, because all readers of {live.full_name} would get the values of columns that "
+                "have been dropped since the backup. To leave these out, restore the table with --as instead, and "
+                f"copy the rows with INSERT ... SELECT. To bring them back, first run {statements}"
+            )
+
     async def _merge_table(self, table: Table, storage: DatabaseRecord, live: Table) -> None:
         node, ids = self._node, self._matching_columns(table, live)
-        if missing := [item for item in table.columns if item.category is not Category.TIME and item.id not in ids]:
+        if missing := _unmatched_columns(table, ids):
             added = tuple(_new_column(column, live) for column in missing)
             change = AddColumns(live.database, table=live.name, columns=added)
             await change_catalog(node, change, node.deadline(COMMAND_MS))
@@ -214,6 +231,10 @@ class MergingRestore:
     async def _keep_types(self, database: DatabaseRef, specs: Sequence[SeriesSpec]) -> None:
         sentence = f"Series such as {specs[0].path} keep the types that they have now."
         self._progress.notes.add(sentence, ("types", database.id))
+
+
+def _unmatched_columns(table: Table, matched_ids: Container[int]) -> list[TableColumn]:
+    return [column for column in table.columns if column.category is not Category.TIME and column.id not in matched_ids]
 
 
 def _new_column(column: TableColumn, live: Table) -> TableColumn:

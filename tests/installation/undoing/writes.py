@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from functools import partial
 from random import Random
@@ -19,6 +20,7 @@ from tests.installation.wire import Login, RequestFailed, execute_on_postgres_po
 
 VALUES = range(1, 100)
 NAMES_UNDO = r"UNDO \d+"  # the refusal of a restore whose target has an available undo
+ADD_FIRST = r"To bring them back, first run (.*)"  # the refusal of a merge whose backup has a dropped column
 
 
 def _draw_rows(operator: Operator, rng: Random, table: Table | None, columns: Sequence[Named], count: int) -> Rows:
@@ -177,6 +179,20 @@ def _is_mergeable(saved: Table, table: Table) -> bool:
     return not is_renamed and saved.cutoff <= table.cutoff
 
 
+async def _run_restore(operator: Operator, **options: object) -> None:
+    """Run a restore, after adding the dropped columns that it names. Raises JobRefused if it names an undo."""
+    run = partial(operator.sessions.job, "restore", repository=_repository(operator), repeated="exists", **options)
+    try:
+        await run(refusal=ADD_FIRST if options.get("ignore_undo") else f"{NAMES_UNDO}|{ADD_FIRST}")
+    except JobRefused as refusal:
+        if (advice := re.search(ADD_FIRST, str(refusal))) is None:
+            raise
+        await operator.check("a refused merge changes something")
+        for statement in advice[1].split("; "):
+            await operator.send(statement, "already exists")
+        await run()
+
+
 async def restore(operator: Operator, rng: Random) -> None:
     """Restore a table of the backup, or merge it if its name exists. Mostly insist if that names an undo."""
     if not operator.backup:
@@ -188,15 +204,15 @@ async def restore(operator: Operator, rng: Random) -> None:
     if not operator.is_tree:
         await operator.send(f"CREATE DATABASE IF NOT EXISTS {DATABASE}")
     selection = {"database": TREE} if operator.is_tree else {"database": DATABASE, "table": saved.name}
-    run = partial(operator.sessions.job, "restore", repository=_repository(operator), merge=bool(table), **selection)
+    run = partial(_run_restore, operator, merge=bool(table), **selection)
     try:
-        await run(repeated="exists", refusal=NAMES_UNDO)
+        await run()
     except JobRefused as refusal:
         operator.note(f"  {refusal}")
         await operator.check("a refused restore changes something")
         if rng.random() < 0.2:
             return
-        await run(repeated="exists", ignore_undo=True)
+        await run(ignore_undo=True)
     operator.counts["merges" if table else "restores"] += 1
 
     target = table.named if table else operator.new(saved.name)
