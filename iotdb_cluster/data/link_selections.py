@@ -23,7 +23,7 @@ SELECTION_BYTES = 400  # without its names and rows
 _RUN = np.dtype([("step", "<i8"), ("count", "<u4")])
 
 
-class Selection(msgspec.Struct, frozen=True, omit_defaults=True):
+class CellSelection(msgspec.Struct, frozen=True, omit_defaults=True):
     """Cells in the times [low, high] that a statement removed or wrote, as either `patterns` or a list of rows."""
 
     id: str  # a hash of the contents, so the shards and groups that apply one delete make the same record
@@ -57,35 +57,37 @@ def _decode_runs(text: str) -> Int64Array:
     return np.cumsum(runs["step"].repeat(runs["count"]), dtype=np.int64)
 
 
-def _with_id(selection: Selection) -> Selection:
+def _with_id(selection: CellSelection) -> CellSelection:
     encoded = msgspec.json.encode(selection)
     size = SELECTION_BYTES + max(selection.size, len(encoded))
     return msgspec.structs.replace(selection, id=hashlib.sha256(encoded).hexdigest()[:20], size=size)
 
 
-def spans_of(selections: Iterable[Selection]) -> Intervals:
+def spans_of(selections: Iterable[CellSelection]) -> Intervals:
     """Return time ranges that contain all selected rows."""
     return unite([((item.low, item.high),) for item in selections if not item.of_attributes])
 
 
-def deleted_series(patterns: Sequence[PathPattern], low: int, high: int) -> Selection:
-    return _with_id(Selection("", 0, True, low, high, patterns=tuple(patterns)))
+def deleted_series(patterns: Sequence[PathPattern], low: int, high: int) -> CellSelection:
+    return _with_id(CellSelection("", 0, True, low, high, patterns=tuple(patterns)))
 
 
-def deleted_devices(patterns: Sequence[PathPattern]) -> Selection:
+def deleted_devices(patterns: Sequence[PathPattern]) -> CellSelection:
     """Return the selection of all attributes of the devices whose series these patterns delete."""
-    return _with_id(Selection("", 0, True, 0, 0, of_attributes=True, patterns=tuple(patterns)))
+    return _with_id(CellSelection("", 0, True, 0, 0, of_attributes=True, patterns=tuple(patterns)))
 
 
-def changed_attributes(values: Mapping[str, Mapping[str, str | None]], *, removes: bool) -> Iterator[Selection]:
+def changed_attributes(values: Mapping[str, Mapping[str, str | None]], *, removes: bool) -> Iterator[CellSelection]:
     """Yield the attributes that are set to null, or else the others. `values` are by key and device."""
     for key, by_device in values.items():
         if devices := tuple(device for device, value in by_device.items() if (value is None) == removes):
             runs = _encode_runs(np.arange(len(devices))), _encode_runs(np.zeros(len(devices), np.int64))
-            yield _with_id(Selection("", 0, removes, 0, 0, True, (), (key,), devices, *runs))
+            yield _with_id(CellSelection("", 0, removes, 0, 0, True, (), (key,), devices, *runs))
 
 
-def _of_rows(tablet: Tablet, mask: BoolArray, series: tuple[str, ...] | None, *, removes: bool) -> Iterator[Selection]:
+def _of_rows(
+    tablet: Tablet, mask: BoolArray, series: tuple[str, ...] | None, *, removes: bool
+) -> Iterator[CellSelection]:
     if not mask.any():
         return
     names, numbers = device_numbers(tablet)
@@ -94,7 +96,7 @@ def _of_rows(tablet: Tablet, mask: BoolArray, series: tuple[str, ...] | None, *,
     times = tablet.times[mask].astype(np.int64)[order]
     span = int(times.min()), int(times.max())
     runs = _encode_runs(numbers[order]), _encode_runs(times)
-    yield _with_id(Selection("", len(times), removes, *span, False, (), series, tuple(pick(names, used)), *runs))
+    yield _with_id(CellSelection("", len(times), removes, *span, False, (), series, tuple(pick(names, used)), *runs))
 
 
 def _tablets(blocks: Iterable[Block]) -> Iterator[Tablet]:
@@ -110,7 +112,7 @@ def removal_times(blocks: Sequence[Block], *, deletes: bool) -> Iterator[Int64Ar
             yield tablet.times[~np.logical_and.reduce(masks)]
 
 
-def removed_cells(blocks: Sequence[Block], *, deletes: bool) -> Iterator[Selection]:
+def removed_cells(blocks: Sequence[Block], *, deletes: bool) -> Iterator[CellSelection]:
     """Yield the rows that a correction deletes, or else the values that it sets to null."""
     for tablet in _tablets(blocks):
         if deletes:
@@ -121,13 +123,13 @@ def removed_cells(blocks: Sequence[Block], *, deletes: bool) -> Iterator[Selecti
                 yield from _of_rows(tablet, ~column.valid, (measurement,), removes=True)
 
 
-def written_cells(blocks: Sequence[Block], before: int) -> Iterator[Selection]:
+def written_cells(blocks: Sequence[Block], before: int) -> Iterator[CellSelection]:
     """Yield the values of these blocks whose times are before `before`."""
     for tablet in _tablets(block for block in blocks if len(block) and span_of(block)[0] < before):
-        yield from selected_cells(tablet, tablet.times < before)
+        yield from selections_of_cells(tablet, tablet.times < before)
 
 
-def selected_cells(tablet: Tablet, rows: BoolArray, *, with_nulls: bool = False) -> Iterator[Selection]:
+def selections_of_cells(tablet: Tablet, rows: BoolArray, *, with_nulls: bool = False) -> Iterator[CellSelection]:
     """Yield the cells that a tablet writes in some of its rows."""
     columns = dict(zip(tablet.shape.measurements, tablet.columns, strict=True))
     if full := tuple(sorted(name for name, cells in columns.items() if with_nulls or cells.value_count == len(tablet))):

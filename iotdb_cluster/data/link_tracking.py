@@ -30,7 +30,7 @@ from iotdb_cluster.data.changes import (
 )
 from iotdb_cluster.data.link_buffers import RowBuffer
 from iotdb_cluster.data.link_selections import (
-    Selection,
+    CellSelection,
     changed_attributes,
     deleted_devices,
     deleted_series,
@@ -91,14 +91,14 @@ class TableChanges(msgspec.Struct, frozen=True, omit_defaults=True):
     attributes: bool = False
     attribute_history: bool = False
     attributes_removed: bool = False
-    selections: tuple[Selection, ...] = ()
+    selections: tuple[CellSelection, ...] = ()
 
     @property
     def times(self) -> Intervals:
         """The times in which rows are known to have been written or removed."""
         return unite([self.changed, self.deleted, spans_of(item for item in self.selections if item.removes)])
 
-    def selected(self, *, removes: bool, of_attributes: bool = False) -> tuple[Selection, ...]:
+    def selected(self, *, removes: bool, of_attributes: bool = False) -> tuple[CellSelection, ...]:
         return tuple(item for item in self.selections if (item.removes, item.of_attributes) == (removes, of_attributes))
 
     def __bool__(self) -> bool:
@@ -207,7 +207,7 @@ class LinkTracker(msgspec.Struct):
     pending: TableChanges = NO_CHANGES
     claimed: TableChanges = NO_CHANGES
     has_deleted_devices: bool = False
-    deleted_devices: tuple[Selection, ...] | msgspec.UnsetType = msgspec.UNSET  # omitted until cluster level 9
+    deleted_devices: tuple[CellSelection, ...] | msgspec.UnsetType = msgspec.UNSET  # omitted until cluster level 9
 
     @property
     def key(self) -> TrackerKey:
@@ -221,7 +221,7 @@ class LinkTracker(msgspec.Struct):
     def outdated_before(self) -> int:
         return INT64_MIN if self.source.outdated_before is None else self.source.outdated_before
 
-    def add_deleted_devices(self, selections: Iterable[Selection]) -> None:
+    def add_deleted_devices(self, selections: Iterable[CellSelection]) -> None:
         kept = list({item.id: item for item in (*(self.deleted_devices or ()), *selections)}.values())
         size = sum(item.size for item in kept)
         while size > DELETED_DEVICES_BYTES_MAX:
@@ -268,12 +268,12 @@ class GroupLinks:
     def _records_writes(self, tracker: LinkTracker) -> bool:
         return tracker.outdated_before > INT64_MIN and self._has_room(tracker, removes=False)
 
-    def _count(self, tracker: LinkTracker, selection: Selection) -> None:
+    def _count(self, tracker: LinkTracker, selection: CellSelection) -> None:
         if self._selected_bytes is not None:
             self._selected_bytes[tracker.key, selection.removes] += selection.size
             self._selected_bytes[None, selection.removes] += selection.size
 
-    def _select(self, tracker: LinkTracker, selections: Iterable[Selection]) -> None:
+    def _select(self, tracker: LinkTracker, selections: Iterable[CellSelection]) -> None:
         """Add selections to the pending changes. Of a removal that does not fit, only the times are recorded."""
         pending = {item.id: item for item in tracker.pending.selections}
         overflow = []

@@ -22,7 +22,7 @@ from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.common.widened_series import earlier_series
-from iotdb_cluster.data.link_selections import Selection, selected_cells
+from iotdb_cluster.data.link_selections import CellSelection, selections_of_cells
 from iotdb_cluster.data.splitting import as_tablet
 from iotdb_cluster.data.undo_attributes import PLAIN
 from iotdb_cluster.storage.statistics.states import run_starts
@@ -72,13 +72,13 @@ class Note(msgspec.Struct, frozen=True, array_like=True):
 
     writer: int
     position: Position
-    cells: Selection
+    cells: CellSelection
 
 
 class LaterWrites(NamedTuple):
     """The cells that were written after a step. Unless it `is_complete`, there are others."""
 
-    cells: Sequence[Selection]
+    cells: Sequence[CellSelection]
     is_complete: bool
 
     def mask(self, tablet: Tablet) -> BoolArray:
@@ -241,7 +241,7 @@ class UndoWatches:
         hashes, times = tablet.devices.per_row(_hashes(tablet), len(tablet)), tablet.times.astype(np.int64)
         tested = watches if len(watches) <= SEPARATE_WATCHES_MAX else _enclosing(watches)
         is_covered = np.logical_or.reduce([watch.may_cover(hashes, times) for watch in tested])
-        for cells in selected_cells(tablet, is_covered, with_nulls=writes_nulls) if is_covered.any() else ():
+        for cells in selections_of_cells(tablet, is_covered, with_nulls=writes_nulls) if is_covered.any() else ():
             added = 0 if (writer, cells.id) in shard.notes else cells.size
             if self._note_bytes[writer != PLAIN] + added > NOTES_BYTES_MAX:
                 for watch in [watch for watch in watches if watch.may_cover(hashes, times).any()]:

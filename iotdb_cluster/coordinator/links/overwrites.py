@@ -8,7 +8,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.coordinator.links.comparison import ALL_ATTRIBUTES, Compared, Comparer, Mode, SliceQueue
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
 from iotdb_cluster.coordinator.links.selected_cells import SelectionSet
-from iotdb_cluster.data.link_selections import Selection
+from iotdb_cluster.data.link_selections import CellSelection
 from iotdb_cluster.data.link_tracking import NO_CHANGES, TableChanges
 from iotdb_cluster.runtime.world import Pool
 
@@ -32,7 +32,7 @@ class Overwrites:
     def outstanding(self) -> TableChanges:
         return self._waiting | self._sending
 
-    def add(self, selections: Sequence[Selection]) -> None:
+    def add(self, selections: Sequence[CellSelection]) -> None:
         self._waiting |= TableChanges(selections=tuple(selections))
 
     async def step(self) -> Compared | None:

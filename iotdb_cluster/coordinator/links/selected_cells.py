@@ -19,7 +19,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.coordinator.links.connection import SliceTooLarge
 from iotdb_cluster.data.changed_ranges import merge_ranges, occupied_cells
-from iotdb_cluster.data.link_selections import Selection
+from iotdb_cluster.data.link_selections import CellSelection
 from iotdb_cluster.links.checksums import UInt64Array, device_hashes
 from iotdb_cluster.links.differences import CellMask, has_partner
 from iotdb_cluster.links.messages import Scope, SelectedRange, SelectedRows
@@ -47,7 +47,7 @@ class _Condition(NamedTuple):
     prefixes: tuple[tuple[str, str], ...] = ()
 
 
-def _occupied_times(selection: Selection) -> Intervals:
+def _occupied_times(selection: CellSelection) -> Intervals:
     """Return ranges that have all listed rows, without the long times between scattered ones."""
     span = selection.low, selection.high
     width = (selection.high - selection.low) // CELLS_PER_SELECTION + 1
@@ -60,7 +60,7 @@ class SelectedCells:
     `ranges` are those that were given as patterns. Selections of series that the link does not send are left out.
     """
 
-    def __init__(self, mapping: TableMapping, selections: Sequence[Selection]) -> None:
+    def __init__(self, mapping: TableMapping, selections: Sequence[CellSelection]) -> None:
         self.mapping = mapping
         self._tags = sorted(mapping.tag_positions, key=mapping.tag_positions.__getitem__)
         self._by_series = {attribute_key(column): [name] for name, column in mapping.attributes.items()}
@@ -85,7 +85,7 @@ class SelectedCells:
 
     # --- patterns -----------------------------------------------------------------------------------------------------
 
-    def _ranges(self, selections: Sequence[Selection]) -> list[SelectedRange]:
+    def _ranges(self, selections: Sequence[CellSelection]) -> list[SelectedRange]:
         view = self.mapping.table.view
         grouped: dict[SelectedRange, dict[TagPath, None]] = {}
         for selection in selections:
@@ -149,14 +149,14 @@ class SelectedCells:
 
     def rows(self, piece: Slice) -> dict[Columns, LinkRows]:
         """Return the listed rows in the times of a slice, without values, by their selected columns."""
-        grouped: dict[Columns, list[Selection]] = {}
+        grouped: dict[Columns, list[CellSelection]] = {}
         for selection in self._lists:
             low, high = self._scaled(selection.low, selection.high)
             if low <= piece.high and piece.low <= high and selection.of_attributes == piece.of_attributes:
                 grouped.setdefault(self._columns(selection.series), []).append(selection)
         return {columns: rows for columns, lists in grouped.items() if len(rows := self._joined(lists, piece))}
 
-    def _joined(self, selections: Sequence[Selection], piece: Slice) -> LinkRows:
+    def _joined(self, selections: Sequence[CellSelection], piece: Slice) -> LinkRows:
         factor = self.mapping.time_factor
         low, high = local_range(self.mapping, piece.low, piece.high)
         # Rows whose times overflow in the center's precision were never sent.
@@ -221,7 +221,7 @@ class SelectionSet:
     Any cell in the `unspecified` times may have been selected too.
     """
 
-    def __init__(self, selections: Sequence[Selection] = (), unspecified: Intervals = ()) -> None:
+    def __init__(self, selections: Sequence[CellSelection] = (), unspecified: Intervals = ()) -> None:
         self._selections = selections
         self.unspecified = unspecified
         self._cells: SelectedCells | None = None

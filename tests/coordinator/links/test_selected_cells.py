@@ -13,7 +13,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.links import unscoped_deletes
 from iotdb_cluster.coordinator.links.connection import SliceTooLarge
 from iotdb_cluster.coordinator.links.selected_cells import SelectionSet, device_slices, hashes_of_rows
-from iotdb_cluster.data.link_selections import Selection, deleted_series, removed_cells
+from iotdb_cluster.data.link_selections import CellSelection, deleted_series, removed_cells
 from iotdb_cluster.data.link_tracking import TableChanges
 from iotdb_cluster.links.messages import (
     Scope,
@@ -55,7 +55,7 @@ def paths_of(table: Table) -> dict[tuple, str]:
     return {tags: ".".join(filter(None, ["root.g", *tags])) for tags in devices}
 
 
-def random_delete(rng: random.Random, table: Table) -> tuple[Selection, set[tuple]]:
+def random_delete(rng: random.Random, table: Table) -> tuple[CellSelection, set[tuple]]:
     """Return a selection, and the tags, time and field of each of its cells."""
     paths = paths_of(table)
     if rng.random() < 0.4:
