@@ -24,9 +24,9 @@ from iotdb_cluster.meta.undo_records import (
     UndoRecord,
     UndoState,
 )
+from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.meta.undo_selections import Effect
 from iotdb_cluster.tables.catalog import Table, TableColumn
-from iotdb_cluster.tables.errors import semantic_error
 
 # --- recording --------------------------------------------------------------------------------------------------------
 
@@ -131,10 +131,6 @@ def column_rename(table: Table, column: TableColumn, name: str = "") -> str:
     """Return a statement that gives a column a name, by default a free one."""
     name = name or _free_name(column.name, table.by_written_name.get)
     return f"{_alter(table)} RENAME COLUMN {sql_name(column.name)} TO {sql_name(name)}{_force(table)}"
-
-
-def refusal(reason: str, advice: str) -> CallerError:
-    return semantic_error(f"nothing was changed: {reason}. {advice}")
 
 
 def cannot_merge(record: UndoRecord, reason: str, rename: str) -> CallerError:

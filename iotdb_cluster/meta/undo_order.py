@@ -15,6 +15,7 @@ from iotdb_cluster.meta.undo_records import (
     UndoRecord,
     UndoState,
 )
+from iotdb_cluster.meta.undo_refusals import refusal_text
 from iotdb_cluster.meta.undo_selections import Effect, Selection
 from iotdb_cluster.tables.catalog import Category, Table
 
@@ -136,5 +137,6 @@ def check_no_running_undo(log: UndoLog, selections: Sequence[Selection]) -> None
         for selection in selections:
             # A load stores newer values than those that are being merged, so their order does not matter.
             if any(map(selection.may_meet, (*restored, *([] if selection.effect is Effect.LOADS else merged)))):
-                text = f"nothing was changed: UNDO {record.number} is still bringing back rows that this may concern"
-                raise CallerError(Status.WRITE_PROCESS_REJECT, f"{text}. Try again when SHOW UNDO lists it as UNDONE")
+                text = f"UNDO {record.number} is still bringing back rows that this may concern"
+                advice = "Try again when SHOW UNDO lists it as UNDONE"
+                raise CallerError(Status.WRITE_PROCESS_REJECT, refusal_text(text, advice))

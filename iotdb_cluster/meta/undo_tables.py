@@ -17,6 +17,7 @@ from iotdb_cluster.meta.records import NO_OWNER
 from iotdb_cluster.meta.table_catalog import TableCatalog, with_columns, with_owner
 from iotdb_cluster.meta.undo_log import UndoableState
 from iotdb_cluster.meta.undo_records import ColumnTarget, DroppedColumn, DroppedTables, Grantee, TableMerge, UndoRecord
+from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.changes import DropTable
 from iotdb_cluster.tables.errors import semantic_error
@@ -159,7 +160,7 @@ def _advice_for_reader(view: Table) -> str:
 def _check_unread(state: UndoableState, interim: Table) -> None:
     for view in state.tables.all_tables():
         if interim.id in view.source_ids:
-            raise undo_interims.refusal(
+            raise refusal(
                 f"the {view.noun} '{view.full_name}' reads the new table '{interim.full_name}'",
                 _advice_for_reader(view),
             )
@@ -209,7 +210,7 @@ def revive_tables(
     if not dropped.is_whole and catalog.database(database.name) is None:
         drops = _undos_of(state, lambda other: other.is_whole and other.database.name == database.name)
         advice = f"first run {drops[-1]}, or create it" if drops else "create it first"
-        raise semantic_error(f"nothing was changed: the database '{database.name}' has been dropped too, so {advice}")
+        raise refusal(f"the database '{database.name}' has been dropped too, so {advice}")
     _check_readers(state.auth, dropped)
     tables = {table.name: _with_present_owner(state.auth, table, dropped) for table in dropped.tables}
     absorptions, names = [], {(target.table_id, target.column_id): target.name for target in targets}
@@ -271,7 +272,7 @@ def _check_mergeable_column(
 ) -> None:
     subject = f"the new column '{interim.name}' of '{table.full_name}'"
     for view in _column_readers(state.tables, table, interim.id):
-        raise undo_interims.refusal(f"the {view.noun} '{view.full_name}' reads {subject}", _advice_for_reader(view))
+        raise refusal(f"the {view.noun} '{view.full_name}' reads {subject}", _advice_for_reader(view))
     if interim.category is Category.TAG and _is_linked(state, links, table):
         reason = f"{subject} is a tag, by which the center of a link tells its devices apart"
         raise undo_interims.cannot_merge(record, reason, undo_interims.column_rename(table, interim))
@@ -300,7 +301,7 @@ def revive_column(
     if (table := state.tables.by_id(dropped.database, dropped.table_id)) is None:
         drops = _undos_of(state, lambda other: any(table.id == dropped.table_id for table in other.tables))
         advice = f"first run {drops[-1]}" if drops else "restore a backup instead"
-        raise semantic_error(f"nothing was changed: the table of '{column.name}' has been dropped, so {advice}")
+        raise refusal(f"the table of '{column.name}' has been dropped, so {advice}")
     merges: tuple[TableMerge, ...] = ()
     columns = list(table.columns)
     if (interim := table.by_name.get(column.name)) is not None:

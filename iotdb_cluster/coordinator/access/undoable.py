@@ -19,6 +19,7 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.undo_endings import EndReason
 from iotdb_cluster.meta.undo_order import check_no_running_undo
 from iotdb_cluster.meta.undo_records import ChangedRows, UndoOrigin, UndoState
+from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.meta.undo_selections import Effect, Selection, within_limit
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion, Session
@@ -111,8 +112,8 @@ class UndoableStatement:
         if retention_ms and keeps_rows and (short_nodes := node.undo_space.short_nodes(node.settings)):
             reason = f"because node {short_nodes[0]} is low on disk space"
             if node.world.clock.monotonic_ms() > node.undo_space.waived_until_ms:
-                raise semantic_error(
-                    f"nothing was changed: this could not be undone, {reason}. Free some space. Or, to go on without "
+                raise refusal(
+                    f"this could not be undone, {reason}. Free some space. Or, to go on without "
                     f"an undo, run PURGE UNDO as the administrator, and repeat this on the same node within "
                     f"{WAIVER_MINUTES} minutes"
                 )

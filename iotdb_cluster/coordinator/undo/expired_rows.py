@@ -20,10 +20,10 @@ from iotdb_cluster.meta import DatabaseRecord, MetaState, TtlRules
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.meta.undo_interims import table_rename
 from iotdb_cluster.meta.undo_records import DroppedDatabases, DroppedTables, Reverted, UndoRecord
+from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.schema import Glob, split_path
 from iotdb_cluster.sql.names import display_path
-from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import ROW_MARKER
 
 COUNTED_MAX = 1_000_000  # rows or points of one database; a count that goes on would only delay the undo
@@ -175,4 +175,4 @@ async def check_no_rows_expire(services: UndoServices, record: UndoRecord) -> No
     progress = Progress(services, lambda: None, "")
     for hiding, cause, advice in [*_table_losses(*arguments), *_tree_losses(*arguments)]:
         if count := await _count_hidden(progress, hiding, [Selection(hiding.database.id)]):
-            raise semantic_error(f"nothing was changed: {cause} {_amount(hiding.database, count)} {advice}")
+            raise refusal(f"{cause} {_amount(hiding.database, count)} {advice}")

@@ -10,6 +10,7 @@ from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.meta import MetaState, undo_interims
 from iotdb_cluster.meta.undo_records import ColumnTarget, DroppedColumn, DroppedTables, UndoRecord
+from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.meta.undo_tables import fits_category, spare_name, spare_suffix
 from iotdb_cluster.tables.catalog import DEFAULT_POLICY, Category, LineSource, Table, TableColumn
 from iotdb_cluster.tables.column_quota import is_added_by_limited_account
@@ -90,5 +91,5 @@ def column_targets(node: NodeContext, record: UndoRecord) -> list[ColumnTarget]:
         raise undo_interims.cannot_merge(record, reason, undo_interims.column_rename(owner, column))
     if column.category is Category.TAG and (short_nodes := node.undo_space.short_nodes(node.settings)):
         reason = f"node {short_nodes[0]} lacks the disk space to move the rows with the new tag '{column.name}'"
-        raise undo_interims.refusal(reason, "First free some space")
+        raise refusal(reason, "First free some space")
     return [ColumnTarget(owner.id, column.id, column.name)]

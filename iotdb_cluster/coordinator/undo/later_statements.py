@@ -22,9 +22,9 @@ from iotdb_cluster.data.statement_steps import AttributeChanges
 from iotdb_cluster.meta import MetaState, commands, undo_order
 from iotdb_cluster.meta.undo_order import LaterStatement
 from iotdb_cluster.meta.undo_records import ChangedRows, UndoRecord, UndoState
+from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.meta.undo_selections import Effect, Selection
 from iotdb_cluster.schema.series_declaration import DeclaredSeries
-from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import field_id
 
 NUMBERS_SHOWN_MAX = 5
@@ -112,11 +112,11 @@ def _live_databases(state: MetaState, record: UndoRecord) -> list[DatabaseRef]:
         if database.is_set_aside:
             number = next(other.number for other in state.undo.all() if database_id in other.set_aside_ids)
             text = f"the table or database of statement {record.number} has been dropped"
-            raise semantic_error(f"nothing was changed: {text}, so first run UNDO {number}")
+            raise refusal(f"{text}, so first run UNDO {number}")
         databases.append(database_ref(database))
     if not databases:
         text = f"the table or database of statement {record.number} no longer exists"
-        raise semantic_error(f"nothing was changed: {text}. Restore a backup instead")
+        raise refusal(f"{text}. Restore a backup instead")
     return databases
 
 
@@ -158,10 +158,10 @@ async def check_order(services: UndoServices, record: UndoRecord, *, is_forced: 
         in_the_way += _replacing_attributes(state, ledger.later_records - {later.undo for later in in_the_way})
     is_unfinished = (later.undo == other.id for later in in_the_way for other in state.undo.unfinished)
     if in_the_way and (not is_forced or any(is_unfinished)):
-        raise _refusal(state, record, in_the_way)
+        raise _order_refusal(state, record, in_the_way)
     if ledger.lacks_notes and not is_forced:
-        raise semantic_error(
-            f"nothing was changed: so many rows have been written over those of statement {record.number} that a new "
+        raise refusal(
+            f"so many rows have been written over those of statement {record.number} that a new "
             f"value can no longer be told from an equal one of the statement. UNDO {record.number} FORCE reverts each "
             "cell that has the statement's value, whoever wrote it last"
         )
@@ -192,7 +192,7 @@ def _described(state: MetaState, later: LaterStatement) -> str:
     return f"statement {later.number} ({shown})"
 
 
-def _refusal(state: MetaState, record: UndoRecord, in_the_way: Sequence[LaterStatement]) -> CallerError:
+def _order_refusal(state: MetaState, record: UndoRecord, in_the_way: Sequence[LaterStatement]) -> CallerError:
     by_id = {later.undo: later for later in in_the_way}
     newest_first = [by_id[undo] for undo in sorted(by_id, reverse=True)]
     available = [f"UNDO {later.number}" for later in newest_first if not later.is_final]
@@ -200,13 +200,13 @@ def _refusal(state: MetaState, record: UndoRecord, in_the_way: Sequence[LaterSta
     what = "concerns the same rows" if is_of_rows else "ran on what has taken the dropped name"
     example = next((later for later in newest_first if not later.is_final), newest_first[0])
     others = f", like {len(newest_first) - 1} more" if len(newest_first) > 1 else ""
-    cause = f"nothing was changed: the later {_described(state, example)} {what}{others}"
+    cause = f"the later {_described(state, example)} {what}{others}"
     force = f"UNDO {record.number} FORCE"
     effects = {item.effect for later in in_the_way for item in later.selections}
     has_written = is_of_rows and not effects.isdisjoint(_WRITES)
     loss = _OVERWRITTEN_CELLS if has_written else ""
     if not available:
-        return semantic_error(
+        return refusal(
             f"{cause}, and is final. {force} goes on without applying it to the values that come back{loss}. "
             "If it is meant for them, repeat it for these rows afterwards"
         )
@@ -214,8 +214,8 @@ def _refusal(state: MetaState, record: UndoRecord, in_the_way: Sequence[LaterSta
     it = "them" if len(available) > 1 else "it"
     if is_of_rows and all(item.effect.deletes_all for later in in_the_way for item in later.selections):
         otherwise = f"{force} instead makes {it} final, and leaves out the deleted rows"
-        return semantic_error(f"{cause}. To revert {it} too, first run {order}. {otherwise}")
-    return semantic_error(
+        return refusal(f"{cause}. To revert {it} too, first run {order}. {otherwise}")
+    return refusal(
         f"{cause}, so first run {order}, and afterwards repeat what was right. "
         f"{force} instead makes {it} final, without applying {it} to the values that come back{loss}"
     )

@@ -20,9 +20,9 @@ from iotdb_cluster.coordinator.undo.sources import CopyUnavailable, stored_pages
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.grant_refusals import LISTED_MAX, listing
 from iotdb_cluster.meta.undo_records import ChangedRows, DroppedColumn, DroppedDatabases, DroppedTables, UndoRecord
+from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.schema import split_path
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
-from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.layout import attribute_key, field_series
 
 MEMBERS_LISTED_MAX = 5  # for more new members of a role, the refusal names the role's grant
@@ -134,7 +134,7 @@ async def _effective(progress: Progress, record: UndoRecord, target: _Target, ga
     return search.found
 
 
-def _refusal(record: UndoRecord, gains: Sequence[Gain]) -> Exception:
+def _readers_refusal(record: UndoRecord, gains: Sequence[Gain]) -> Exception:
     members = Counter(role_remedy for role_remedy, _ in {(gain.role_remedy, gain.remedy) for gain in gains})
     remedies = sorted(
         {
@@ -145,8 +145,8 @@ def _refusal(record: UndoRecord, gains: Sequence[Gain]) -> Exception:
     first, *others = sorted({gain.reader for gain in gains})
     readers = f"{first} and {count_of(len(others), 'other readers')}" if others else first
     where = " A statement with a path needs a tree session." * any(" ON root." in remedy for remedy in remedies)
-    return semantic_error(
-        f"nothing was changed: {readers} could not read these rows before statement {record.number}, and would get "
+    return refusal(
+        f"{readers} could not read these rows before statement {record.number}, and would get "
         f"them. After the undo, you can grant again what is meant for them too.{where} First run "
         f"{listing(remedies[:LISTED_MAX], len(remedies))}"
     )
@@ -167,4 +167,4 @@ async def check_no_new_readers(services: UndoServices, record: UndoRecord) -> No
             gains = tree_gains = await comparison.of_tree() if tree_gains is None else tree_gains
         effective += await _effective(progress, record, target, gains)
     if effective:
-        raise await node.world.workers.run(_refusal, record, effective)
+        raise await node.world.workers.run(_readers_refusal, record, effective)

@@ -17,8 +17,9 @@ from iotdb_cluster.coordinator.undo.progress import Progress, UndoServices
 from iotdb_cluster.coordinator.undo.rows import RowRestorer
 from iotdb_cluster.coordinator.undo.sources import list_steps, stored_pages, tablets_of
 from iotdb_cluster.coordinator.views.health import time_text
-from iotdb_cluster.meta import commands, undo_interims
+from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.undo_records import DroppedDatabases, UndoOrigin, UndoRecord, UndoState
+from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.meta.undo_selections import Effect, Selection
 from iotdb_cluster.partition.slots import partition_bounds
 
@@ -121,7 +122,7 @@ async def check_no_hidden_points(services: UndoServices, record: UndoRecord) -> 
         successor = state.registry.successor_of(dropped.path)
         if successor and (span := await _hidden_span(progress, database_ref(dropped), database_ref(successor))):
             low, high = (time_text(time, services.node.settings.timestamp_precision) for time in span)
-            raise undo_interims.refusal(
+            raise refusal(
                 f"{successor.path} has other values for some of the dropped points, first between {low} and {high}",
                 f"If they are wrong, first delete them. UNDO {record.number} FORCE keeps those that remain, and "
                 "discards the dropped ones at the same times",

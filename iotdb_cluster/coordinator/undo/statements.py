@@ -23,6 +23,7 @@ from iotdb_cluster.coordinator.undo.purging import UndoPurger, records_to_purge
 from iotdb_cluster.meta import commands, undo_interims
 from iotdb_cluster.meta.undo_endings import EndReason
 from iotdb_cluster.meta.undo_records import DroppedColumn, DroppedTables, UndoRecord, UndoState, UndoSubject
+from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.rpc.handler import Completion, ResultSet
 from iotdb_cluster.tables import undo_statements as st
 from iotdb_cluster.tables.catalog import Table
@@ -110,8 +111,8 @@ class UndoStatements:
             await meta.barrier(self._node.write_deadline())
             if has_begun:
                 return
-        raise semantic_error(
-            f"nothing was changed: other statements keep changing rows near those of statement {statement.number}. "
+        raise refusal(
+            f"other statements keep changing rows near those of statement {statement.number}. "
             "Pause the job that sends them, and run UNDO again"
         )
 

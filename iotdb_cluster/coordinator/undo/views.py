@@ -24,12 +24,12 @@ from iotdb_cluster.coordinator.views.health import ranges_text
 from iotdb_cluster.coordinator.views.services import RefreshSuperseded
 from iotdb_cluster.meta.freezing_history import Moment
 from iotdb_cluster.meta.undo_records import ChangedRows, UndoRecord, UndoState
+from iotdb_cluster.meta.undo_refusals import refusal
 from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.meta.undo_views import interrupted_views, restorable_tables, returning_rows
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.changes import RecordMissed
-from iotdb_cluster.tables.errors import semantic_error
 
 if TYPE_CHECKING:
     from iotdb_cluster.coordinator.undo.view_windows import UndoneWindows
@@ -120,8 +120,8 @@ class UndoneViews:
             name = lineage.view.full_name
             for drop in self._drops_of(lineage):
                 if drop.id > self._record.id and intersect([times, self._frozen_until(lineage, moment_of(node, drop))]):
-                    raise semantic_error(
-                        f"nothing was changed: the later statement {drop.number} has dropped the materialized view "
+                    raise refusal(
+                        f"the later statement {drop.number} has dropped the materialized view "
                         f"'{name}' or what it needs, and it would lack windows that have frozen before that. So first "
                         f"run UNDO {drop.number}, or PURGE UNDO {drop.number} if that statement was right"
                     )
@@ -132,8 +132,8 @@ class UndoneViews:
             except RollupStopped:
                 continue  # its gaps are reported after the undo
             if number := await windows.newest_obstacle():
-                raise semantic_error(
-                    f"nothing was changed: the later statement {number} has changed rows of frozen windows that this "
+                raise refusal(
+                    f"the later statement {number} has changed rows of frozen windows that this "
                     f"undo must compute again in the materialized view '{name}', so first run UNDO {number}. "
                     f"UNDO {self._record.number} FORCE instead leaves a gap in that view"
                 )
