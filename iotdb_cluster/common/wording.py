@@ -37,6 +37,11 @@ def count_of(count: int, plural: str) -> str:
     return f"{count:,} {plural.removesuffix('s') if count == 1 else plural}"
 
 
+def truncated(text: str, chars_max: int) -> str:
+    """Return a text, or its start and "..." in `chars_max` characters."""
+    return text if len(text) <= chars_max else f"{text[: chars_max - 3]}..."
+
+
 def format_size(size: int) -> str:
     """Return a size in the largest unit that it reaches, but at least in KiB, such as "1.5 GiB"."""
     power = min(max(1, (size.bit_length() - 1) // 10), len(_SIZE_UNITS))

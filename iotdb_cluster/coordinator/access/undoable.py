@@ -15,6 +15,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.password_masking import without_passwords
+from iotdb_cluster.common.wording import truncated
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.undo_endings import EndReason
 from iotdb_cluster.meta.undo_order import check_no_running_undo
@@ -37,7 +38,7 @@ LOADED_DEVICES_MAX = 50  # a load of more selects all devices
 def listed_text(statement: str) -> str:
     """Return the text of a statement as its record has it."""
     text = " ".join(without_passwords(statement[: 4 * TEXT_CHARS_MAX]).split())
-    return text if len(text) <= TEXT_CHARS_MAX else f"{text[: TEXT_CHARS_MAX - 3]}..."
+    return truncated(text, TEXT_CHARS_MAX)
 
 
 class UndoableStatement:

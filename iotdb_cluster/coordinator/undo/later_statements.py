@@ -11,11 +11,11 @@ from iotdb_cluster.common.blocks import Tablet, span_of
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.table_paths import is_table_path
-from iotdb_cluster.coordinator.schema.catalog import database_ref
+from iotdb_cluster.common.wording import truncated
 from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.undo.deleted_rows import selected_cells, selected_series
 from iotdb_cluster.coordinator.undo.ledgers import LedgerUndo
-from iotdb_cluster.coordinator.undo.progress import Progress, UndoServices
+from iotdb_cluster.coordinator.undo.progress import Progress, UndoServices, find_target
 from iotdb_cluster.coordinator.undo.series import attribute_values
 from iotdb_cluster.coordinator.undo.sources import CopyUnavailable, tablets_of
 from iotdb_cluster.data.statement_steps import AttributeChanges
@@ -107,13 +107,12 @@ def _live_databases(state: MetaState, record: UndoRecord) -> list[DatabaseRef]:
     """Return the databases whose rows a statement has selected. Raises CallerError if the undo cannot reach them."""
     databases = []
     for database_id in dict.fromkeys(item.database_id for item in undo_order.selections_of(record)):
-        if (database := state.database(database_id)) is None or database.dropping:
-            continue
-        if database.is_set_aside:
-            number = next(other.number for other in state.undo.all() if database_id in other.set_aside_ids)
+        database, number = find_target(state, database_id)
+        if number is not None:
             text = f"the table or database of statement {record.number} has been dropped"
             raise refusal(f"{text}, so first run UNDO {number}")
-        databases.append(database_ref(database))
+        if database is not None:
+            databases.append(database)
     if not databases:
         text = f"the table or database of statement {record.number} no longer exists"
         raise refusal(f"{text}. Restore a backup instead")
@@ -187,9 +186,7 @@ def _described(state: MetaState, later: LaterStatement) -> str:
     record = state.undo.by_id(later.undo) or state.undo.endings.numbered(later.number)
     if record is None:
         return f"statement {later.number}"
-    text = record.origin.text
-    shown = text if len(text) <= TEXT_SHOWN_CHARS_MAX else f"{text[: TEXT_SHOWN_CHARS_MAX - 3]}..."
-    return f"statement {later.number} ({shown})"
+    return f"statement {later.number} ({truncated(record.origin.text, TEXT_SHOWN_CHARS_MAX)})"
 
 
 def _order_refusal(state: MetaState, record: UndoRecord, in_the_way: Sequence[LaterStatement]) -> CallerError:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -13,12 +13,14 @@ from iotdb_cluster.common.backoff import Backoff
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import is_table_path
 from iotdb_cluster.coordinator.corrections.statement_queue import StatementQueue
-from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
+from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog, database_ref
 from iotdb_cluster.coordinator.schema.changes import SchemaChanges
+from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.tables.attributes import AttributeWriter
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.write.writer import BlockWriter
 from iotdb_cluster.dialects.write_outcomes import outcome_of
+from iotdb_cluster.meta import MetaState
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import Table, TableColumn
 
@@ -101,3 +103,18 @@ class Progress:
                     raise
             failures += 1
             await asyncio.sleep(_BACKOFF.pause_ms(failures, node.world.random) / 1000)
+
+
+class UndoTarget(NamedTuple):
+    """A database that an undo can write to, or else the number of the drop to undo first. Both are None if it is gone."""
+
+    database: DatabaseRef | None = None
+    drop_number: int | None = None
+
+
+def find_target(state: MetaState, database_id: int) -> UndoTarget:
+    if (database := state.database(database_id)) is None or database.dropping:
+        return UndoTarget()
+    if database.is_set_aside:
+        return UndoTarget(None, next(drop.number for drop in state.undo.all() if database_id in drop.set_aside_ids))
+    return UndoTarget(database_ref(database))

@@ -13,7 +13,7 @@ from iotdb_cluster.coordinator.schema.resolved_series import DatabaseRef
 from iotdb_cluster.coordinator.undo.expired_rows import note_expired_rows
 from iotdb_cluster.coordinator.undo.interim_tables import InterimMerge
 from iotdb_cluster.coordinator.undo.ledgers import LedgerUndo
-from iotdb_cluster.coordinator.undo.progress import Progress, UndoServices
+from iotdb_cluster.coordinator.undo.progress import Progress, UndoServices, find_target
 from iotdb_cluster.coordinator.undo.rows import RowRestorer
 from iotdb_cluster.coordinator.undo.sources import list_steps, stored_pages, tablets_of
 from iotdb_cluster.coordinator.undo.views import UndoneViews
@@ -125,15 +125,12 @@ class _Attempt:
 
     def _live(self, database_id: int) -> DatabaseRef | None:
         """Return a database that can be written to, or report that it cannot."""
-        state = self._node.meta.state
-        if (database := state.database(database_id)) is None or database.dropping:
-            self._progress.problems.add("A table or database of the statement no longer exists.")
-        elif database.is_set_aside:
-            number = next(record.number for record in state.undo.all() if database_id in record.set_aside_ids)
+        database, number = find_target(self._node.meta.state, database_id)
+        if number is not None:
             self._progress.problems.add(f"A table or database of the statement was dropped: first run UNDO {number}.")
-        else:
-            return database_ref(database)
-        return None
+        elif database is None:
+            self._progress.problems.add("A table or database of the statement no longer exists.")
+        return database
 
     async def _merge_tables(self) -> None:
         merges = [
