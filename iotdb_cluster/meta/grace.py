@@ -69,7 +69,7 @@ class ExpiryGrace:
         self.erased: dict[int, TtlPolicy] = {}  # the points that expiry may have erased, as in `TtlPolicy.at`
         self.revealed: dict[int, int] = {}  # the log index at which a tree database's points last reappeared
         self.history = FreezingHistory()
-        self._rule_hold: TtlHold | None = None  # the last change to a rule that future databases inherit
+        self._rule_hold: TtlHold | None = None  # before level 12, the last change to a rule that databases inherit
         self._upgraded: list[int] = []  # databases whose earlier erasures are unknown
 
     def __bool__(self) -> bool:
@@ -323,7 +323,8 @@ def holding_shortened_ttls(state: GraceState, index: int, command: commands.Comm
                 state.grace.revealed[database_id] = index
             if policy.outlasts(after) and (undoable := _undoable_ids(state)):
                 state.grace.history.add_ttls(index, undoable[-1], database_id, policy)
-    if isinstance(command, commands.SetPathTtl) and command.ttl_ms is not None:
+    # With `creation_grace`, each new database gets its own hold above.
+    if isinstance(command, commands.SetPathTtl) and command.ttl_ms is not None and not state.features.creation_grace:
         path = command.path + "."
         if not is_table_path(path) and not any(path.startswith(f"{item.path}.") for item in state.databases()):
             state.grace.hold_future_databases()
