@@ -172,8 +172,8 @@ class MergingRestore:
         dropped = _unmatched_columns(table, self._matching_columns(table, live))
         if dropped and self._is_original(table, live):
             statements = "; ".join(
-                f"ALTER TABLE {live.sql_name} ADD COLUMN {sql_name(column.name)} {column.type.name} {column.category.name}"
-                for column in (_new_column(column, live) for column in dropped)
+                f"ALTER TABLE {live.sql_name} ADD COLUMN {sql_name(new.name)} {new.type.name} {new.category.name}"
+                for new in (_new_column(column, live) for column in dropped)
             )
             raise _invalid(
                 f"nothing was restored, because all readers of {live.full_name} would get the values of columns that "

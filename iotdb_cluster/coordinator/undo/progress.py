@@ -106,7 +106,7 @@ class Progress:
 
 
 class UndoTarget(NamedTuple):
-    """A database that an undo can write to, or else the number of the drop to undo first. Both are None if it is gone."""
+    """A database that an undo can write to, or else the number of the drop to undo first, if there is one."""
 
     database: DatabaseRef | None = None
     drop_number: int | None = None
