@@ -29,7 +29,7 @@ class SeriesQueries(CombinedQueries):
 
     def counter(self) -> str:
         """Return a number that seldom falls to below 0, because that fails the query."""
-        return self.rng.choice(("abs({}) % 10",) * 6 + ("abs({})", "{}")).format(self.number())
+        return self.rng.choice(("floor(abs({}) % 10)",) * 6 + ("abs({})", "{}")).format(self.number())
 
     def grouping(self, calls: list[str], rows: str) -> str:
         pick = self.rng.choice
@@ -72,7 +72,7 @@ class SeriesQueries(CombinedQueries):
             f"{aggregate} OVER ({by_time}{pick(('', ' RANGE 9d PRECEDING'))})",
             f"{pick(('first_value', 'last_value'))}({number}) OVER ({window} {pick(ROW_FRAMES)})",
             pick((f"row_number() OVER ({window})", f"rank() OVER ({by_time})", f"length(lag(s) OVER ({window}))")),
-            pick((f"counter_diff(abs({number}) % 10)", f"{aggregate} OVER (PARTITION BY {', '.join(keys)})")),
+            pick((f"counter_diff(floor(abs({number}) % 10))", f"{aggregate} OVER (PARTITION BY {', '.join(keys)})")),
         )
         return pick(calls)
 

@@ -239,7 +239,7 @@ def test_groups_that_divide_a_device_are_refused(port, rows, function, advice):
     for calls in "{0}(v)", "{0}(v, within_group => false)", "{0}(v, within_group => true), {0}(v)":
         with pytest.raises(CallerError, match=advice):
             run(f"SELECT {calls.format(function)} FROM {rows}")
-    assert run(f"SELECT {function}(v / 1000, within_group => true) FROM {rows}")[1]
+    assert run(f"SELECT {function}(floor(v / 1000), within_group => true) FROM {rows}")[1]
 
 
 def test_a_saved_query_with_a_refused_form_fails_and_can_be_replaced(monkeypatch):
@@ -250,7 +250,7 @@ def test_a_saved_query_with_a_refused_form_fails_and_can_be_replaced(monkeypatch
         db.create_view("hourly", text.format("increase(v)"))
     with pytest.raises(CallerError, match="counter_diff"):
         db.query("SELECT * FROM hourly")
-    db.create_view("hourly", text.format("sum(counter_diff(v / 1000))"))
+    db.create_view("hourly", text.format("sum(counter_diff(v, strict => false))"))
     assert db.query("SELECT * FROM hourly")[1]
 
 

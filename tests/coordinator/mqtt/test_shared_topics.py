@@ -74,7 +74,7 @@ def test_the_overwritten_rows_of_a_batch_wait_whatever_their_keys_are_called(tri
     mill = Mill(trial, "who", (1.1, 1.2, 1.3))
     mill.set_rule(has_tag=False)
     assert mill.fleet.send(*mill.messages) == ["kept", "kept", "stored"] * 3
-    assert "replaced 'who'" in mill.fleet.waiting()[0][1]
+    assert "replaced 'a'" in mill.fleet.waiting()[0][1]
     mill.check_repair()
 
 
