@@ -82,6 +82,8 @@ class TableStatements:
         load = await session_load(self._node, session) if session.load else None
         writer = self._executors.writer if load is None else self._executors.writer.recording(load)
         failures = await writer.write(session, rows, AutoCreate.TABLE, self._node.write_deadline())
+        if (written := self._node.meta.state.tables.get(*table)) is not None:
+            session.note_tablet(written.id)
         if (error := most_severe(failure.error for failure in failures)) is not None:
             raise error
         if load is not None:

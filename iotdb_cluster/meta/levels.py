@@ -60,6 +60,7 @@ class Features(NamedTuple):
     creation_grace: bool  # a TTL that is given at creation has a grace period
     collision_checks: bool  # a leader reports colliding rows without storing the others
     guarded_inserts: bool  # a leader rejects the rows of an insert that would change a stored value
+    tablet_senders: bool  # a node lists the open sessions that have sent tablets to a table
     first_keys: bool  # a column that no rule of this level has added records the first MQTT key that it takes
     confirmed_edges: bool  # a site accepts another edge only after a statement at the center
     first_fills: bool  # a materialized view records that its first fill is running, so that queries wait for it
@@ -95,6 +96,7 @@ FEATURE_LEVELS: Final = {
     "creation_grace": 12,
     "collision_checks": 12,
     "guarded_inserts": 12,
+    "tablet_senders": 12,
     "first_keys": 12,
     "confirmed_edges": 12,
     "first_fills": 12,

@@ -35,6 +35,7 @@ from iotdb_cluster.runtime.origins import Origin
 
 StatementKind: TypeAlias = Literal["any", "query", "update"]
 MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
+TABLET_TABLES_MAX = 100  # that a session remembers
 
 
 class Deferred(Exception):
@@ -78,6 +79,13 @@ class Session:
     is_trial: bool = False  # the port has no permit for that statement, so it raises `Deferred` unless it is cheap
     load: str = ""  # the text of the statement to which its tablets belong; see `common.load_sessions`
     screen: SharedScreen | None = None  # set if the client has a screen's token, with which it can run no statement
+    tablet_tables: dict[int, None] = field(default_factory=dict)  # the ids of the tables of its tablets, oldest first
+
+    def note_tablet(self, table_id: int) -> None:
+        """Record that the session sends tablets to a table, which a rename would divide."""
+        self.tablet_tables[table_id] = None
+        if len(self.tablet_tables) > TABLET_TABLES_MAX:
+            del self.tablet_tables[next(iter(self.tablet_tables))]
 
     def named_statements(self) -> NamedStatements:
         """Return the session's prepared statements. Raises CallerError if it cannot use any."""

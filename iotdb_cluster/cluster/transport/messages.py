@@ -641,6 +641,8 @@ SNAPSHOTS = PeerMethod("snapshots", NoneType, list[SentSnapshot])
 ACTIVITY = PeerMethod("activity", NoneType, ActivityReport)
 STATEMENTS = PeerMethod("statements", NoneType, list[StatementTotals])
 CONNECTIONS = PeerMethod("connections", ConnectionsRequest, list[ClientConnection])
+# The ids of the open sessions that have sent tablets to the table with an id.
+TABLET_SENDERS = PeerMethod("tablet senders", int, list[int], needs=lambda flags: flags.tablet_senders)
 PARTITION_SIZES = PeerMethod("partition sizes", PartitionSizesRequest, list[PartitionSize])
 CLIENTS = PeerMethod("clients", ClientsRequest, NodeClients)
 LOAD = PeerMethod("load", NoneType, NodeLoad)

@@ -40,6 +40,7 @@ class NodeListings:
         self._sessions = sessions
         self._backends = backends
         node.calls.serve(messages.CONNECTIONS, self._serve_connections)
+        node.calls.serve(messages.TABLET_SENDERS, self._serve_tablet_senders)
         node.calls.serve(messages.PARTITION_SIZES, self._serve_sizes)
 
     def sessions(self) -> list[OpenSession]:
@@ -57,6 +58,9 @@ class NodeListings:
 
     async def _serve_connections(self, request: messages.ConnectionsRequest, _: Deadline) -> list[ClientConnection]:
         return [session.connection for session in self.sessions() if request.user in (None, session.connection.user)]
+
+    async def _serve_tablet_senders(self, table_id: int, _: Deadline) -> list[int]:
+        return [session.id for session, _ in self._sessions() if table_id in session.tablet_tables]
 
     async def _serve_sizes(self, request: messages.PartitionSizesRequest, _: Deadline) -> list[PartitionSize]:
         stores = {group: machine.data.store for group, machine in self._node.machines.items()}

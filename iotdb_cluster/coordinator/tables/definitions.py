@@ -118,7 +118,7 @@ class DefinitionStatements:
                 advice = "add the column to its query with CREATE OR REPLACE MATERIALIZED VIEW"
                 raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
             if not statement.is_forced:
-                check_names(node.meta.state, before, change)
+                await check_names(node, call.session, before, change)
             warnings.append(await self._before_change(call, before, change))
         if isinstance(change, changes.SetColumnType) and before is not None:
             widened = with_column_type(before, change.column, change.new_type)

@@ -6,9 +6,13 @@ from collections.abc import Iterator
 
 from msgspec import structs
 
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.cluster.transport import messages
+from iotdb_cluster.coordinator.read.node_listings import collect_listing
 from iotdb_cluster.links.schemas import misdirected_tables
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.meta.links import linked_tables
+from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.charts.definition import Chart, parse_chart
@@ -17,19 +21,20 @@ from iotdb_cluster.tables.errors import semantic_error
 RULES_SHOWN_MAX = 5
 
 
-def check_names(state: MetaState, table: Table, change: changes.AnyChange) -> None:
+async def check_names(node: NodeContext, session: Session, table: Table, change: changes.AnyChange) -> None:
     """Raise CallerError with every harm that a change of a table's names would do. FORCE skips this check."""
+    state = node.meta.state
     harms: list[str] = []
     match change:
         case changes.RenameTable(new_name=name) if state.tables.get(table.database, name) is None:
-            harms += _split_data(state, table, "the table")
+            harms += await _split_data(node, session, table, "the table")
             harms += _misdirected_links(state, table, name)
             if any(_shared_charts(state, table.database, name)):
                 harms.append(f"the link of a shared screen charts '{name}', and would read this table")
         case changes.RenameColumn(column=old, new_name=name) if old in table.by_name and name not in table.by_name:
             column = table.by_name[old]
             if column.category is Category.FIELD:
-                harms += _split_data(state, table, f"'{old}'")
+                harms += await _split_data(node, session, table, f"'{old}'")
             harms += _displaced_label(table, name, column.id)
             if any(name in _charted_columns(chart) for chart in _shared_charts(state, table.database, table.name)):
                 harms.append(f"the link of a shared screen charts '{name}', and would read this column")
@@ -40,7 +45,17 @@ def check_names(state: MetaState, table: Table, change: changes.AnyChange) -> No
         raise semantic_error(f"'{table.full_name}' is unchanged, because {'; and '.join(harms)}. {advice}")
 
 
-def _split_data(state: MetaState, table: Table, renamed: str) -> Iterator[str]:
+async def _has_tablet_senders(node: NodeContext, session: Session, table: Table) -> bool:
+    """Return whether another open session has sent tablets to a table."""
+    if not (table.is_base_table and node.meta.state.features.tablet_senders):
+        return False
+    senders = await collect_listing(node, messages.TABLET_SENDERS, table.id, node.write_deadline())
+    own = (node.id, session.id) if table.id in session.tablet_tables else None
+    return any(sender != own for sender in senders)
+
+
+async def _split_data(node: NodeContext, session: Session, table: Table, renamed: str) -> list[str]:
+    state = node.meta.state
     rules = [
         rule.name for rule in state.mqtt_rules.all() if (rule.database, rule.table) == (table.database, table.name)
     ]
@@ -49,11 +64,10 @@ def _split_data(state: MetaState, table: Table, renamed: str) -> Iterator[str]:
         writers.append("further rules")
     if table.line_source is not None or table.spelling is not None:
         writers.append("line protocol")
-    if writers:
-        yield (
-            f"it is written by {' and '.join(writers)}, whose senders would create {renamed} again under its old "
-            "name, or be rejected"
-        )
+    if not writers and await _has_tablet_senders(node, session, table):
+        writers.append("the tablets of other open sessions")
+    harm = f"whose senders would create {renamed} again under its old name, or be rejected"
+    return [f"it is written by {' and '.join(writers)}, {harm}"] if writers else []
 
 
 def _displaced_label(table: Table, name: str, column_id: int | None) -> Iterator[str]:

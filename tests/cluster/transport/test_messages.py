@@ -220,6 +220,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("activity", "null", None),
     ("statements", "null", None),
     ("connections", '{"user":"u"}', m.ConnectionsRequest("u")),
+    ("tablet senders", "7", 7),
     ("partition sizes", '{"database_ids":[7]}', m.PartitionSizesRequest([7])),
     ("clients", '{"containing":"a"}', m.ClientsRequest("a")),
     ("load", "null", None),
@@ -360,6 +361,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '[{"session":"4","user":"u","address":"h:1","active_ms":5}]',
         [m.ClientConnection("4", "u", "h:1", 5)],
     ),
+    ("tablet senders", "[4,9]", [4, 9]),
     ("partition sizes", '[{"database_id":7,"group":3,"partition":-1,"bytes":9}]', [m.PartitionSize(7, 3, -1, 9)]),
     (
         "clients",
