@@ -35,7 +35,7 @@ def by_meter(call, rest=""):
 AT_DATA_GROUPS = [
     "SELECT site, date_trunc('day', time), sum(counter_diff(kwh)), avg(kw) FROM readings GROUP BY 1, 2",
     "SELECT date_trunc('day', time - INTERVAL '1 ms'), sum(counter_diff(kwh)) FROM readings GROUP BY 1",
-    "SELECT state, sum(counter_diff(kwh / 2)), max(counter_diff(n)) FROM readings WHERE kw > 2 GROUP BY ROLLUP (state)",
+    "SELECT state, sum(counter_diff(kwh % 7)), max(counter_diff(n)) FROM readings WHERE kw > 2 GROUP BY ROLLUP (state)",
     "SELECT meter, increase(kwh), increase(n), count(*), last(kw, time) FROM readings GROUP BY 1",
     "SELECT increase(kwh) FILTER (WHERE state = 'on'), time_weighted_avg(kw) FROM readings",
     "SELECT increase(kwh) FROM readings WHERE kw > 99",
@@ -124,7 +124,7 @@ def db():
         for step in range(1 if meter == "m3" else 50):
             site = {"m0": step // 30, "m1": step % 2}.get(meter, number % 2)
             odd = rng.choice((math.nan, math.inf, -math.inf, 0.1, 0.7, 5.0))
-            fields = rng.randint(1, 40) / 4, step**2 % 79 / 8, rng.randint(0, 9), rng.choice(("on", "off")), odd
+            fields = rng.randint(1, 40) / 4, step**2 % 79 // 8, rng.randint(0, 9), rng.choice(("on", "off")), odd
             cells = (None if rng.random() < 0.15 else cell for cell in fields)
             rows.append((START_MS + step * STEP_MS + number, f"s{site}", meter, *cells))
     columns = "site STRING TAG, meter STRING TAG, kw DOUBLE, kwh DOUBLE, n INT32, state STRING, odd DOUBLE"

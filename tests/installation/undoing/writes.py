@@ -187,6 +187,7 @@ async def _run_restore(operator: Operator, **options: object) -> None:
     except JobRefused as refusal:
         if (advice := re.search(ADD_FIRST, str(refusal))) is None:
             raise
+        operator.counts["refused_merges"] += 1
         await operator.check("a refused merge changes something")
         for statement in advice[1].split("; "):
             await operator.send(statement, "already exists")
