@@ -37,6 +37,7 @@ UNINDEXED_DEVICES_MAX = tunable(64, tests=(0,))  # so few devices are tested for
 DEVICES_PER_LOOKUP = 4  # devices whose tags are tested in the time that one is found through the index
 SUBSTRINGS_MAX = 16  # for so few values of a tag, a page's text is searched before its paths are split
 LOOKUPS_PER_PAGE = 64
+FEW_LINES_MAX = 256  # of the index of tags, which are read without counting the devices that a scan would test
 
 
 class SchemaView:
@@ -122,6 +123,9 @@ class SchemaView:
 
         If the index of tags would help and is incomplete, this builds a few milliseconds more of it.
         """
+        estimate = self._tag_index.estimate_lines(nodes, self.version)
+        if estimate is not None and estimate[0] <= FEW_LINES_MAX:
+            return DEVICES_PER_LOOKUP * estimate[0]
         count = self.devices_below_max(prefixes)
         if not nodes or count <= UNINDEXED_DEVICES_MAX:
             return count
@@ -140,7 +144,9 @@ class SchemaView:
         nodes = {position: frozenset(wanted) for position, wanted in nodes.items()}
         indexed = None
         estimate = self._tag_index.estimate_lines(nodes, self.version)
-        if estimate is not None and DEVICES_PER_LOOKUP * estimate[0] <= self.devices_below_max(prefixes):
+        if estimate is not None and (
+            estimate[0] <= FEW_LINES_MAX or DEVICES_PER_LOOKUP * estimate[0] <= self.devices_below_max(prefixes)
+        ):
             indexed = self._tag_index.search(nodes, estimate[1], self.version)
         for number, prefix in enumerate(prefixes):
             pattern = DevicePattern(prefix, (), True)

@@ -51,6 +51,7 @@ def test_searches_agree_with_a_model_while_devices_come_and_go(seed: int, monkey
     monkeypatch.setattr(view, "UNINDEXED_DEVICES_MAX", 0)
     monkeypatch.setattr(view, "DEVICES_PER_LOOKUP", 1)
     monkeypatch.setattr(view, "LOOKUPS_PER_PAGE", 3)
+    monkeypatch.setattr(view, "FEW_LINES_MAX", seed)
     rng, tree = random.Random(seed), SchemaTree(TABLE.storage_path)
     notes: dict[Tags, str | None] = {}
     snapshots = []
@@ -102,7 +103,8 @@ def test_a_search_reads_no_page_once_the_index_is_built_and_deletes_release_it()
     tree = fleet(12_000)
     assert units(tree, unit=["u17"]) is None
     for _ in range(20):
-        units(tree, k=["k3"], unit=["u17"])
+        units(tree, k=["k3"])
+        units(tree, unit=["u17"])
     assert 12_000 * 2 * 10 < cache_statistics()["tag_indexes"].bytes < 12_000 * 2 * 40
     with patch.object(device_index.DeviceIndex, "scan", side_effect=AssertionError):
         tree.ensure_set(MEASUREMENTS, [path_of(("s0", "k3", "new"))])
