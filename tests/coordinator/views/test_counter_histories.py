@@ -217,7 +217,8 @@ class History:
             assert max(self.frozen_by_statement, self.visible_from) <= cutoff < self.frozen_at_most + 20 * MINUTE
             self.views[name].refresh(self.rows, cutoff)
             assert {row[:2]: row[2:] for row in stored[name]} == self.views[name].rows, (name, self.log)
-            if state == "INCOMPLETE" and any(time < cutoff for time in self.written):  # a frozen window lacks a row
+            windows = [time - time % self.views[name].width for time in self.written]
+            if state == "INCOMPLETE" and any(start < cutoff for start in windows):  # a frozen window lacks a row
                 self.execute(f"ALTER MATERIALIZED VIEW {name} ACCEPT GAPS")
             else:
                 assert state == "CURRENT", (name, self.log)
