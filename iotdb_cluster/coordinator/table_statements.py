@@ -123,7 +123,7 @@ class TableStatements:
             raise CallerError(Status.EXECUTE_STATEMENT_ERROR, f"Statement is {negation}a query statement.")
         match statement:
             case st.TableSelect(text):
-                return await self._executors.queries.execute(replace(call, text=text))
+                return await self._executors.queries.execute(call if text == call.text else replace(call, text=text))
             case st.TableInsertStatement():
                 return await self._executors.inserts.execute(call, statement, context)
             case st.ShowCurrent(subject):
