@@ -368,7 +368,7 @@ class ClusterNode:
         async def probe(node: int, timeout_ms: float) -> None:
             await calls.call(node, messages.IS_MEMBER, messages.IsMember(0), Deadline(world, timeout_ms))
 
-        driver.paired_reads.is_enabled = lambda: machine.state.level >= 12
+        driver.paired_reads.is_enabled = lambda: machine.state.features.paired_reads
         calls.features_of = lambda node: machine.state.features_of(node)
         calls.runs_older_release = lambda node: machine.state.runs_older_release(node)
         leaders = Leaders(world, driver.leader_node, members, probe, calls.patience_ms)

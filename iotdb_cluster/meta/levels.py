@@ -68,6 +68,7 @@ class Features(NamedTuple):
     exact_undo: bool  # an undo knows the later statements and writes that concern its rows, and loads have records
     tag_searches: bool  # the schema slot selects the devices of a table by any of their tags
     long_device_deletes: bool  # replicas apply a delete of hundreds of named devices in a few milliseconds
+    paired_reads: bool  # one message per peer confirms the reads of several groups
 
 
 FEATURE_LEVELS: Final = {
@@ -104,6 +105,7 @@ FEATURE_LEVELS: Final = {
     "exact_undo": 12,
     "tag_searches": 12,
     "long_device_deletes": 12,
+    "paired_reads": 12,
 }
 
 
