@@ -35,6 +35,7 @@ from iotdb_cluster.tables.writes.batches import TableBatch
 from iotdb_cluster.tables.writes.inserts import misplaced_names_warning
 
 ComputedValue = tuple[pa.Array, str]  # an array of one value, and the name of its type
+InputColumn = tuple[pa.Array, str] | list[TextValue] | list[TextValue | ComputedValue]
 
 
 class WriteTarget:
@@ -137,42 +138,47 @@ class WriteTarget:
 
     def from_arrays(self, arrays: Sequence[pa.Array], sources: Sequence[str], first_row: int) -> TableBatch:
         """Convert an array for each column. `first_row` is the number by which errors refer to the first row."""
+        return self.from_columns(list(zip(arrays, sources, strict=True)), first_row)
+
+    def from_values(self, rows: Sequence[Sequence[TextValue | ComputedValue]], first_row: int) -> TableBatch:
+        """Convert rows of a VALUES list. `first_row` is the number by which errors refer to the first of them."""
+        return self.from_columns(list(map(list, zip(*rows, strict=True))), first_row)
+
+    def from_columns(self, columns: Sequence[InputColumn], first_row: int) -> TableBatch:
+        """Convert an array or a list of values for each column, as `from_arrays` and `from_values` do."""
         values = {}
-        for column, array, source in zip(self.columns, arrays, sources, strict=True):
+        remainders = np.zeros(0, np.int64)
+        for column, cells in zip(self.columns, columns, strict=True):
             interruption_point()
             try:
-                if column is self.table.time:
-                    values[column], remainders = assigned_times(array, source, self._settings)
+                if not isinstance(cells, tuple):
+                    values[column], cut = self._from_cells(cells, column)
+                    remainders = np.array(cut, np.int64) if column is self.table.time else remainders
+                elif column is self.table.time:
+                    values[column], remainders = assigned_times(*cells, self._settings)
                 else:
-                    values[column] = assigned_column(array, source, column.type, self._settings)
+                    values[column] = assigned_column(*cells, column.type, self._settings)
                 self._check(column, values[column])
             except InvalidRow as invalid:
                 raise _located(invalid.error, first_row + invalid.row, column) from None
         return self._batch(values, remainders)
 
-    def from_values(self, rows: Sequence[Sequence[TextValue | ComputedValue]], first_row: int) -> TableBatch:
-        """Convert rows of a VALUES list. `first_row` is the number by which errors refer to the first of them."""
+    def _from_cells(self, cells: Sequence[TextValue | ComputedValue], column: TableColumn) -> tuple[Column, list[int]]:
+        """Return the stored values, and for the time the nanoseconds that were cut off. Raises InvalidRow."""
+        stored: list[StoredValue | None] = []
         remainders = []
-        values = {}
-        for column, cells in zip(self.columns, zip(*rows, strict=True), strict=True):
-            stored: list[StoredValue | None] = []
-            try:
-                for cell in cells:
-                    interruption_point()
-                    if column is self.table.time:
-                        time, remainder = self._stored_time(cell)
-                        stored.append(time)
-                        remainders.append(remainder)
-                    else:
-                        stored.append(self._stored(cell, column))
-                values[column] = Column.of(column.type.stored_type, stored)
-                self._check(column, values[column])
-            except InvalidRow as invalid:
-                row = len(stored) if len(stored) < len(cells) else invalid.row
-                raise _located(invalid.error, first_row + row, column) from None
-            except CallerError as error:
-                raise _located(error, first_row + len(stored), column) from None
-        return self._batch(values, np.array(remainders, np.int64))
+        try:
+            for cell in cells:
+                interruption_point()
+                if column is self.table.time:
+                    time, remainder = self._stored_time(cell)
+                    stored.append(time)
+                    remainders.append(remainder)
+                else:
+                    stored.append(self._stored(cell, column))
+            return Column.of(column.type.stored_type, stored), remainders
+        except (InvalidRow, CallerError) as error:
+            raise InvalidRow(len(stored), error.error if isinstance(error, InvalidRow) else error) from None
 
     def _stored(self, cell: TextValue | ComputedValue, column: TableColumn) -> StoredValue | None:
         if isinstance(cell, TextValue):

@@ -141,6 +141,26 @@ class ClientChannel(asyncio.Protocol):
         """Return whether bytes have arrived that have not been read."""
         return bool(self._input)
 
+    def peek(self) -> bytes:
+        """Return the input that has not been read, without consuming it."""
+        return bytes(self._input)
+
+    def skip(self, size: int) -> None:
+        """Consume whole messages that `peek` has returned."""
+        del self._input[:size]
+        self._set_paused(len(self._input) >= BUFFER_BYTES)
+        self._report_buffers()
+
+    async def await_more(self, pause_ms: int) -> bool:
+        """Let input collect in the socket for a moment, unless the buffer is full. Return whether any has arrived."""
+        size = len(self._input)
+        if size < BUFFER_BYTES and not self._at_eof:
+            self._set_paused(True)
+            await asyncio.sleep(pause_ms / 1000)
+            self._set_paused(False)
+            await completes_within(self._wait(), pause_ms)
+        return len(self._input) > size
+
     async def read_message(self, kinds: bytes, bytes_max: int) -> tuple[bytes, bytes]:
         """Return the type and the body of the next message, whose type must be one of `kinds`.
 

@@ -30,6 +30,7 @@ from iotdb_cluster.server.postgres.formats.rows import CopyEncoder, data_rows
 from iotdb_cluster.server.postgres.interrupts import Interrupts
 from iotdb_cluster.server.postgres.parameters import bind_parameters
 from iotdb_cluster.server.postgres.parser import parse_commands
+from iotdb_cluster.server.postgres.pipelined_inserts import PipelinedInserts
 from iotdb_cluster.server.postgres.portals import CommandResult, Portal, PreparedStatement, RowStream
 from iotdb_cluster.server.postgres.queries import SessionQueries
 from iotdb_cluster.server.postgres.resources import SessionResources
@@ -58,6 +59,7 @@ class QueryProtocol:
         self._resources, self._workers = resources, queries.clients.world.workers
         self._executor = SessionExecutor(queries, settings, resources, interrupts, self._warn, self._notify)
         self._copies = CopyStatements(channel, resources, self._executor.writes)
+        self._pipelined = PipelinedInserts(channel, resources, self._executor)
         self._objects, self._transaction = self._executor.objects, self._executor.transaction
         self._failures = self._executor.writes.failures
         self._awaits_sync = False  # after an error, all messages up to the next Sync are skipped
@@ -124,6 +126,8 @@ class QueryProtocol:
                 portal = self._objects.portal(name)
                 self._report_activity(portal.statement.text)
                 await self._run_statement(_QUERY_METHOD, partial(self._execute, portal, limit))
+                if not name and isinstance(portal.statement.command, commands.InsertRows):
+                    await self._repeat_insert(portal.statement, portal.statement.command)
             case b"C":
                 is_portal, name = messages.read_target(body)
                 (self._objects.close_portal if is_portal else self._objects.close_statement)(name)
@@ -199,6 +203,20 @@ class QueryProtocol:
                 raise FatalError(SqlState.SHUTDOWN, "the client has disconnected") from None
 
         await self._queries.clients.track_call(method, self._queries.session, run())
+
+    async def _repeat_insert(self, statement: PreparedStatement, command: commands.InsertRows) -> None:
+        """Serve the repetitions of an INSERT that have arrived. The metrics count each as a statement."""
+        if not self._channel.peek().startswith(b"B"):
+            return
+        clients = self._queries.clients
+        began_ms = clients.world.clock.monotonic_ms()
+        async with self._interrupts.step(0, SqlState.CANCELED, ""):
+            count = await self._pipelined.repeat(statement, command)
+        if count:
+            duration_ms = (clients.world.clock.monotonic_ms() - began_ms) / count
+            stats = clients.call_stats.of(_QUERY_METHOD)
+            for _ in range(count):
+                stats.add(duration_ms)
 
     async def _simple_query(self, body: bytes) -> None:
         self._objects.close_statement("")

@@ -35,7 +35,7 @@ _WHOLE_FLOATS_MAX = 1e13  # above this, too many random bits read as a whole num
 _SAMPLE_VALUES = 100
 _CLEARLY_DIFFERENT_MIN = 4
 _LONE_DIGITS_MAX = 7  # one in 40 billion random integers reads as an ordinary float with at most so many digits
-_PADDING = bytes(8)  # so that a number can be read at any position of the data
+PADDING = bytes(8)  # so that a number can be read at any position of the data
 _LAYOUTS = {
     "bool": "u1",
     "date": ">i4",
@@ -63,7 +63,7 @@ class BinaryReader(CopyReader):
                 raise PostgresError(SqlState.BAD_COPY_FORMAT, "the header of the binary COPY data is incomplete")
             return CopyRows([]), 0
         self._awaits_header = False
-        padded = data + _PADDING
+        padded = data + PADDING
         starts, end = _find_rows(padded, start, len(self.names))
         arrays = self._columns(padded, starts) if len(starts) else []
         if data.startswith(COPY_TRAILER, end):
@@ -98,7 +98,7 @@ class BinaryReader(CopyReader):
         numbers = np.arange(len(rows))
         for name, kind in zip(self.names, self._types, strict=True):
             interruption_point()
-            lengths = _at_each_byte(padded, ">i4")[positions].astype(np.int64)
+            lengths = at_each_byte(padded, ">i4")[positions].astype(np.int64)
             is_null = lengths == _NULL_LENGTH
             starts = positions + 4
             positions = starts + lengths + is_null
@@ -115,11 +115,11 @@ class BinaryReader(CopyReader):
                 row = int(is_wrong.argmax())
                 reason = f"incorrect binary data format: {lengths[row]} bytes are not of type {kind.sql_name}"
                 raise PostgresError(SqlState.INVALID_BINARY, f'{reason} (row {self.next_row + row}, column "{name}")')
-            values = _at_each_byte(padded, _LAYOUTS[kind.name])[starts]
+            values = at_each_byte(padded, _LAYOUTS[kind.name])[starts]
             values = values.astype(values.dtype.newbyteorder("="))
             if name not in self._plausible:
                 self._check_plausible(name, kind, values[~is_null])
-            arrays.append(with_nulls(_typed_array(values, kind), is_null))
+            arrays.append(with_nulls(typed_array(values, kind), is_null))
         return arrays
 
     def _check_plausible(self, name: str, kind: PostgresType, values: NDArray[Any]) -> None:
@@ -178,14 +178,14 @@ def _are_ordinary_floats(values: NDArray[np.float64]) -> bool:
     return is_short or len({f"{value:.3g}" for value in sample}) >= _CLEARLY_DIFFERENT_MIN
 
 
-def _at_each_byte(padded: bytes, layout: str) -> NDArray[Any]:
+def at_each_byte(padded: bytes, layout: str) -> NDArray[Any]:
     """Return a view with the number that starts at each position of the data, and at its end."""
-    return np.ndarray(len(padded) - len(_PADDING) + 1, layout, padded, strides=1)
+    return np.ndarray(len(padded) - len(PADDING) + 1, layout, padded, strides=1)
 
 
 def _find_rows(padded: bytes, start: int, width: int) -> tuple[Int64Array, int]:
     """Return the positions of the complete rows from `start` on, and the end of the last."""
-    size = len(padded) - len(_PADDING)
+    size = len(padded) - len(PADDING)
     octets = np.frombuffer(padded, np.uint8)
     high, low = width.to_bytes(2)
     starts = start + np.flatnonzero((octets[start:size] == high) & (octets[start + 1 : size + 1] == low))
@@ -193,7 +193,7 @@ def _find_rows(padded: bytes, start: int, width: int) -> tuple[Int64Array, int]:
     ends = starts + 2
     for _ in range(width):
         interruption_point()
-        lengths = _at_each_byte(padded, ">i4")[ends].astype(np.int64)
+        lengths = at_each_byte(padded, ">i4")[ends].astype(np.int64)
         ends = ends + 4 + np.maximum(lengths, 0)
         if not (is_possible := (lengths >= _NULL_LENGTH) & (ends <= size)).all():
             starts, ends = starts[is_possible], ends[is_possible]
@@ -212,11 +212,12 @@ def _find_rows(padded: bytes, start: int, width: int) -> tuple[Int64Array, int]:
     return starts[reached], int(ends[reached[-1]])
 
 
-def _typed_array(values: NDArray[Any], kind: PostgresType) -> pa.Array:
+def typed_array(values: NDArray[Any], kind: PostgresType) -> pa.Array:
     if kind.name == "bool":
         return arrow_array(values != 0)
-    if kind.name not in ("date", "timestamptz"):
+    if kind.name not in ("date", "timestamp", "timestamptz"):
         return arrow_array(values)
     epoch = EPOCH_DAYS if kind.name == "date" else EPOCH_DAYS * DAY_US
     since_1970 = np.minimum(values, np.iinfo(values.dtype).max - epoch) + epoch  # infinity stays out of range
-    return arrow_array(since_1970).view(pa.date32() if kind.name == "date" else pa.timestamp("us", "UTC"))
+    zone = "UTC" if kind.name == "timestamptz" else None
+    return arrow_array(since_1970).view(pa.date32() if kind.name == "date" else pa.timestamp("us", zone))
