@@ -138,7 +138,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     protect_terminals()
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # nothing uses the thread per core that numpy would start
     arguments = list(sys.argv[1:] if argv is None else argv)
-    if argv is None and arguments[:1] in (["import"], ["export"]):
+    if argv is None and arguments[:1] in (["import"], ["export"], ["sql"], ["cli"]):
         from iotdb_cluster.cli.import_export.process_setup import prepare_process
 
         prepare_process()

@@ -1,4 +1,4 @@
-"""Prepares a process that does nothing but import or export files."""
+"""Prepares a process that does nothing but import, export or print rows."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class _WithoutPandas:
     @staticmethod
     def find_spec(name: str, _path: object = None, _target: object = None, /) -> None:
         if name == "pandas":
-            raise ModuleNotFoundError("import and export do not use pandas", name=name)
+            raise ModuleNotFoundError("this command does not use pandas", name=name)
 
 
 def keep_freed_memory() -> None:

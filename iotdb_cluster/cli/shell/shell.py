@@ -21,8 +21,9 @@ from iotdb_cluster.cli.client.connection import (
 )
 from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.import_command import import_path
-from iotdb_cluster.cli.shell.formatting import format_page, repaginate
+from iotdb_cluster.cli.shell.formatting import format_pages, group_pages, repaginate
 from iotdb_cluster.cli.shell.times import TimeFormat, check_pattern
+from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.warning_text import WarningText, labeled, split_warnings
 from iotdb_cluster.dialects import DEFAULT_DIALECT, Dialect
 from iotdb_cluster.rpc.zones import zone_info
@@ -32,6 +33,8 @@ CONNECTION_ERROR_MESSAGE = "Connection Error, please check whether the network i
 SUCCESS_MESSAGE = "Msg: The statement is executed successfully."
 PLAIN_SUCCESS = "Execute successfully"
 FETCH_ROWS_MAX = 2_147_483_647
+BULK_FETCH_ROWS = 50_000  # for the rest of a long result that is printed without asking, unless fetch_size was set
+GROUP_BYTES = 4 * MIB  # of the pages of such a result that are formatted together
 _IMPORT = re.compile(r"\s*import\b", re.IGNORECASE)
 HELP = [
     ("<your-sql>", "Execute your sql statement"),
@@ -90,6 +93,7 @@ class Shell:
         self._formula_escape = formula_escape
         self._prompt = prompt
         self._fetch_rows = 1_000
+        self._has_fetch_size = False
         self._zone = ""
         self._tables, self._database = tables, database
         self._connection: ServerConnection | None = None
@@ -157,8 +161,10 @@ class Shell:
         self._fail(f"{PROMPT}{CONNECTION_ERROR_MESSAGE} ({reason})")
 
     def print_lines(self, *lines: str) -> None:
-        for line in lines:
-            self._out.write(line + "\n")
+        self._write("".join(line + "\n" for line in lines))
+
+    def _write(self, text: str) -> None:
+        self._out.write(text)
         self._out.flush()
 
     def _fail(self, text: str) -> bool:
@@ -231,35 +237,44 @@ class Shell:
             print(labeled(warning), file=sys.stderr, flush=True)
 
     def _print(self, results: RemoteResultSet, started_at: float) -> bool:
-        times = TimeFormat(self._time_display, self._precision, zone_info(self.connection.zone()))
+        connection = self.connection
+        times = TimeFormat(self._time_display, self._precision, zone_info(connection.zone()))
         total, first = 0, True
         try:
-            for page in self._pages(results):
+            for rows, text in self._page_texts(results, times):
                 if not first:
                     started_at = self._print_elapsed(started_at)
                     if not self._confirm_next_page():
                         return True
-                total += page.rows
-                self._print_page(page, times, first)
+                total += rows
+                self._write(text)
                 first = False
         except KeyboardInterrupt:
             self.was_interrupted = True
             return self._fail("Msg: interrupted")
         finally:
+            connection.fetch_rows = self._fetch_rows
             results.close()
         if first:
-            self._print_page(results.empty_page(), times, True)
+            self._write(self._format([results.empty_page()], times, True)[0])
         if self._style == "table":
             self.print_lines(f"Total line number = {total}" if total else "Empty set.")
         self._print_elapsed(started_at)
         return True
 
-    def _print_page(self, page: ResultPage, times: TimeFormat, is_first: bool) -> None:
+    def _format(self, pages: list[ResultPage], times: TimeFormat, has_first: bool) -> list[str]:
         options = {"quote_empty": self.dialect.csv_quotes_empty, "formula_escape": self._formula_escape}
-        self.print_lines(*format_page(page, self._style, times, is_first, **options))
+        return format_pages(pages, self._style, times, has_first, **options)
 
-    def _pages(self, results: RemoteResultSet) -> Iterator[ResultPage]:
-        return repaginate(results.pages(), self._page_rows)
+    def _page_texts(self, results: RemoteResultSet, times: TimeFormat) -> Iterator[tuple[int, str]]:
+        """Yield the number of rows and the text of each page."""
+        asks = self._prompt is not None and self._page_rows > 0
+        shows_blocks = not results.aligned or (self._style == "table" and not self._page_rows)
+        groups = group_pages(repaginate(results.pages(), self._page_rows), 0 if asks else GROUP_BYTES)
+        for number, pages in enumerate(groups):
+            yield from zip((page.rows for page in pages), self._format(pages, times, not number), strict=True)
+            if not (asks or shows_blocks or self._has_fetch_size):
+                self.connection.fetch_rows = BULK_FETCH_ROWS
 
     def _print_elapsed(self, started_at: float) -> float:
         """Print a query's elapsed time. Return -1, which as `started_at` prevents printing it a second time."""
@@ -334,6 +349,7 @@ class Shell:
         if number is None:
             return False
         self._fetch_rows = number if 0 < number <= FETCH_ROWS_MAX else FETCH_ROWS_MAX
+        self._has_fetch_size = True
         self.connection.fetch_rows = self._fetch_rows
         self.print_lines(f"Fetch size has set to {number}")
         return True

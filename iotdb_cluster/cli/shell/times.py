@@ -137,13 +137,14 @@ class TimeFormat:
     """Formats timestamps of the server's precision. `kind` is the value of `set time_display_type`."""
 
     def __init__(self, kind: str, precision: str, zone: tzinfo) -> None:
-        self._precision = precision
-        self._zone = zone
-        self._numbers = kind.lower() in _NUMBERS
-        self._pieces = None if self._numbers or kind.lower() in _ISO else _compile_pattern(kind)
+        self.precision = precision
+        self.zone = zone
+        self.is_number = kind.lower() in _NUMBERS
+        self._pieces = None if self.is_number or kind.lower() in _ISO else _compile_pattern(kind)
+        self.has_pattern = self._pieces is not None
 
     def text(self, time: int) -> str:
-        if self._numbers:
+        if self.is_number:
             return str(time)
-        local = _to_local_time(time, self._precision, self._zone)
+        local = _to_local_time(time, self.precision, self.zone)
         return _format_iso(local) if self._pieces is None else "".join(piece(local) for piece in self._pieces)

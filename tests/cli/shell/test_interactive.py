@@ -32,7 +32,7 @@ from iotdb_cluster.cli.client.connection import (
     ServerConnection,
 )
 from iotdb_cluster.cli.shell.cli_command import BadUsage, parse_arguments
-from iotdb_cluster.cli.shell.formatting import format_page, repaginate
+from iotdb_cluster.cli.shell.formatting import format_pages, repaginate
 from iotdb_cluster.cli.shell.runner import run_shell
 from iotdb_cluster.cli.shell.shell import Shell
 from iotdb_cluster.cli.shell.splitter import is_incomplete, split_statements
@@ -151,6 +151,11 @@ def page() -> ResultPage:
         PageColumn("d", Column.of(DataType.DOUBLE, [1e10, None])),
     ]
     return ResultPage(columns, 2)
+
+
+def format_page(result: ResultPage, style: str, times: TimeFormat, is_first: bool) -> list[str]:
+    (text,) = format_pages([result], style, times, is_first)
+    return text.removesuffix("\n").split("\n")
 
 
 def test_result_page_is_formatted_as_table_csv_and_json() -> None:

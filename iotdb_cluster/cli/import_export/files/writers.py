@@ -215,7 +215,7 @@ def _format_cells(field: ExportField, column: Column, style: ExportStyle) -> Any
     return _to_arrow(column) if field.holds_strings else _format_numbers(column)
 
 
-class _CellFormatter:
+class CellFormatter:
     """Formats the pages of one field as text. Times and readings recur, so each distinct one is formatted only once."""
 
     def __init__(self, field: ExportField, style: ExportStyle) -> None:
@@ -262,7 +262,7 @@ class _CsvWriter:
     def __init__(self, file: IO[bytes], fields: Sequence[ExportField], style: ExportStyle) -> None:
         self._file, self._fields, self._style = file, fields, style
         self.escaped = 0
-        self._formatters = [_CellFormatter(field, style) for field in fields]
+        self._formatters = [CellFormatter(field, style) for field in fields]
         names = self._escape(pa.array([field.header(style) for field in fields], pa.string())).to_pylist()
         file.write((",".join(csv_field(name, quote="\\" in name) for name in names) + "\n").encode())
         self._marks_rows = bool(fields) and fields[0].is_time
@@ -302,7 +302,7 @@ class _JsonLinesWriter:
     def __init__(self, file: IO[bytes], fields: Sequence[ExportField], style: ExportStyle) -> None:
         self._file, self._fields, self._style = file, fields, style
         self.escaped = 0
-        self._formatters = [_CellFormatter(field, style) for field in fields]
+        self._formatters = [CellFormatter(field, style) for field in fields]
         self._names = [json.dumps(field.header(style), ensure_ascii=False) + ":" for field in fields]
 
     def write(self, columns: Sequence[Column]) -> None:
