@@ -26,7 +26,14 @@ from iotdb_cluster.table_sql.execute.engine import EngineConnection, EngineInput
 from iotdb_cluster.table_sql.execute.event_windows import EventCursor
 from iotdb_cluster.table_sql.execute.hold.cursor import SpanCursor
 from iotdb_cluster.table_sql.execute.leading_devices import open_leading_devices
-from iotdb_cluster.table_sql.execute.nearest_rows import NearestRowCursor, lookup_groups, within_nearest_rows
+from iotdb_cluster.table_sql.execute.nearest_rows import (
+    NearestRowCursor,
+    ScannedRowCursor,
+    are_few,
+    cheaper_scan,
+    has_few_matches,
+    lookup_groups,
+)
 from iotdb_cluster.table_sql.execute.neighbor_edges import NeighborCursor, plan_edge_batches
 from iotdb_cluster.table_sql.execute.time_spans import SpanReader, skipping_spans
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe, WindowGrid
@@ -282,11 +289,16 @@ def _open_devices(
     lookups = {name: devices.labels[label] for name, label in labels.items()}
     groups, extent = _groups(plan, devices, labels.values()), RowTimeProbe(reader, devices)
     if isinstance(nearest := plan.form, NearestRows) and len(devices) and plan.low <= plan.high:
-        if (looked_up := lookup_groups(plan, nearest, devices)) is not None:
-            rows = partial(NearestRowCursor, plan, nearest, reader, devices, looked_up)
-            stored = {name: name for name in plan.columns if name not in labels}
+        stored = {name: name for name in plan.columns if name not in labels}
+        looked_up = lookup_groups(plan, nearest, devices)
+        scan = None if are_few(looked_up) else (yield ClusterRead(cheaper_scan(plan, nearest, extent, looked_up)))
+        if scan is None:
+            rows = partial(NearestRowCursor, plan, nearest, reader, devices, looked_up or [])
             return _build_input(plan, len(devices), rows, stored, lookups)
-        plan = yield ClusterRead(within_nearest_rows(plan, nearest, extent))
+        plan = scan
+        if plan.low <= plan.high and has_few_matches(nearest, devices):
+            scanned = partial(ScannedRowCursor, plan, nearest, reader, devices)
+            return _build_input(plan, len(devices), scanned, stored, lookups)
     is_empty = plan.low > plan.high or not len(devices)
     grid = WindowGrid(0, 0) if is_empty else (yield from _grid(plan, extent, groups))
     parts = DeviceParts(_without_lookups(plan), reader, devices, groups, grid)

@@ -19,7 +19,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
-from iotdb_cluster.table_sql.plan.scans import NearestRows, ScanPlan
+from iotdb_cluster.table_sql.plan.scans import AllRows, NearestRows, ScanPlan
 from iotdb_cluster.tables.arrays import ARROW_TYPES, array_of, integer_array, to_int64
 from iotdb_cluster.tables.catalog import Category
 from iotdb_cluster.tables.scans.fragments import DEVICE
@@ -28,6 +28,7 @@ from iotdb_cluster.tables.scans.interface import (
     BatchCursor,
     DeviceList,
     LatestScan,
+    RowScan,
     TableReader,
     label_groups,
 )
@@ -35,6 +36,13 @@ from iotdb_cluster.tables.scans.interface import (
 LOOKUPS_MAX = tunable(1_000_000, tests=(4,))  # devices times windows; with more, all rows of the range are read
 GROUPS_MAX = tunable(128, tests=(2,))  # each costs one or two requests
 CELLS_PER_LOOKUP_MAX = 1.5  # in a group, unless that would make the groups too many
+UNCOUNTED_GROUPS_MAX = tunable(3, tests=(0, 1_000))  # with more, the rows that a scan would read are counted first
+UNCOUNTED_CELLS_MAX = 10_000  # likewise
+# The rows of a scan that cost as much as a group's requests, a page of one of its devices, and a window of a device.
+ROWS_PER_GROUP = tunable(20_000, tests=(0,))
+ROWS_PER_DEVICE = tunable(500, tests=(0,))
+ROWS_PER_CELL = tunable(3, tests=(0,))
+SAMPLED_FRACTION = 16  # of the time range, which is counted first
 
 
 class LookupGroup(NamedTuple):
@@ -42,6 +50,35 @@ class LookupGroup(NamedTuple):
 
     positions: Int64Array
     times: Int64Array
+
+
+def are_few(groups: Sequence[LookupGroup] | None) -> bool:
+    """Return whether groups of lookups cost too little to be compared with a scan."""
+    if groups is None or len(groups) > UNCOUNTED_GROUPS_MAX:
+        return False
+    return sum(len(positions) * (len(times) - 1) for positions, times in groups) <= UNCOUNTED_CELLS_MAX
+
+
+def cheaper_scan(
+    plan: ScanPlan, nearest: NearestRows, extent: RowTimeProbe, groups: Sequence[LookupGroup] | None
+) -> Steps[ScanPlan | None]:
+    """Return the plan of a scan that has the rows of all lookups, or None if their groups cost less."""
+    if not groups:
+        return (yield from within_nearest_rows(plan, nearest, extent))
+    rows_max = sum(ROWS_PER_GROUP + len(at) * (ROWS_PER_DEVICE + ROWS_PER_CELL * len(times)) for at, times in groups)
+    first, last = int(groups[0].times[0]), int(groups[-1].times[-1])
+    if (yield from extent.rows(first, first + (last - first) // SAMPLED_FRACTION)) > rows_max:
+        return None  # a long history need not be counted in full
+    scan = yield from within_nearest_rows(plan, nearest, extent)
+    return None if scan.low > scan.high or (yield from extent.rows(scan.low, scan.high)) > rows_max else scan
+
+
+def has_few_matches(nearest: NearestRows, devices: DeviceList) -> bool:
+    """Return whether a `ScannedRowCursor` can find the rows of the lookups, and would return few."""
+    if not nearest.are_all or nearest.finds_values or not isinstance(nearest.fallback, AllRows):
+        return False
+    keys, device_keys = device_keys_of(nearest.labels, len(nearest.times), devices)
+    return int(np.bincount(device_keys, minlength=len(keys))[keys].sum()) <= LOOKUPS_MAX
 
 
 def within_nearest_rows(plan: ScanPlan, nearest: NearestRows, extent: RowTimeProbe) -> Steps[ScanPlan]:
@@ -191,3 +228,36 @@ class NearestRowCursor:
         compare = np.greater_equal if self._nearest.newest else np.less_equal
         is_new = compare(to_int64(time), self._uncovered[devices])
         return rows if is_new.all() else rows.take(integer_array(np.flatnonzero(is_new)))
+
+
+class ScannedRowCursor:
+    """A `BatchCursor` like `NearestRowCursor` that reads all rows, and drops those that no lookup can match.
+
+    It keeps a device's nearest row to each of its lookups in every batch, so it may return more than the matches.
+    """
+
+    def __init__(self, plan: ScanPlan, nearest: NearestRows, reader: TableReader, devices: DeviceList) -> None:
+        self._newest = nearest.newest
+        self._times = np.array(nearest.times, np.int64)
+        keys, device_keys = device_keys_of(nearest.labels, len(self._times), devices)
+        # A key and the index of a time form one number, so that one search finds a row's place among its lookups.
+        self._lookups = np.sort(keys * (len(keys) + 1) + np.arange(len(keys)))
+        self._device_starts = device_keys * (len(keys) + 1)
+        stored = {name: column.name for name, column in plan.columns.items() if column.name not in devices.labels}
+        columns = tuple(dict.fromkeys([plan.table.time.name, *stored.values()]))
+        self._cursor = reader.scan(RowScan(devices, columns, plan.low, plan.high, with_positions=True))
+        self._indexes = list(map(columns.index, stored.values()))
+        types = [self._cursor.schema.types[index] for index in self._indexes]
+        self.schema = pa.schema([(DEVICE, pa.int32()), *zip(stored, types, strict=True)])
+
+    def next(self) -> Steps[pa.RecordBatch | None]:
+        if (batch := (yield from self._cursor.next())) is None:
+            return None
+        positions = to_int64(batch.columns[-1])
+        ranks = self._times.searchsorted(to_int64(batch[0]), "left" if self._newest else "right")
+        windows = self._lookups.searchsorted(self._device_starts[positions] + ranks)
+        is_edge = np.ones(len(batch) + 1, np.bool_)
+        is_edge[1:-1] = (windows[1:] != windows[:-1]) | (positions[1:] != positions[:-1])
+        rows = np.flatnonzero(is_edge[1:] if self._newest else is_edge[:-1])
+        kept = batch.select(self._indexes).take(integer_array(rows)).columns
+        return pa.RecordBatch.from_arrays([integer_array(positions[rows], ClientType.INT32), *kept], schema=self.schema)

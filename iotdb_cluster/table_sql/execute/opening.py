@@ -19,7 +19,7 @@ from iotdb_cluster.table_sql.execute.footprint import Footprint
 from iotdb_cluster.table_sql.execute.inputs import ClusterRead, DeclinedScansError, OpenInput, Reads, SparseWindowsError
 from iotdb_cluster.table_sql.expressions.times import Calendar
 from iotdb_cluster.table_sql.expressions.types import INSTANTS, TIMESTAMP, Type
-from iotdb_cluster.table_sql.plan.query import PROBED_VALUES_MAX, Lookup, Probe, WindowEnd
+from iotdb_cluster.table_sql.plan.query import Lookup, Probe, WindowEnd
 from iotdb_cluster.table_sql.plan.scans import AllRows, EndRows, EventWindows, LatestValues, NearestRows, ScanPlan
 from iotdb_cluster.table_sql.planner import Translation
 from iotdb_cluster.tables.scans.fragments import FragmentDeclinedError
@@ -95,7 +95,7 @@ class InputOpener:
         footprint.release()
         if result is None and probe.is_exact:
             raise UnknownBoundError
-        if result is None or (probe.end is None and _is_long(result)):
+        if result is None or (probe.end is None and _is_long(probe, result)):
             return False
         if probe.end is not None:
             plan = _within_windows(plan, probe, probe.end, result, self.query.calendar)
@@ -147,8 +147,8 @@ def _extent(opened: OpenInput) -> tuple[int, int, int, NearestRows | EventWindow
     return opened.devices, plan.low, plan.high, plan.form if isinstance(plan.form, NearestRows) else plan.events
 
 
-def _is_long(result: pa.Table) -> bool:
-    return bool(len(result) > PROBED_VALUES_MAX or result.nbytes > PROBED_LABEL_BYTES_MAX)
+def _is_long(probe: Probe, result: pa.Table) -> bool:
+    return bool(len(result) > probe.values_max or result.nbytes > PROBED_LABEL_BYTES_MAX)
 
 
 def _within_times(plan: ScanPlan, probe: Probe, result: pa.Table, calendar: Calendar) -> ScanPlan:
@@ -195,7 +195,7 @@ def _within_windows(plan: ScanPlan, probe: Probe, end: WindowEnd, result: pa.Tab
     starts, ends, *labels, least, greatest = result.columns
     low, high = span(least[0].as_py(), greatest[0].as_py())
     plan = plan.within(low, high) if low <= INT64_MAX and high >= INT64_MIN else plan.within(1, 0)
-    if _is_long(result) or not isinstance(plan.form, AllRows):
+    if _is_long(probe, result) or not isinstance(plan.form, AllRows):
         return plan
     spans = list(map(span, starts.to_pylist(), ends.to_pylist()))
     return _with_events(

@@ -112,7 +112,7 @@ def _probe_query(probe: Probe, values: str) -> str:
         extent = f"min({PROBED}) OVER (), max({PROBED_END}) OVER ()"
         return f"SELECT *, {extent} FROM ({distinct} AND {PROBED_END} IS NOT NULL) LIMIT {PROBED_VALUES_MAX + 1}"
     if probe.keys:
-        return f"{distinct} ORDER BY 1 LIMIT {PROBED_VALUES_MAX + 1}"
+        return f"{distinct} ORDER BY 1 LIMIT {probe.values_max + 1}"
     if probe.lookup is not None:
         is_listed = f"total <= {PROBED_VALUES_MAX} OR row_number() OVER (ORDER BY {PROBED}) IN (1, total)"
         return f"SELECT {PROBED}, count(*) OVER () AS total FROM ({distinct}) QUALIFY {is_listed} ORDER BY 1"

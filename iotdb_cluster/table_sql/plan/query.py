@@ -21,6 +21,7 @@ from iotdb_cluster.table_sql.plan.subqueries import Subqueries
 PROBED = "probed"  # the column of a probe's values
 PROBED_END = "probed_end"  # and of the ends of its windows
 PROBED_VALUES_MAX = tunable(10_000, tests=(3,))  # more strings do not narrow a scan, and more times only by their range
+LOOKED_UP_ROWS_MAX = tunable(50_000, tests=(3,))  # the same for lookups of one row, each with the keys of its devices
 
 Division: TypeAlias = Mapping[str, Sequence[str]]
 """The labels by which some scans are divided, by the name of the scan. The labels in the same position are equal."""
@@ -62,6 +63,11 @@ class Probe:
     end: WindowEnd | None = None
     keys: tuple[str, ...] = ()
     is_exact: bool = False
+
+    @property
+    def values_max(self) -> int:
+        """The most rows of a result that narrows the scan."""
+        return LOOKED_UP_ROWS_MAX if self.keys and self.lookup and self.lookup.rows == 1 else PROBED_VALUES_MAX
 
 
 @dataclass(frozen=True, slots=True, eq=False)
