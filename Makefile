@@ -245,6 +245,7 @@ conformance: env ## replay the transcripts of Apache IoTDB 0.12.5 on every node,
 bench-catch-up: RUN = bench.cluster.catch_up SEED MB ## a follower that missed MB=2048 MiB catches up by snapshots
 bench-grants: RUN = bench.requests.grants ACCOUNTS PARTS SAMPLE ## the cost of grants by tag, and of ACCOUNTS=10000
 bench-hold: RUN = bench.history.hold ## HOLD over a year of 10,000 signals, compared with DuckDB
+bench-interfaces: RUN = bench.requests.interfaces PARTS ## executemany, ASOF JOIN and the shell's printing, beside peers
 bench-large: RUN = bench.large SEED DATA TABLES PARTS ## billions of points, compared with ClickHouse
 bench-links: RUN = bench.links SEED PARTS ## replication from sites to a center: lag, CPU time and bytes
 bench-load: RUN = bench.harness.load ## send inserts or queries to a running cluster
