@@ -65,7 +65,7 @@ def test_generated_joins_find_the_nearest_rows(monkeypatch, scans):
 def test_a_scan_is_chosen_only_if_its_rows_are_few(monkeypatch, rows_each, scans):
     monkeypatch.setattr(nearest_rows, "ROWS_PER_GROUP", 100)
     monkeypatch.setattr(nearest_rows, "ROWS_PER_DEVICE", 10)
-    readings = [(time, "a", str(n), n) for n in range(8) for time in range(0, 3_000, 3_000 // rows_each)]
-    db = tables(readings, [(400 * n + 5, str(n), "a", str(n)) for n in range(8)])
+    readings = [(time, "a", str(n), n) for n in range(12) for time in range(0, 3_000, 3_000 // rows_each)]
+    db = tables(readings, [(250 * n + 5, str(n), "a", str(n)) for n in range(12)])
     _, rows = db.query("SELECT sum(v) FROM e ASOF JOIN r ON e.device = r.device AND r.time <= e.time")
-    assert (rows, has_scanned(db)) == ([(28,)], scans)
+    assert (rows, has_scanned(db)) == ([(66,)], scans)

@@ -235,8 +235,9 @@ def _draw_tables(names: list[str], cells: list[TextColumn], bounds: Int64Array) 
         parts += [repeated(b" ", widths.repeat(np.diff(bounds)) - sizes), texts, "|"]
         page_widths.append(widths.tolist())
     tables = []
-    for rows, *widths in zip(_page_texts(joined([*parts, "\n"]), bounds), *page_widths, strict=True):
-        rule = "+" + "".join("-" * width + "+" for width in widths) + "\n"
-        titles = "".join(" " * (width - cell_len(name)) + name + "|" for name, width in zip(names, widths, strict=True))
+    for rows, *own_widths in zip(_page_texts(joined([*parts, "\n"]), bounds), *page_widths, strict=True):
+        rule = "+" + "".join("-" * width + "+" for width in own_widths) + "\n"
+        pairs = zip(names, own_widths, strict=True)
+        titles = "".join(" " * (width - cell_len(name)) + name + "|" for name, width in pairs)
         tables.append(f"{rule}|{titles}\n{rule}{rows}{rule}")
     return tables

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 import numpy as np
+import pyarrow as pa
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.errors import CallerError
@@ -159,7 +160,7 @@ def _convert(run: _Run, data: bytes, rows: Rows, target: WriteTarget) -> TableBa
     starts, ends, heads, _ = np.array(run.repetitions).T
     kinds = np.array(run.kinds)
     values = BindColumns(data, starts, ends, kinds[heads])
-    columns = []
+    columns: list[tuple[pa.Array, str] | list[TextValue]] = []
     for cells, kind in zip(zip(*rows, strict=True), target.types, strict=True):
         if isinstance(first := cells[0], TextValue):
             columns.append([first] * (len(starts) * len(rows)))

@@ -36,7 +36,7 @@ from iotdb_cluster.tables.scans.interface import (
 LOOKUPS_MAX = tunable(1_000_000, tests=(4,))  # devices times windows; with more, all rows of the range are read
 GROUPS_MAX = tunable(128, tests=(2,))  # each costs one or two requests
 CELLS_PER_LOOKUP_MAX = 1.5  # in a group, unless that would make the groups too many
-UNCOUNTED_GROUPS_MAX = tunable(3, tests=(0, 1_000))  # with more, the rows that a scan would read are counted first
+UNCOUNTED_GROUPS_MAX = tunable(8, tests=(0, 1_000))  # with more, the rows that a scan would read are counted first
 UNCOUNTED_CELLS_MAX = 10_000  # likewise
 # The rows of a scan that cost as much as a group's requests, a page of one of its devices, and a window of a device.
 ROWS_PER_GROUP = tunable(20_000, tests=(0,))
