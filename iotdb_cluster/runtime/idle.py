@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from typing import Any
 
 from iotdb_cluster.runtime.tasks import completes_within
 
@@ -57,7 +58,7 @@ class IdleRounds:
             return
         loop = asyncio.get_running_loop()
         due_s = loop.time() + interval_ms / 1000
-        woken = [] if wakeup is None else [loop.create_task(wakeup.wait())]
+        woken: list[asyncio.Future[Any]] = [] if wakeup is None else [loop.create_task(wakeup.wait())]
         try:
             for _ in range(math.ceil(interval_ms / IDLE_ROUND_MS)):
                 await asyncio.wait([self.next_round(), *woken], return_when=asyncio.FIRST_COMPLETED)
