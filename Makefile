@@ -30,7 +30,7 @@ SIMULATED_CHECKS := fresh-seeds,SEEDS=30 sim-installation,SEEDS=20 sim-outages,S
 GENERATED_CHECKS := agree,N=1000 agree-grants,STATEMENTS=300 agree-postgres,QUERIES=500 agree-rules,QUERIES=200 \
 	agree-statements,STATEMENTS=500 agree-types,CASES=3000 fuzz fuzz-sql,N=2000 fuzz-postgres,N=2000
 COMPATIBILITY_CHECKS := conformance upgrade compare-releases test-clients test-newest-clients
-COST_CHECKS := bench-catch-up,MB=512 bench-grants,PARTS=cost bench-links,PARTS=outage bench-parameters,MARGIN=1.2 \
+COST_CHECKS := bench-catch-up,MB=512 bench-grants,PARTS=cost bench-idle bench-links,PARTS=outage bench-parameters,MARGIN=1.2 \
 	bench-loads,PARTS=cost,MARGIN=1.2 bench-rush,PARTS=wall,MARGIN=1.2 bench-scale,ROWS=share bench-years,PARTS=delete
 LATENCY_CHECKS := failover,TRIALS=5,PAUSE=20 soak-membership,MINUTES=1 soak-steady,MINUTES=7 \
 	soak-fleet,MINUTES=9 soak-mixed,MINUTES=15 soak-mqtt,MINUTES=2 soak-gray,NODES=3,FAULTS=hung:0 soak-links,MINUTES=2
@@ -246,6 +246,7 @@ bench-catch-up: RUN = bench.cluster.catch_up SEED MB ## a follower that missed M
 bench-grants: RUN = bench.requests.grants ACCOUNTS PARTS SAMPLE ## the cost of grants by tag, and of ACCOUNTS=10000
 bench-hold: RUN = bench.history.hold ## HOLD over a year of 10,000 signals, compared with DuckDB
 bench-interfaces: RUN = bench.requests.interfaces PARTS ## executemany, ASOF JOIN and the shell's printing, beside peers
+bench-idle: RUN = bench.cluster.idle ## the CPU time of three idle nodes, compared with release 0.9.0
 bench-large: RUN = bench.large SEED DATA TABLES PARTS ## billions of points, compared with ClickHouse
 bench-links: RUN = bench.links SEED PARTS ## replication from sites to a center: lag, CPU time and bytes
 bench-load: RUN = bench.harness.load ## send inserts or queries to a running cluster
