@@ -10,6 +10,7 @@ from typing import cast
 
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.limits import CLIENT_STALL_MS_MAX, KIB, MIB
+from iotdb_cluster.rpc.port_limits import PROGRESS_BYTES
 from iotdb_cluster.rpc.transfer_buffers import TransferBuffers
 from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.runtime.tls import is_encrypted
@@ -37,6 +38,7 @@ class ClientChannel(asyncio.Protocol):
         self._input, self._output = bytearray(), bytearray()
         self._needed_bytes = 0
         self._copy_bytes_left = 0  # of the CopyData message that is being read
+        self._reported_bytes = 0
         self._changed = asyncio.Event()
         self._is_paused = self._at_eof = self._is_lost = self._is_closing = False
 
@@ -101,7 +103,10 @@ class ClientChannel(asyncio.Protocol):
         return 0 if self._is_lost or self._transport.is_closing() else self._transport.get_write_buffer_size()
 
     def _report_buffers(self) -> None:
-        self._buffers.update(self, 0 if self._is_lost else len(self._input) + self._unsent_bytes(), self.address)
+        size = 0 if self._is_lost else len(self._input) + self._unsent_bytes()
+        if size or self._reported_bytes:
+            self._reported_bytes = size
+            self._buffers.update(self, size, self.address)
 
     async def _wait(self) -> None:
         self._changed.clear()
@@ -160,6 +165,10 @@ class ClientChannel(asyncio.Protocol):
             self._set_paused(False)
             await completes_within(self._wait(), pause_ms)
         return len(self._input) > size
+
+    def next_kind(self) -> bytes:
+        """Return the type of the next message, or nothing if it has not begun to arrive."""
+        return bytes(self._input[:1])
 
     async def read_message(self, kinds: bytes, bytes_max: int) -> tuple[bytes, bytes]:
         """Return the type and the body of the next message, whose type must be one of `kinds`.
@@ -232,8 +241,17 @@ class ClientChannel(asyncio.Protocol):
         if not (self._is_lost or self._transport.is_closing()):
             self._transport.write(data)
 
+    @property
+    def is_drained(self) -> bool:
+        """Whether the connection is open, and `drain` would have nothing to wait for or to release."""
+        transport = self._transport
+        is_busy = self._is_lost or transport.is_closing() or self._reported_bytes >= PROGRESS_BYTES
+        return not (is_busy or transport.get_write_buffer_size())
+
     async def drain(self, *, writes_ahead: bool = False) -> None:
         """Wait until the client has read most of the output. A port that lacks memory does not write ahead."""
+        if self.is_drained:
+            return
         unsent_max = WRITE_AHEAD_BYTES if writes_ahead and self._buffers.has_spare else BUFFER_BYTES // 2
         silent_ms = 0
         if not self._transport.is_closing():

@@ -37,11 +37,12 @@ from iotdb_cluster.server.postgres.resources import SessionResources
 from iotdb_cluster.server.postgres.settings import SessionSettings
 
 ACTIVITY_CHARS_MAX = 1_023  # of a statement in pg_stat_activity
-INLINE_COLUMNS, INLINE_BATCH_BYTES = 8, 8 * KIB  # larger batches are encoded on a worker thread
+INLINE_COLUMNS, INLINE_BATCH_BYTES = 16, 8 * KIB  # larger batches are encoded on a worker thread
 ENCODING_FACTOR = 3  # estimated memory for encoding a batch, relative to its size
 _IDLE_STATES = {b"I": "idle", b"T": "idle in transaction", b"E": "idle in transaction (aborted)"}
 _QUERY_METHOD, _PARSE_METHOD = "postgres query", "postgres parse"  # in the metrics and the audit log
 _COMMIT_METHOD = "postgres commit"
+_SAME_STEP = (b"PB", b"PD", b"BD", b"BE", b"DE", b"ES")  # successive messages of one statement
 
 
 class QueryProtocol:
@@ -68,9 +69,14 @@ class QueryProtocol:
         """Serve messages until Terminate. Raises FatalError or ConnectionError if the session ends otherwise."""
         try:
             self._ready()
-            while await self._handle(*await self._next_message()):
+            while True:
+                kind, body = await self._next_message()
+                if not await self._handle(kind, body):
+                    return
+                del body
                 on_message()
-                await self._resources.end_step()
+                if kind + self._channel.next_kind() not in _SAME_STEP:
+                    await self._resources.end_step()
         finally:
             self._executor.close()
 
@@ -78,8 +84,9 @@ class QueryProtocol:
         setting, state = "idle_session_timeout", SqlState.IDLE_SESSION_TIMEOUT
         if self._transaction.is_block:
             setting, state = "idle_in_transaction_session_timeout", SqlState.IDLE_TRANSACTION_TIMEOUT
-        async with self._interrupts.step(0, state, ""):  # a client that is still reading its result is not idle
-            await self._channel.drain()
+        if not self._channel.is_drained:
+            async with self._interrupts.step(0, state, ""):  # a client that is still reading its result is not idle
+                await self._channel.drain()
         timeout_ms = 0 if self._queries.activity.state == "active" else self._settings.duration_ms(setting)
         async with self._interrupts.step(timeout_ms, state, f"{setting} has expired"):
             return await self._channel.read_message(messages.CLIENT_TYPES, POSTGRES_MESSAGE_BYTES_MAX)
@@ -312,7 +319,8 @@ class QueryProtocol:
     async def _send_batch(
         self, rows: RowStream, encode: Callable[[pa.RecordBatch], bytes | memoryview], batch: pa.RecordBatch
     ) -> None:
-        size = batch.nbytes
+        if (size := batch.get_total_buffer_size()) > INLINE_BATCH_BYTES:  # quick, but too large for a slice
+            size = batch.nbytes
         with rows.processing(ENCODING_FACTOR * size):
             cost = max(batch.num_columns / INLINE_COLUMNS, size / INLINE_BATCH_BYTES)
             self._channel.send(await run_by_cost(self._workers, cost, encode, batch))

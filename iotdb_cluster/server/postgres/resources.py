@@ -21,7 +21,7 @@ T = TypeVar("T")
 INLINE_BODY_BYTES = 2 * KIB  # longer messages are decoded on a worker thread
 LISTINGS_MAX = 8  # one per client
 DECODERS_MAX = 2  # one per client; the tokens of the longest message take about 70 MB
-STEPS_PER_TURN, CLIENT_STEPS_PER_TURN = 32, 8  # a step is a message, or one statement of it
+STEPS_PER_TURN, CLIENT_STEPS_PER_TURN = 32, 8  # a step is one statement, or a message by itself
 
 
 class PortResources:
