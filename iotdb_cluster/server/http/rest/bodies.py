@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import Enum
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import msgspec
 import numpy as np
@@ -79,7 +79,7 @@ def read_json(body: bytes | msgspec.Raw, kind: type[T], label: str) -> T:
     if isinstance(body, bytes):  # a `Raw` is part of a body that was checked
         _check_size(body)
     try:
-        value: T = _decoder(kind).decode(body)
+        value: T = _decoder(cast(Any, kind)).decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
         raise CallerError(Status.ILLEGAL_PARAMETER, f"{label}: {error}", detailed_code=INVALID_FIELD) from None
     return value
