@@ -515,7 +515,8 @@ class SchemaChanges:
         else:  # the schema slot resolves this alias, but the undo of an earlier statement knows only real paths
             needs_aliases = self._undo is not None and len(pattern.nodes) > len(split_path(database.path))
         matched = False
-        paths = iter(await self.read_schema(database, PrefixAliases(pattern.text), deadline) if needs_aliases else ())
+        aliased = await self.read_schema(database, PrefixAliases(pattern.text), deadline) if needs_aliases else []
+        paths = iter(aliased)
         while step := tuple(map(PathPattern.exact, islice(paths, PATTERNS_PER_DELETE))):
             self._select([database], _EFFECTS[intent.intent], globs_of(step), intent.low, intent.high)
             if pattern.has_wildcard:
