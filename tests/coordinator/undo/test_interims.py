@@ -78,7 +78,7 @@ def restore(plant, kind, **names):
         ("DROP TABLE m", "CREATE TABLE m (site TAG, v DOUBLE)", "merge"),
         ("DROP TABLE m", "CREATE TABLE m (site TAG, v DOUBLE)", "purged"),
         ("DROP TABLE m", "CREATE TABLE m (site TAG, v DOUBLE)", "unrecorded"),
-        ("ALTER TABLE m DROP COLUMN v", "SHOW TABLES", "merge"),
+        ("ALTER TABLE m DROP COLUMN v", "ALTER TABLE m ADD COLUMN v DOUBLE", "merge"),
         ("ALTER TABLE m DROP COLUMN v", "ALTER TABLE m ADD COLUMN v DOUBLE", "purged"),
     ],
 )
