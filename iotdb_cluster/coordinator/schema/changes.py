@@ -513,7 +513,8 @@ class SchemaChanges:
         if pattern.has_wildcard:
             needs_aliases = intent.intent is IntentKind.TIMESERIES and not pattern.is_wildcard(pattern.nodes[-1])
         else:  # the schema slot resolves this alias, but the undo of an earlier statement knows only real paths
-            needs_aliases = self._undo is not None and len(pattern.nodes) > len(split_path(database.path))
+            is_path = not PathPattern(pattern.nodes).has_wildcard  # DELETE takes `s*` for a name, which nothing has
+            needs_aliases = self._undo is not None and is_path and len(pattern.nodes) > len(split_path(database.path))
         matched = False
         aliased = await self.read_schema(database, PrefixAliases(pattern.text), deadline) if needs_aliases else []
         paths = iter(aliased)

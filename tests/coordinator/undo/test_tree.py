@@ -104,3 +104,11 @@ def test_a_later_delete_by_alias_concerns_the_real_series(tree, delete, times):
     tree(f"UNDO {first}")
     assert tree("SELECT wh FROM root.plant.d1") == [(wh,) for time, wh, *_ in POINTS if time in times]
     assert tree("SELECT kw FROM root.plant.d1") == [(1.5,), (2.5,)]
+
+
+@pytest.mark.parametrize("path", ["root.plant.d3.s*", "root.plant.d*.energy"])
+def test_a_delete_of_0_12_takes_a_partial_wildcard_for_a_name(trial, tree, path):
+    tree("INSERT INTO root.plant.d3 (time, s1, s2) VALUES (1, 1, 2)")
+    before = contents(tree)
+    trial.execute(f"DELETE FROM {path} WHERE time < 4")
+    assert contents(tree) == before
