@@ -42,6 +42,8 @@ class AnnouncedWidenings:
         nodes = {node_id for node_id, _ in starts}
         request = Widening(change.database, change.table, change.column, change.new_type)
         responses = await node.calls.collect_responses(sorted(nodes), ANNOUNCE_WIDENING, request, deadline)
+        if silent := nodes - responses.keys():  # the first call to a restarted machine can find a dead connection
+            responses |= await node.calls.collect_responses(sorted(silent), ANNOUNCE_WIDENING, request, deadline)
         if silent := nodes - responses.keys():
             raise UnannouncedWidening(
                 Status.EXECUTE_STATEMENT_ERROR,
