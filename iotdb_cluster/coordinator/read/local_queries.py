@@ -6,6 +6,7 @@ on the distributed path. Only the checks that replicas are up to date leave the 
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
@@ -42,6 +43,8 @@ from iotdb_cluster.runtime.turns import TurnGate
 from iotdb_cluster.runtime.world import Clock
 from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import Statement
+
+logger = logging.getLogger(__name__)
 
 OVERHEAD_BYTES = 2_000  # estimated size of a result without its values
 COLUMN_BYTES = 600  # estimated overhead per column
@@ -217,7 +220,9 @@ class LocalQueries:
                     return outcome
         except Abandoned:
             self._slow.record_failure(shape)
-        except (CallerError, SystemFault, FastPathUnavailable, RecursionError):
+        except SystemFault as fault:
+            logger.warning("a read failed, and is tried again: %s", fault)
+        except (CallerError, FastPathUnavailable, RecursionError):
             pass  # the distributed path retries, or reports the error
         return None
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Hashable
 from functools import partial
 from typing import TypeAlias
@@ -19,6 +20,8 @@ from iotdb_cluster.query.programs import NotAProgram
 from iotdb_cluster.rpc.handler import ResultHeader
 from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.runtime.turns import TurnGate
+
+logger = logging.getLogger(__name__)
 
 ROUNDS_MAX = 2  # a second one is needed if the first reveals a shard in another group
 TURN_MS = 2  # of programs in one turn of the event loop, after which writes get theirs
@@ -60,7 +63,9 @@ class ProgramRunner:
                     return BufferedResult(header, rows)
         except Abandoned:
             self._slow.record_failure(shape)
-        except (NotAProgram, CallerError, SystemFault, RecursionError):
+        except SystemFault as fault:
+            logger.warning("a read failed, and is tried again: %s", fault)
+        except (NotAProgram, CallerError, RecursionError):
             return None
         return None
 
