@@ -24,6 +24,7 @@ from iotdb_cluster.tables.changes import SetColumnType
 from tests.coordinator.corrections.test_resends import paused_after
 from tests.coordinator.views.support import refreshed, refuses
 from tests.server.mqtt.test_rules import Site
+from tests.support.fast_path import set_fast_path
 from tests.support.line_protocol import send
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
@@ -279,7 +280,8 @@ def test_dropped_column_loses_all_its_series(trial: Trial, sql: SqlSession) -> N
     assert [tree.measurement_names() for tree in trees if tree.database == table.storage_path] == [{"r", "f4"}]
 
 
-def test_only_rows_whose_series_overlap_are_scanned(sql: SqlSession) -> None:
+def test_only_rows_whose_series_overlap_are_scanned(sql: SqlSession, monkeypatch: pytest.MonkeyPatch) -> None:
+    set_fast_path(monkeypatch, works=False)
     sql(f"INSERT INTO m (time, k, n) VALUES (1, 'b', 1), ({WEEK_MS}, 'a', 2), ({WEEK_MS}, 'b', 3)")
     sql("ALTER TABLE m ALTER COLUMN n TYPE DOUBLE")
     sql(f"INSERT INTO m (time, k, n) VALUES (1, 'a', 0.5), ({WEEK_MS + 1}, 'a', 4.5)")

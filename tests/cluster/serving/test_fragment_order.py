@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.runtime.world import Pool
+from tests.support.fast_path import set_fast_path
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 
@@ -13,6 +14,7 @@ QUERY = "SELECT sum(a * b) FROM t WHERE site = '{}' AND a + b > {}"
 
 
 def test_a_small_fragment_passes_large_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    set_fast_path(monkeypatch, works=False)
     monkeypatch.setattr(
         "iotdb_cluster.table_sql.execute.fragment_execution.may_read_more",
         lambda _shards, request, _rows: sum(len(part.devices) for part in request.parts) > 1,

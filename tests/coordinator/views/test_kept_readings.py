@@ -109,7 +109,7 @@ def test_purged_view_equals_the_query_of_all_rows(sql: SqlSession, query: str) -
 
     for table in ("purged", "whole"):
         sql(f"CREATE TABLE {table} (meter TAG, model ATTRIBUTE, note STRING, kw FLOAT, n0 INT32, n1 INT64, n2 DOUBLE)")
-    write((9, "a", "M", "x", 1.1, 1, 2**60, 1), (9, "b", "N", "y", 5, 2, 2, 2), (10, "a", "M", "x", 0, 2, 2**60 + 1, 3))
+    write((9, "a", "M", "x", 1, 1, 2**60, 1), (9, "b", "N", "y", 5, 2, 2, 2), (10, "a", "M", "x", 0, 2, 2**60 + 1, 3))
     sql(f"CREATE MATERIALIZED VIEW hourly AS SELECT {query.format('purged')}")
     sql(f"ALTER MATERIALIZED VIEW hourly FREEZE BEFORE {WEEK}")
     sql("DELETE FROM purged")

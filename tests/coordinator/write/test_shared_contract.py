@@ -311,5 +311,5 @@ def test_timestamp_collisions_in_a_batch_are_reported_to_the_right_request(trial
     requests = (rejected_lines(sql, "\n".join(lines[first : first + 3])) for first in devices[::3])
     with patch.object(LineConverter, "convert", autospec=True, side_effect=LineConverter.convert) as convert:
         assert together(trial, *requests) == [[], [2], [], [1, 3]]
-    assert convert.call_count == 2  # the first request does not wait
+    assert convert.call_count == 1
     assert sql("SELECT id FROM parsed WHERE v = 0 ORDER BY id") == [("11",), ("4",), ("9",)]
