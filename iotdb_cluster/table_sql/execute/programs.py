@@ -9,7 +9,7 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, DictionaryText, Int64Array, RowBatch, TextColumn
-from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.programs import DEVICES_MAX, FILTERED_DEVICES_MAX, Program, ProgramRows
 from iotdb_cluster.runtime.cancellation import Abandoned
 from iotdb_cluster.schema import SchemaView
@@ -17,7 +17,7 @@ from iotdb_cluster.storage import ValueBounds
 from iotdb_cluster.table_sql.execute.engine import EngineNeededError
 from iotdb_cluster.table_sql.execute.operators import OperatorRows, run_operators
 from iotdb_cluster.table_sql.plan.programs import DEVICE_GROUP, TableProgram
-from iotdb_cluster.tables.arrays import Cells
+from iotdb_cluster.tables.arrays import Cells, dates_of_days, days_of_dates
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.granted_devices import GrantedDevices
 from iotdb_cluster.tables.layout import ROW_MARKER
@@ -85,7 +85,9 @@ def _finish(
     count = len(read.times)
     columns: dict[str, Cells] = {program.input.time: Column(DataType.INT64, read.times)}
     for name, (field, positions) in program.input.fields.items():
-        columns[name] = merge_series([read.columns[position] for position in positions], field.type.stored_type)
+        columns[name] = column = merge_series([read.columns[at] for at in positions], field.type.stored_type)
+        if field.type is ClientType.DATE and not _all_dates_exist(column):
+            raise Abandoned  # the distributed path reads such a date as a later day
     if program.input.labels:
         columns |= _label_columns(program, devices, np.zeros(count, np.int64) if read.owners is None else read.owners)
     try:
@@ -93,6 +95,11 @@ def _finish(
     except (EngineNeededError, UnsuitableRowsError):
         raise Abandoned from None  # its rows have been read in vain, so the shape is tried less often
     return convert(result.length, [result.columns[name] for name in program.results])
+
+
+def _all_dates_exist(column: Column) -> bool:
+    dates = np.asarray(column.present()[1])
+    return np.array_equal(dates_of_days(days_of_dates(dates)), dates)
 
 
 def _label_columns(program: TableProgram, devices: ProgramDevices, owners: Int64Array) -> Mapping[str, Column]:

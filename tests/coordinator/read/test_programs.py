@@ -5,16 +5,20 @@ import random
 from collections import Counter
 from dataclasses import replace
 
+import numpy as np
 import pytest
 
+from iotdb_cluster.common.blocks import Tablet, client_shape
+from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.coordinator.read import slow_shapes
 from iotdb_cluster.coordinator.read.program_runner import ProgramRunner
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
 from tests.coordinator.read.program_queries import DEVICES, PARTITION_MS, SPAN_MS, TABLE, Generator
 from tests.support.fast_path import set_fast_path
 from tests.support.simulated_cluster import Trial
-from tests.support.simulated_sessions import SqlSession
+from tests.support.simulated_sessions import FIELD, SqlSession
 
 
 class Comparison:
@@ -191,3 +195,15 @@ def test_the_forms_of_real_panels_are_programs_also_under_a_grant_by_tag(monkeyp
         sessions = [(text, SqlSession(trial, 1, user, tables="root." not in text)) for text in PANELS for user in USERS]
         assert [text for text, sql in sessions if not comparison.check(sql, text)] == []
         assert SqlSession(trial, 1, "anna")(PANELS[3]) == [("m1", 2.5)]
+
+
+def test_a_stored_date_that_does_not_exist_is_read_alike_on_both_paths(monkeypatch):
+    with cluster(1) as trial:
+        comparison, sql = Comparison(trial, monkeypatch), SqlSession(trial)
+        sql("CREATE DATABASE plant")
+        columns = [Column.of(DataType.INT32, [20250431])]
+        tablet = Tablet("m", client_shape(("due",), (ClientType.DATE,)), np.array([1]), columns)
+        trial.run(sql.service.handler.insert_table(sql.session, tablet, bytes([FIELD])))
+        for text in ("SELECT due FROM m", "SELECT max(due) FROM m", "SELECT time FROM m WHERE due = DATE '2025-05-01'"):
+            comparison.check(sql, text)
+        assert sql("SELECT due FROM m") == [(20250501,)]
