@@ -192,9 +192,13 @@ class Site(msgspec.Struct, frozen=True):
     bindings: dict[str, ColumnBindings] | UnsetType = UNSET  # by table name, also for refused tables
     versions: TableVersions | UnsetType = UNSET
 
+    def is_new_edge(self, identity: str, previous: Connection | None) -> bool:
+        """Return whether an edge has never been connected."""
+        return previous is None and identity not in (self.identity, *self.former_identities)
+
     def awaits_approval(self, identity: str, previous: Connection | None) -> bool:
-        """Return whether an edge that has never been connected would displace another one."""
-        return previous is None and self.identity != "" and identity not in (self.identity, *self.former_identities)
+        """Return whether a new edge would displace another one."""
+        return self.identity != "" and self.is_new_edge(identity, previous)
 
     def bindings_of(self, table: str) -> ColumnBindings | None:
         return (self.bindings or {}).get(table)

@@ -164,10 +164,8 @@ class Sites(NamedRecords[Site]):
         previous = command.previous
         if current is not None and current.token == command.token:
             return True  # the first response was lost
-        known = (site.identity, *site.former_identities)
-        is_new_edge = previous is None and command.identity not in known
         lacks_rows = current is None or (previous is not None and previous.number > current.number)
-        if not (is_new_edge or lacks_rows or previous == current):
+        if not (site.is_new_edge(command.identity, previous) or lacks_rows or previous == current):
             return False
         number = 1 + max(connection.number for connection in (Connection(0, ""), current, previous) if connection)
         self._store(

@@ -204,7 +204,8 @@ class SiteReceiver:
             return Refusal(Reason.INCOMPATIBLE, f"{text}: use a center with the same or a finer precision")
         command = commands.AcceptConnection(site.name, hello.identity, hello.previous, hello.token)
         if not await node.meta.propose(command, node.write_deadline()):
-            if node.meta.state.sites.named(site.name).awaits_approval(hello.identity, hello.previous):
+            # A new edge lacked only its approval, which may have been given since.
+            if node.meta.state.sites.named(site.name).is_new_edge(hello.identity, hello.previous):
                 traffic = self._traffic_of(site)
                 traffic.refused_identity = hello.identity
                 traffic.refused_ms = node.world.clock.wall_ms()

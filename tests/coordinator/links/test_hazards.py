@@ -7,11 +7,14 @@ from unittest.mock import patch
 import msgspec
 import pytest
 
+from iotdb_cluster.cluster.replicas.meta_access import MetaAccess
+from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.links import sender
 from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.data import link_buffers
 from iotdb_cluster.links import messages
+from iotdb_cluster.meta import commands
 from iotdb_cluster.operations.link_health import check_links
 from tests.support import simulated_wan as wan
 from tests.support.linked_clusters import PASSWORD, LinkedClusters
@@ -478,6 +481,26 @@ def test_the_center_shows_a_refused_edge_until_it_is_accepted_or_gives_up(
         monkeypatch.setattr("iotdb_cluster.coordinator.links.receiver.WAITING_EDGE_MS", 2_000)
         pair.run(asyncio.sleep(2))
     assert [(site["state"], site["error"]) for site in pair.center.records("SHOW SITES")] == [("CURRENT", None)]
+
+
+def test_a_new_edge_that_is_approved_while_it_is_refused_connects(pair: LinkedClusters) -> None:
+    propose, approvals = MetaAccess.propose, []
+
+    async def approve_after_refusal(meta: MetaAccess, command: commands.Command, deadline: Deadline) -> object:
+        result = await propose(meta, command, deadline)
+        if isinstance(command, commands.AcceptConnection) and not result:
+            approvals.append(await propose(meta, commands.AcceptNewEdge(command.site), deadline))
+        return result
+
+    pair.edge("ALTER LINK center PAUSE")
+    south = pair.add_edge(11)
+    create_meters(south)
+    with patch.object(MetaAccess, "propose", approve_after_refusal):
+        pair.link(edge=south)
+        pair.wait(1_000)
+    assert len(approvals) == 1
+    south("FLUSH LINK center")
+    assert {link["state"] for link in south.records("SHOW LINKS")} == {"CURRENT"}
 
 
 def test_the_approval_of_a_new_edge_lapses_if_the_present_one_connects(pair: LinkedClusters) -> None:
