@@ -233,7 +233,7 @@ async def undo_in_any_order(installation: Installation, rng: Random) -> None:
     await clean_up(operator)
 
 
-@step(needs=Subject.UNDO, needs_upgrade=True)
+@step(needs=Subject.UNDO | Subject.TABLE, needs_upgrade=True)
 async def purge_undo(installation: Installation, _: Random) -> None:
     await installation.edge.execute("PURGE UNDO ON DATABASE cold")
     await installation.edge.execute("PURGE UNDO")
