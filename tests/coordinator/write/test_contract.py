@@ -14,6 +14,7 @@ from tests.coordinator.write.table_interfaces import TABLE_INTERFACES
 from tests.support.write_interfaces import (
     INTERFACES,
     ROOT,
+    ContinuousQuery,
     Import,
     Interface,
     Mqtt,
@@ -156,7 +157,8 @@ def test_insert_without_the_write_data_privilege_stores_nothing(interface: type[
     path = database(target)
     target.run(f"CREATE TIMESERIES {path}.d.v DOUBLE")
     user, points = target.user(f"READ, WRITE_SCHEMA ON {path}.**"), [Point(f"{path}.d", T0, 1.5)]
-    assert send(interface, target, points, user) is Reply.REJECTED
+    waits_for_grant = interface is ContinuousQuery
+    assert send(interface, target, points, user) is (Reply.SEND_AGAIN if waits_for_grant else Reply.REJECTED)
     assert target.stored(points) == []
 
 
