@@ -13,6 +13,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.blocks import Block, Tablet
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.chart_requests import ChartCall, ChartQuery, ChartRequest
+from iotdb_cluster.common.dates import require_valid_dates
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import KeepOutcome, RejectedMessage, UnstoredMessage
 from iotdb_cluster.common.load_sessions import LoadState
@@ -197,6 +198,8 @@ class CoordinatorHandler:
         self, session: Session, blocks: Sequence[Block], kind: InsertKind, *, aligned: bool = False
     ) -> Redirect | None:
         session.require_open()
+        for block in blocks:
+            require_valid_dates(block)
         batch = parse_blocks(blocks, modern=session.dialect.backquoted_names)
         load = await session_load(self._node, session) if session.load else None
         writes = self._writes if load is None else self._writes.recording(load)
@@ -212,6 +215,7 @@ class CoordinatorHandler:
 
     async def insert_table(self, session: Session, tablet: Tablet, categories: bytes) -> None:
         session.require_open()
+        require_valid_dates(tablet)
         await self._tables.insert_tablet(session, tablet, categories)
 
     async def insert_lines(self, session: Session, database: str, body: bytes, unit_ns: int) -> None:

@@ -21,6 +21,7 @@ from iotdb_cluster.common.columns import (
     encode_blobs,
     native,
 )
+from iotdb_cluster.common.dates import dates_of_days, days_of_dates
 from iotdb_cluster.common.value_types import ClientType, DataType
 
 ARROW_TYPES: dict[ClientType, pa.DataType] = {
@@ -148,21 +149,6 @@ def arrow_of(cells: Cells) -> pa.Array:
 def valid_rows(cells: Cells) -> BoolArray:
     """Return a mask of the cells that are not null."""
     return cells.mask() if isinstance(cells, Column) else np.asarray(column_of(cells.is_valid()).values)
-
-
-def days_of_dates(dates: Array) -> Array:
-    """Convert yyyymmdd numbers to days since 1970."""
-    months = ((dates // 10_000 - 1970) * 12 + dates // 100 % 100 - 1).astype("datetime64[M]")
-    days: Array = (months.astype("datetime64[D]").astype(np.int64) + dates % 100 - 1).astype(np.int32)
-    return days
-
-
-def dates_of_days(days: Array) -> Array:
-    """Convert days since 1970 to yyyymmdd numbers."""
-    starts = days.astype("datetime64[D]").astype("datetime64[M]")
-    months, day = starts.astype(np.int64), days - starts.astype("datetime64[D]").astype(np.int64) + 1
-    dates: Array = ((months // 12 + 1970) * 10_000 + (months % 12 + 1) * 100 + day).astype(np.int32)
-    return dates
 
 
 def _pack_bits(flags: BoolArray) -> pa.Buffer:

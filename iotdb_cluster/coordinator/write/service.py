@@ -47,6 +47,7 @@ from iotdb_cluster.sql.request_names import NameQuoting, guess_quoting, parse_me
 from iotdb_cluster.sql.times import semantic_error
 from iotdb_cluster.tables.line_protocol.counters import FAR_FUTURE
 
+PRESENT_MS = 366 * 86_400_000  # the distance from now within which a time reveals its unit
 ROW_COLUMNS_MAX = 65_535  # a log entry counts the columns of a row in 16 bits
 NAMES_CACHED_BYTES_MAX = 8 * MIB
 OPTIONS_CACHED_MAX = 1_024
@@ -111,10 +112,7 @@ class WriteService:
         options = _options(session, aligned, typed=True)
         for piece in batch:
             if len(block := piece.block) and (latest := span_of(block)[1]) > self._latest_plausible:
-                if options.dialect.strict_writes:
-                    self.check_plausible(latest)
-                self._report_far_future(session.user, device_numbers(block)[0][0], latest)
-                break
+                self._check_far_future(options, device_numbers(block)[0][0], latest)
         return await self._write_blocks(session, batch, options, deadline)
 
     async def write_table_rows(
@@ -291,15 +289,25 @@ class WriteService:
         earliest, latest = min(insert.times), max(insert.times)
         if earliest < INT64_MIN or latest > INT64_MAX:
             raise CallerError(Status.ILLEGAL_PARAMETER, f"a timestamp of {insert.device} does not fit in 64 bits")
-        if insert.options.dialect.strict_writes and not insert.options.is_lenient:
-            self.check_plausible(latest)
-        elif latest > self._latest_plausible:
-            self._report_far_future(insert.options.user, insert.device, latest)
+        if latest > self._latest_plausible:
+            self._check_far_future(insert.options, insert.device, latest)
 
-    def _report_far_future(self, user: str | None, device: str, latest: int) -> None:
-        """Report to the log and `iotdb doctor` that an implausible timestamp was accepted for compatibility."""
-        example = f"user {user}, timestamp {latest} in a request for {device}"
-        self._node.line_counters.add(FAR_FUTURE, 1, example, self._node.world.clock.monotonic_ms())
+    def _check_far_future(self, options: WriteOptions, device: str, latest: int) -> None:
+        """Refuse a timestamp after the year 2286, or report it to the log and `iotdb doctor`.
+
+        Clients before 1.0 and the tree's MQTT messages can use any time except the present in a finer unit.
+        """
+        if options.dialect.strict_writes and not options.is_lenient:
+            self.check_plausible(latest)
+        clock, precision = self._node.world.clock, self._node.settings.timestamp_precision
+        for unit, per_ms in PER_MS.items():
+            if abs(latest // per_ms - clock.wall_ms()) <= PRESENT_MS:
+                raise semantic_error(
+                    f"the timestamp {latest} for {device} is the present in {unit}, but this cluster's "
+                    f"timestamp_precision is {precision}: send times in {precision}"
+                )
+        example = f"user {options.user}, timestamp {latest} in a request for {device}"
+        self._node.line_counters.add(FAR_FUTURE, 1, example, clock.monotonic_ms())
 
     def check_plausible(self, latest: int) -> None:
         """Refuse a timestamp that is so large that it is probably in a finer unit."""

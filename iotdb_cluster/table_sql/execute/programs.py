@@ -9,6 +9,7 @@ from typing import NamedTuple
 import numpy as np
 
 from iotdb_cluster.common.columns import Column, DictionaryText, Int64Array, RowBatch, TextColumn
+from iotdb_cluster.common.dates import invalid_dates
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.query.programs import DEVICES_MAX, FILTERED_DEVICES_MAX, Program, ProgramRows
 from iotdb_cluster.runtime.cancellation import Abandoned
@@ -17,7 +18,7 @@ from iotdb_cluster.storage import ValueBounds
 from iotdb_cluster.table_sql.execute.engine import EngineNeededError
 from iotdb_cluster.table_sql.execute.operators import OperatorRows, run_operators
 from iotdb_cluster.table_sql.plan.programs import DEVICE_GROUP, TableProgram
-from iotdb_cluster.tables.arrays import Cells, dates_of_days, days_of_dates
+from iotdb_cluster.tables.arrays import Cells
 from iotdb_cluster.tables.catalog import Category, Table
 from iotdb_cluster.tables.granted_devices import GrantedDevices
 from iotdb_cluster.tables.layout import ROW_MARKER
@@ -86,8 +87,8 @@ def _finish(
     columns: dict[str, Cells] = {program.input.time: Column(DataType.INT64, read.times)}
     for name, (field, positions) in program.input.fields.items():
         columns[name] = column = merge_series([read.columns[at] for at in positions], field.type.stored_type)
-        if field.type is ClientType.DATE and not _all_dates_exist(column):
-            raise Abandoned  # the distributed path reads such a date as a later day
+        if field.type is ClientType.DATE and len(invalid_dates(column)):
+            raise Abandoned  # releases before 0.10.0 stored these, and the distributed path reads them as other days
     if program.input.labels:
         columns |= _label_columns(program, devices, np.zeros(count, np.int64) if read.owners is None else read.owners)
     try:
@@ -95,11 +96,6 @@ def _finish(
     except (EngineNeededError, UnsuitableRowsError):
         raise Abandoned from None  # its rows have been read in vain, so the shape is tried less often
     return convert(result.length, [result.columns[name] for name in program.results])
-
-
-def _all_dates_exist(column: Column) -> bool:
-    dates = np.asarray(column.present()[1])
-    return np.array_equal(dates_of_days(days_of_dates(dates)), dates)
 
 
 def _label_columns(program: TableProgram, devices: ProgramDevices, owners: Int64Array) -> Mapping[str, Column]:

@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from iotdb_cluster.common.columns import Array, BoolArray, Column, Int64Array, TextColumn, encode_blobs
+from iotdb_cluster.common.dates import dates_of_days
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.postgres.types import COLUMN_TYPES
@@ -35,7 +36,7 @@ from iotdb_cluster.table_sql.postgres.assignments import (
     stored_value,
 )
 from iotdb_cluster.table_sql.postgres.text_input import BLANKS, instant_of, wall_clock_of
-from iotdb_cluster.tables.arrays import ARROW_TYPES, dates_of_days, from_arrow, integer_array
+from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, integer_array
 
 T = TypeVar("T")
 

@@ -12,6 +12,7 @@ from iotdb_cluster.common.blocks import Tablet, client_shape
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType, DataType
+from iotdb_cluster.coordinator import client_handler
 from iotdb_cluster.coordinator.read import slow_shapes
 from iotdb_cluster.coordinator.read.program_runner import ProgramRunner
 from iotdb_cluster.dialects import DIALECTS_BY_NAME
@@ -203,7 +204,9 @@ def test_a_stored_date_that_does_not_exist_is_read_alike_on_both_paths(monkeypat
         sql("CREATE DATABASE plant")
         columns = [Column.of(DataType.INT32, [20250431])]
         tablet = Tablet("m", client_shape(("due",), (ClientType.DATE,)), np.array([1]), columns)
-        trial.run(sql.service.handler.insert_table(sql.session, tablet, bytes([FIELD])))
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr(client_handler, "require_valid_dates", lambda _: None)
+            trial.run(sql.service.handler.insert_table(sql.session, tablet, bytes([FIELD])))
         for text in ("SELECT due FROM m", "SELECT max(due) FROM m", "SELECT time FROM m WHERE due = DATE '2025-05-01'"):
             comparison.check(sql, text)
         assert sql("SELECT due FROM m") == [(20250501,)]
