@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
+from dataclasses import replace
 from functools import partial
 from typing import Literal
 
@@ -10,7 +11,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MIN, KIB, MIB
-from iotdb_cluster.coordinator.buffered_result import BufferedResult
+from iotdb_cluster.coordinator.buffered_result import BufferedResult, result_header
 from iotdb_cluster.coordinator.read.dependencies import SchemaVersion
 from iotdb_cluster.coordinator.read.program_reads import ProgramReads
 from iotdb_cluster.coordinator.read.program_runner import ProgramRunner
@@ -103,14 +104,6 @@ class TreePrograms:
 
 def _header(header: PlanHeader, device: str) -> ResultHeader:
     """Return the header of a program's result, with a device in place of the placeholder."""
-    index = header.name_index
-    return ResultHeader(
-        tuple([name.replace(PLACEHOLDER, device) for name in header.columns]),
-        header.types,
-        header.ignore_time or None,
-        header.operation,
-        index and {name.replace(PLACEHOLDER, device): position for name, position in index.items()},
-        header.non_align,
-        header.type_names,
-        header.positions,
-    )
+    columns = tuple([name.replace(PLACEHOLDER, device) for name in header.columns])
+    index = header.name_index and {name.replace(PLACEHOLDER, device): at for name, at in header.name_index.items()}
+    return result_header(replace(header, columns=columns, name_index=index))
