@@ -245,9 +245,9 @@ def test_a_hung_schedule_is_reported_and_blocks_neither_another_place_nor_a_stop
 
 def test_hung_receivers_are_reported_and_block_neither_others_nor_a_stop(site: Site) -> None:
     with WebhookSink() as hung, SmtpSink() as mail, WebhookSink() as working:
-        hung.hangs = mail.hangs = True
         for name, sink in {"hung": hung, "mail": mail, "working": working}.items():
             site.sql(f"CREATE RECEIVER {name} URL '{sink.url}'")
+        hung.hangs = mail.hangs = True  # only now, because CREATE RECEIVER tries the mail server
         site.sql("CREATE ALERT plant.high ON plant.m WHEN v > 5 FOR 1s NOTIFY hung, mail, working")
         site.sql("INSERT INTO plant.m VALUES (now() - 5s, 9), (now(), 9)")
         assert until(lambda: working.bodies, PATIENCE_S)
