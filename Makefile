@@ -47,13 +47,11 @@ help:            ## this list; NAME=large shows the options of one target
 		sed -nE -e "s/^($$target): RUN = [^ ]+ (.*)## (.*)/\1 \t\3. Variables: \2ARGS/p" \
 			-e "s/^($$target):.*## /\1 \t/p" Makefile; done | expand -t 11 | fold -s
 	@$(if $(NAME),true,printf '%s\n' 'Benchmarks: $(call names,bench)' 'Soak tests: $(call names,soak)' \
-		'Other targets: $(sort $(filter-out $(EVERYDAY) bench-% soak-% catch-up,$(TARGETS)))' | fold -s)
+		'Other targets: $(sort $(filter-out $(EVERYDAY) bench-% soak-%,$(TARGETS)))' | fold -s)
 
 bench: $(if $(NAME),bench-$(NAME),help) ## run the benchmark NAME; see bench/README.md
 
 soak: soak-$(or $(NAME),steady) ## run the soak test NAME=steady
-
-catch-up: bench-catch-up
 
 docs:            ## build the manual into build/site; fails on a broken link
 	@cmp -s requirements/docs.txt $(DOCS_VENV)/.installed || { \
@@ -152,11 +150,7 @@ raft-oracle: env ## N random directives through our Raft core and etcd's, compar
 	$(PY) -m tests.raft.oracle --n $(N) --seed $(SEED) $(if $(JOBS),--jobs $(JOBS))
 
 sim: env         ## deterministic simulation of nodes, clients and faults: SEED=n for one seed; SEEDS=m START=n JOBS=2; PRECISION=us, ns
-ifdef MISTAKES
-	$(PY) -m tests.installation --preset mistakes --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
-else
 	$(PY) -m iotdb_cluster.simulation $(if $(TABLES),--tables) $(if $(ROLLUPS),--rollups) $(if $(CORRECTIONS),--corrections) $(if $(SIGNALS),--signals) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
-endif
 
 sim-membership: env ## random sequences of joins and leaves with crashes, simulated: SEED=n for one; SEEDS=m START=n JOBS=2; PRECISION=us, ns
 	$(PY) -m iotdb_cluster.simulation --growth $(if $(ROLLUPS),--rollups) $(if $(CORRECTIONS),--corrections) $(if $(SIGNALS),--signals) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
@@ -170,6 +164,9 @@ sim-links: env   ## an edge and its center with faults, outages and restores, si
 
 sim-outages: env ## nodes that miss more than the log retains, simulated: 200 seeds; SEEDS=m START=n JOBS=2
 	$(PY) -m tests.installation --preset outages --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
+
+sim-mistakes: env ## mistyped TTLs and stepped clocks, simulated: 200 seeds; SEEDS=m START=n JOBS=2
+	$(PY) -m tests.installation --preset mistakes --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
 
 sim-corrections: env ## UPDATE and DELETE under faults, simulated: 200 seeds; SEEDS=m START=n JOBS=2
 	$(MAKE) sim CORRECTIONS=1 SEEDS=$(or $(SEEDS),200)

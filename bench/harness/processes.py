@@ -306,9 +306,9 @@ class Processes:
 
 
 def run_tool(name: str, *arguments: str, timeout_s: float = 60) -> subprocess.CompletedProcess[str]:
-    """Run a command of `iotdb_cluster.tools` and capture its output."""
+    """Run a subcommand of `iotdb` and capture its output."""
     return subprocess.run(
-        [sys.executable, "-m", f"iotdb_cluster.tools.{name}", *arguments],
+        [sys.executable, "-m", "iotdb_cluster", name, *arguments],
         cwd=ROOT,
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,

@@ -26,7 +26,7 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.backups import CompletedBackup
 from iotdb_cluster.runtime.outside_calls import call_outside
 
-logger = logging.getLogger("iotdb_cluster.cluster.backup.creation")
+logger = logging.getLogger(__name__)
 
 BACKUP_ATTEMPTS_MAX = 3
 REPAIR_ATTEMPTS_MAX = 9  # of a backup, while a leader with a corrupt file hands over to another replica

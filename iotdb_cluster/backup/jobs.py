@@ -15,7 +15,7 @@ from iotdb_cluster.common.errors import CallerError, Status, SystemFault
 from iotdb_cluster.common.nodetool import JobProgress
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 
-logger = logging.getLogger("iotdb_cluster.cluster.backup.jobs")
+logger = logging.getLogger(__name__)
 
 JOBS_KEPT_MAX = 16  # a client may poll for its result after later jobs have started
 JOB_NUMBER_BITS = 48  # exact in any JSON reader

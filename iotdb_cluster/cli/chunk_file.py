@@ -41,7 +41,3 @@ def main(path: str, check: bool, blocks: bool, as_json: bool) -> None:
     except SystemFault as error:
         click.echo(f"error: {error}", err=True)
         sys.exit(BAD_ARGUMENTS)
-
-
-if __name__ == "__main__":
-    main()

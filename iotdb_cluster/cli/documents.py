@@ -1,4 +1,4 @@
-"""Generates reference pages and sample property files from the code: `python -m iotdb_cluster.tools.documents`.
+"""Generates reference pages and sample property files from the code: `python -m iotdb_cluster.cli.documents`.
 
 With `--check`, nothing is written and the exit code is 1 if a file is out of date.
 """
@@ -28,7 +28,7 @@ def _configuration_page() -> str:
     lines = [
         "# Configuration",
         "",
-        "Generated from `iotdb_cluster/cluster/config/keys.py` by `python -m iotdb_cluster.tools.documents`.",
+        "Generated from `iotdb_cluster/cluster/config/keys.py` by `python -m iotdb_cluster.cli.documents`.",
         "",
         *textwrap.wrap(
             "A node reads two property files in UTF-8 from `conf/` (or the directory given with `-c`) at startup. "
@@ -114,7 +114,7 @@ def main() -> int:
     stale = [path for path, text in generated_files().items() if not path.exists() or path.read_text() != text]
     if "--check" in sys.argv[1:]:
         for path in stale:
-            print(f"{path.relative_to(ROOT)} is out of date: run python -m iotdb_cluster.tools.documents")
+            print(f"{path.relative_to(ROOT)} is out of date: run python -m iotdb_cluster.cli.documents")
         return 1 if stale else 0
     for path in stale:
         path.write_text(generated_files()[path])

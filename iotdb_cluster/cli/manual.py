@@ -9,7 +9,6 @@ from pathlib import Path
 import click
 
 _PACKAGE = Path(__file__).parents[1]
-_FORMER_PAGES = {"upgrade-notes-0.2": "upgrade-notes"}  # released names keep working
 _INDEX_ENTRY = re.compile(r"\* \[(?P<title>.+?)\]\((?P<page>\w[^)]*)\.md\)(?P<note>.*)")
 
 
@@ -44,7 +43,6 @@ def docs(page: str | None, search: str | None) -> None:
     pages = {str(path.relative_to(root).with_suffix("")): path.read_text(encoding="utf-8") for path in paths}
     if page is not None:
         page = page.partition("#")[0].removeprefix("docs/").removesuffix(".md")
-        page = _FORMER_PAGES.get(page, page)
         if page not in pages:
             similar = [name for name in pages if page.lower() in name] or get_close_matches(page, pages)
             suggestion = f" (similar: {', '.join(similar)})" if similar else ""

@@ -43,7 +43,3 @@ def show_log(path: str, detail: bool, as_json: bool) -> int:
 def main(path: str, detail: bool, as_json: bool) -> None:
     """Print the records of a write-ahead log. FILE is a segment file or a log directory."""
     sys.exit(show_log(path, detail, as_json))
-
-
-if __name__ == "__main__":
-    main()

@@ -15,7 +15,7 @@ from iotdb_cluster.rpc.client_records import ClientInterface
 from iotdb_cluster.rpc.clients.service import ClientService
 from iotdb_cluster.rpc.handler import ClientHandler
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.client_port")
+logger = logging.getLogger(__name__)
 
 POLL_MS = 10
 REPORT_MS = 3_000  # interval of the log lines that explain why the node is not serving yet

@@ -19,7 +19,7 @@ from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.runtime.world import ListeningServer, Network, World
 
-logger = logging.getLogger("iotdb_cluster.cluster.operations.admin")
+logger = logging.getLogger(__name__)
 
 REQUEST_BYTES_MAX = 64 * 1024
 Arguments: TypeAlias = Mapping[str, object]  # the keys of a request that some command has, in the order received

@@ -16,7 +16,7 @@ from iotdb_cluster.common.sql_names import tree_name
 from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.runtime.world import Pool
 
-logger = logging.getLogger("iotdb_cluster.cluster.operations.exposure")
+logger = logging.getLogger(__name__)
 
 
 class SecurityWarnings:

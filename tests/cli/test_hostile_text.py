@@ -87,12 +87,11 @@ COMMANDS = {
 }
 
 
-@pytest.mark.parametrize("case", [*COMMANDS, "nodetool", "released name"])
+@pytest.mark.parametrize("case", [*COMMANDS, "nodetool"])
 def test_a_terminal_shows_control_characters_as_escapes(case: str, cluster: Processes, tmp_path: Path) -> None:
     (tmp_path / f"{NAME}.csv").write_text(f"time,note\n2025-01-01T00:00Z,{NAME}\n")
     words = {
         "nodetool": ["iotdb_cluster", "nodetool", "-p", cluster.member(1).nodetool_port, "content"],
-        "released name": ["iotdb_cluster.tools.export_files", "-p", cluster.ports[0], "--database", "d", "t"],
     }.get(case) or ["iotdb_cluster", *COMMANDS[case], "-p", cluster.ports[0]]
     output = on_terminal(words, tmp_path)
     assert_harmless(output)

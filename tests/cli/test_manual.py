@@ -16,11 +16,6 @@ def test_every_page_that_the_source_names_can_be_shown() -> None:
         assert run_iotdb("docs", page).stdout == (ROOT / page).read_text()
 
 
-def test_a_merged_page_is_shown_under_its_released_name() -> None:
-    assert "## From 0.2.0 or earlier" in run_iotdb("docs", "docs/upgrade-notes-0.2.md").stdout
-    assert "tests/README.md" in run_iotdb("docs", "testing").stdout
-
-
 def test_pages_are_listed_and_searched() -> None:
     assert re.search(r"^  backup +Backup and restore$", run_iotdb("docs").stdout, re.MULTILINE)
     assert "backup:1: # Backup and restore" in run_iotdb("docs", "--search", "BACKUP AND").stdout

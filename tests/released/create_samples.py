@@ -137,7 +137,7 @@ class Release:
     def run(self, tool: str, *words: object) -> str:
         """Run a tool and return its output. Exit if it fails."""
         run = subprocess.run(
-            [sys.executable, "-m", f"iotdb_cluster.tools.{tool}", *map(str, words)],
+            [sys.executable, "-m", "iotdb_cluster", tool, *map(str, words)],
             cwd=self.tree, env={**os.environ, "PYTHONPATH": str(self.tree)},
             stdout=subprocess.PIPE, text=True, check=False,
         )  # fmt: skip
@@ -146,7 +146,7 @@ class Release:
         return run.stdout
 
     def cluster(self, command: str, *words: object) -> None:
-        print(self.run("loopback", command, *words, "--data", self.data))
+        print(self.run(command, *words, "--data", self.data))
 
     def query(self, *words: object) -> str:
         return self.run("cli", "-p", CLIENT_PORT, "-format", "csv", "-disableISO8601", *words)

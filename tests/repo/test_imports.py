@@ -81,7 +81,6 @@ LAYERS: dict[str, set[str]] = {
         "rpc",
         WORLD,
     },
-    "tools": set(),  # wrappers for released `python -m` names
 }
 OTHER_LAYER = {
     "server.mqtt.listener": "server",
@@ -148,7 +147,7 @@ SYNCHRONOUS = (
     "table_sql",
     "links",
 )
-USE_THE_SYSTEM = {"common", "runtime", WORLD, "server", "cli", "cli.import_export.files", "tools"}
+USE_THE_SYSTEM = {"common", "runtime", WORLD, "server", "cli", "cli.import_export.files"}
 # All other layers reach time, randomness, files, sockets and threads only through `world`.
 SYSTEM_MODULES = {
     "concurrent",

@@ -116,7 +116,7 @@ def test_names_exported_by_packages_are_defined() -> None:
 
 def test_generated_documents_are_current() -> None:
     outdated = [str(path) for path, text in generated_files().items() if path.read_text() != text]
-    assert not outdated, f"run python -m iotdb_cluster.tools.documents: {outdated}"
+    assert not outdated, f"run python -m iotdb_cluster.cli.documents: {outdated}"
 
 
 def test_rules_do_not_read_the_templates_of_expressions() -> None:

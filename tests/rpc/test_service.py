@@ -514,7 +514,7 @@ async def test_unexpected_exception_is_logged_and_returns_500(
         )
         assert (await client.call("insertRecord", record(client))).code == 500
     logged = [(entry.name, entry.exc_info is not None) for entry in caplog.records]
-    assert logged == [("iotdb_cluster.rpc.service", True)] * 2
+    assert logged == [("iotdb_cluster.rpc.clients.service", True)] * 2
     assert served.faults == []
     served.handler.fail = InvariantViolation("1 is 2")
     with caplog.at_level(logging.CRITICAL):

@@ -16,7 +16,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.sections import SectionKey, section_of
 
-logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reuse")
+logger = logging.getLogger(__name__)
 
 SEARCHED_SECTIONS_MAX = 4 * TRANSFERS_MAX  # kept decoded for the search of equal files
 _CONTENT_KEY_MASK = (1 << 64) - 1

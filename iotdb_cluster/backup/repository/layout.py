@@ -28,7 +28,7 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.runtime.world import World
 
-logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.layout")
+logger = logging.getLogger(__name__)
 
 FORMAT = b"iotdb backup repository 1\n"
 DIVIDED_FORMAT = b"iotdb backup repository 2\n"  # may have indexes with catalogs; releases before 0.9.0 refuse it

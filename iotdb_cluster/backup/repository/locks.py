@@ -22,7 +22,7 @@ from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 
-logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.locks")
+logger = logging.getLogger(__name__)
 
 LOCKS, HEARTBEATS = "locks", "heartbeats"
 HEARTBEAT_S, STALE_S, WAIT_S_MAX = 4, 30, 3_600

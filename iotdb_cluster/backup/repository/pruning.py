@@ -33,7 +33,7 @@ from iotdb_cluster.common.nodetool import PruneResult
 from iotdb_cluster.common.retention import Retention
 from iotdb_cluster.common.time_units import DAY_MS
 
-logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.pruning")
+logger = logging.getLogger(__name__)
 
 PENDING_MS_MAX = 30 * DAY_MS  # an older pending snapshot belongs to a backup that died during its commit
 UNVERIFIED_MS_MAX = 2 * DAY_MS  # the first prune of a history verifies what was added in this time

@@ -21,7 +21,7 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage import ShardId
 from iotdb_cluster.storage.sections import SECTION_SHARDS
 
-logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.reader")
+logger = logging.getLogger(__name__)
 
 CLUSTERS_SHOWN_MAX = 10
 

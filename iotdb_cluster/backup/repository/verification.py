@@ -14,7 +14,7 @@ from iotdb_cluster.backup.workers import blocking, for_each
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.nodetool import MissingItem, VerifyResult
 
-logger = logging.getLogger("iotdb_cluster.cluster.backup.repository.verification")
+logger = logging.getLogger(__name__)
 
 PROBLEMS_SHOWN_MAX = 100
 

@@ -188,7 +188,3 @@ def export_command(
         )
     if output is not None:
         click.echo(f"{output}: {count_of(rows, 'rows')}")
-
-
-if __name__ == "__main__":
-    export_command()

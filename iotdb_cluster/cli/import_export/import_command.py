@@ -228,7 +228,3 @@ def import_path(
     except RetriesExhausted as error:
         print_lines(f"{error}; {RESUME_HINT}")
     return False
-
-
-if __name__ == "__main__":
-    import_command()

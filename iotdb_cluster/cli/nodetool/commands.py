@@ -220,7 +220,3 @@ def run(argv: Sequence[str] | None = None) -> int:
     except click.exceptions.Exit as error:
         return error.exit_code
     return 0
-
-
-if __name__ == "__main__":
-    sys.exit(run())

@@ -237,7 +237,3 @@ def _stalled_line(status: nodetool.Migration) -> str:
         parts.append(f"next: {status.steps[0]}")
     parts += status.waiting[:3]
     return "; ".join(parts)
-
-
-if __name__ == "__main__":
-    sys.exit(main())

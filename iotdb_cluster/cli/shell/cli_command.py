@@ -198,7 +198,3 @@ def _run(arguments: ShellArguments, lines: Sequence[str] | None) -> int:
         return run_shell(shell, *scripts, continues_on_error=arguments.continues_on_error)
     finally:
         shell.close()
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -20,7 +20,7 @@ from iotdb_cluster.cluster.transport import Deadline, NodePeers, messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import META_GROUP
 
-logger = logging.getLogger("iotdb_cluster.cluster.membership.whereabouts")
+logger = logging.getLogger(__name__)
 
 ROUND_MS = 1_000
 LEADERLESS_MS = 2_000  # longer than an election

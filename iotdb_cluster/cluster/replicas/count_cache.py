@@ -26,7 +26,7 @@ from iotdb_cluster.storage.disk.durable import open_listed_file
 from iotdb_cluster.storage.shards.shard import applicable_tombstones
 from iotdb_cluster.storage.tombstones import Tombstone
 
-logger = logging.getLogger("iotdb_cluster.cluster.replicas.comparison")
+logger = logging.getLogger(__name__)
 
 FILE_NAME = "point-counts"
 ENTRIES_MAX = 500_000  # of 32 bytes each; further shards are counted every time

@@ -16,7 +16,7 @@ from iotdb_cluster.storage import ShardId, ShardReader, Store
 from iotdb_cluster.storage.read.point_count import count_each, counting_batches
 from iotdb_cluster.storage.shard_history import ShardHistory
 
-logger = logging.getLogger("iotdb_cluster.cluster.replicas.comparison")
+logger = logging.getLogger(__name__)
 
 EXAMINED_SHARDS_PER_TURN = 100  # whose manifests are decoded, or which are pinned
 SWEPT_SHARDS_MAX = 1_000  # entries of the cache whose shards are looked up in one round

@@ -34,7 +34,7 @@ from iotdb_cluster.runtime.tasks import cancel_and_wait, watched
 from iotdb_cluster.storage import ShardId
 from iotdb_cluster.storage.shard_history import ShardHistory
 
-logger = logging.getLogger("iotdb_cluster.cluster.replicas.comparison")
+logger = logging.getLogger(__name__)
 
 COUNT_TIMEOUT_MS = 60_000  # for one batch
 CATCH_UP_MS = 2_000  # how long a replica may take to apply the index of a request

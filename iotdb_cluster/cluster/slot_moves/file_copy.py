@@ -44,7 +44,7 @@ from iotdb_cluster.runtime.tasks import cancel_and_wait, shielded
 from iotdb_cluster.runtime.world import File, Pool, World
 from iotdb_cluster.storage import PinnedShard, ShardId
 
-logger = logging.getLogger("iotdb_cluster.cluster.migration.file_copy")
+logger = logging.getLogger(__name__)
 
 END_TIMEOUT_MS = 2_000
 COPY_IDLE_MS_MAX = 60_000  # a copy of which no piece was fetched for this long is released

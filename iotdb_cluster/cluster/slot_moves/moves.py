@@ -26,7 +26,7 @@ from iotdb_cluster.meta import Move, commands
 from iotdb_cluster.runtime.tasks import Tasks, cancel_and_wait, completes_within
 from iotdb_cluster.runtime.world import World
 
-logger = logging.getLogger("iotdb_cluster.cluster.migration.moves")
+logger = logging.getLogger(__name__)
 
 ROUND_MS = 100
 STEP_MS = 5_000  # timeout of one proposal, or of a request that waits for the disk

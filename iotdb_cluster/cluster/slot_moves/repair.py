@@ -43,7 +43,7 @@ from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.runtime.world import make_durable_directories
 from iotdb_cluster.storage import ShardId
 
-logger = logging.getLogger("iotdb_cluster.cluster.migration.repair")
+logger = logging.getLogger(__name__)
 
 ROUND_MS = 300
 RETRY_MS = 2_000  # interval between attempts to repair the shards of a group

@@ -34,7 +34,7 @@ from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.meta import Move, commands
 from iotdb_cluster.storage import PinnedShard, ShardId
 
-logger = logging.getLogger("iotdb_cluster.cluster.migration.source")
+logger = logging.getLogger(__name__)
 
 PAUSE_UPDATE_MS = 1_000  # interval between updates of the shards that are excluded from compaction
 ROUND_MS = 50

@@ -23,7 +23,7 @@ from iotdb_cluster.runtime.node_tasks import FatalTask
 from iotdb_cluster.storage import FileInfo, MoveStage, StagedShard
 from iotdb_cluster.storage.types import NO_POSITION
 
-logger = logging.getLogger("iotdb_cluster.cluster.migration.target")
+logger = logging.getLogger(__name__)
 
 FETCH_WAIT_MS = 500  # a poll returns the current progress if the round is not done by then
 OPEN_MS = 30_000

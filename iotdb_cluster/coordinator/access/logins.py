@@ -45,7 +45,7 @@ from iotdb_cluster.rpc.accounts import Credential, UserAccount
 from iotdb_cluster.rpc.client_records import DEFAULT_PASSWORD_REFUSAL, ClientInterface
 from iotdb_cluster.runtime.world import Pool
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.access.logins")
+logger = logging.getLogger(__name__)
 
 RELEASED_PER_TURN = 128  # logins in one iteration of the event loop
 BEGUN_PER_TURN = 32  # logins of one interface; a barrier can release thousands at once

@@ -21,7 +21,7 @@ from iotdb_cluster.query.functions.registry import FUNCTIONS
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.sql.ast import statements as st
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.admin.administration")
+logger = logging.getLogger(__name__)
 
 _NO_JAVA = "functions and triggers are Java classes, which this server cannot run"
 _NO_TSFILES = "this server does not store TsFiles; use inserts"

@@ -30,7 +30,7 @@ from iotdb_cluster.meta import NodeRecord
 from iotdb_cluster.runtime.world import read_outside
 from iotdb_cluster.sql.ast.statements import LoadConfiguration
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.admin.reloading")
+logger = logging.getLogger(__name__)
 
 _KEY_NAMES = {setting: key.name for setting, key in honoured_keys().items()}
 

@@ -52,7 +52,7 @@ from iotdb_cluster.tables.writes.corrections import RowCorrection
 if TYPE_CHECKING:
     from iotdb_cluster.coordinator.corrections.reads import ComputedRows, CorrectionReads
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.corrections")
+logger = logging.getLogger(__name__)
 
 PART_BYTES = 8 * MIB  # of compressed steps; a larger correction is committed in several parts if it can be
 STAGE_BYTES = MIB  # of the steps in one entry, unless it has only one

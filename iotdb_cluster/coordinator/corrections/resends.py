@@ -36,7 +36,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.writes.corrections import RowCorrection
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.resends")
+logger = logging.getLogger(__name__)
 
 IDLE_MS = 100  # a client that keeps its connection this long after a response has arrived is taken to have read it
 IDLE_CHECKS_MAX = RECONNECT_MS_MAX // IDLE_MS

@@ -19,7 +19,7 @@ from iotdb_cluster.data.correction_entries import Correction, RowChange, StepWri
 from iotdb_cluster.data.entries import AbortStatement, RunStep, encode
 from iotdb_cluster.runtime.world import Pool
 
-logger = logging.getLogger("iotdb_cluster.cluster.membership.statement_driver")
+logger = logging.getLogger(__name__)
 
 PROPOSAL_TIMEOUT_MS = 5_000
 

@@ -26,7 +26,7 @@ from iotdb_cluster.data.statement_steps import AttributeChanges, StatementStep, 
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.errors import semantic_error
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.statement_queue")
+logger = logging.getLogger(__name__)
 
 STAGED_BYTES_MAX = 64 * MIB  # limit for the compressed steps of one statement
 STEPS_PER_ENTRY = 4  # every replica decodes them on its event loop

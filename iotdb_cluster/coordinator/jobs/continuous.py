@@ -40,7 +40,7 @@ from iotdb_cluster.sql.ast.queries import Query
 from iotdb_cluster.sql.ast.statements import CreateContinuousQuery, DropContinuousQuery
 from iotdb_cluster.sql.names import display_path
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.read.continuous")
+logger = logging.getLogger(__name__)
 
 CLOCKS_WAIT_MS_MAX = 5_000
 CLOCKS_POLL_MS = 100

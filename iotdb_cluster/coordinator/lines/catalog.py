@@ -38,7 +38,7 @@ from iotdb_cluster.tables.line_protocol.targets import (
     table_name,
 )
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.line_catalog")
+logger = logging.getLogger(__name__)
 
 
 def check_lengths(*names: str) -> None:

@@ -36,7 +36,7 @@ from iotdb_cluster.tables.line_protocol.targets import LineTarget
 from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.senders import ANY_SENDER
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.line_request")
+logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 ATTEMPTS_MAX = 12  # to fit lines to a table that other requests are changing

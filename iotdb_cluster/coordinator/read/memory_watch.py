@@ -16,7 +16,7 @@ from iotdb_cluster.coordinator.read.active_query import ActiveQuery
 from iotdb_cluster.coordinator.read.query_queue import STANDARD_GRANT_BYTES, QueryQueue
 from iotdb_cluster.query.budget import DROP_BYTES, NODE_KEY, PROCESS_KEY, TENTATIVE_BYTES, MemoryShortage
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.read.memory_watch")
+logger = logging.getLogger(__name__)
 
 CHECK_EVERY_MS = 25
 UNREAD_IDLE_MS = 2_000  # under pressure, a result is closed after this long without its first fetch, ...

@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.transport.messages import READ_INDEX, ConfirmedIndex,
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.runtime.tasks import completes_within, shielded
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.read.read_indexes")
+logger = logging.getLogger(__name__)
 
 CONFIRM_MS_MAX = 500  # timeout for the leaders' responses; afterwards each request looks for its leader
 CATCH_UP_MS_MAX = 10  # a local replica that applies its index this soon serves the schema, and lets results be cached

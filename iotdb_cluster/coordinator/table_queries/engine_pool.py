@@ -20,7 +20,7 @@ from iotdb_cluster.runtime.world import Pool
 if TYPE_CHECKING:
     from iotdb_cluster.table_sql.execute.engine import Engine, EngineConnection
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.queries_engine")
+logger = logging.getLogger(__name__)
 
 MODULES = (
     "numpy.ma",  # the first `np.unique` would import it on the event loop

@@ -27,7 +27,7 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.layout import ROW_MARKER, field_id
 from iotdb_cluster.tables.writes.deletes import field_patterns
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.dropped_columns")
+logger = logging.getLogger(__name__)
 
 SWEEP_INTERVAL_S = 30
 DEVICES_PER_BATCH = 2_000  # their attributes are divided into entries in one turn of the event loop

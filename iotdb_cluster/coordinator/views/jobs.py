@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from iotdb_cluster.coordinator.views.ranges import RefreshResult
     from iotdb_cluster.table_sql.views.windows import RollupWindows
 
-logger = logging.getLogger("iotdb_cluster.cluster.coordinator.tables.rollups.jobs")
+logger = logging.getLogger(__name__)
 
 PAUSE_MS_MIN, LAG_TARGET_MS = 5_000, 50_000
 PAUSE_PER_DURATION = 1_000  # costly refreshes run less often, because each one rewrites the current window

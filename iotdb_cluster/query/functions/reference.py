@@ -9,7 +9,7 @@ from iotdb_cluster.query.functions.registry import FUNCTIONS
 _INTRODUCTION = """\
 # Functions in tree queries
 
-Generated from `iotdb_cluster/query/functions/` by `python -m iotdb_cluster.tools.documents`.
+Generated from `iotdb_cluster/query/functions/` by `python -m iotdb_cluster.cli.documents`.
 
 Function names are case-insensitive. Attributes follow the arguments as quoted pairs, and their names are
 case-sensitive. Optional parts are in brackets, with their defaults. A *number* is an INT32, INT64, FLOAT or DOUBLE.

@@ -75,7 +75,7 @@ from iotdb_cluster.runtime.tasks import cancel_and_wait, completes_within
 from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import ListeningServer, Pool, World
 
-_log = logging.getLogger("iotdb_cluster.rpc.service")
+_log = logging.getLogger(__name__)
 T = TypeVar("T")
 CANCEL_BYTES_MAX = 256  # a cancelOperation is never longer
 REPLACEABLE_IDLE_S = 300  # on a full port, a new connection may replace one that has been idle for this long

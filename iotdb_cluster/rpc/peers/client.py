@@ -44,7 +44,7 @@ from iotdb_cluster.rpc.peers.security import NO_SECURITY, OWN_USER_ONLY, PeerSec
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.world import World
 
-_log = logging.getLogger("iotdb_cluster.rpc.peer_client")
+_log = logging.getLogger(__name__)
 Body: TypeAlias = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
 _BACKOFF = Backoff(first_ms=20, longest_ms=PEER_BACKOFF_MS_MAX)
 _TIMER_ERROR_MS = 5  # a timer may fire this much too early

@@ -32,7 +32,7 @@ from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.tls import is_encrypted
 from iotdb_cluster.runtime.world import ListeningServer, World
 
-_log = logging.getLogger("iotdb_cluster.rpc.peer_server")
+_log = logging.getLogger(__name__)
 
 PeerResponse: TypeAlias = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
 PeerHandler: TypeAlias = Callable[[PeerIdentity, memoryview], Awaitable[PeerResponse]]

@@ -15,7 +15,7 @@ from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.disk.durable import disk_faults
 from iotdb_cluster.storage.disk.record_file import RecordDecoder, RecordFile, parsing_records
 
-logger = logging.getLogger("iotdb_cluster.storage.shared.mirrored_records")
+logger = logging.getLogger(__name__)
 
 
 class MirroredRecordFile:

@@ -55,7 +55,7 @@ def run(command: str, port: str, *arguments: str) -> tuple[int, str]:
 def run_process(command: str, port: str, *arguments: str, stdin: bytes | None = None, **env: str) -> tuple[int, str]:
     """Run the import or export command in a new process, in Berlin time. Return its exit code and output."""
     process = subprocess.run(
-        [sys.executable, "-m", f"iotdb_cluster.tools.{command}_files", "-p", port, *arguments],
+        [sys.executable, "-m", "iotdb_cluster", command, "-p", port, *arguments],
         env={**os.environ, "PYTHONPATH": str(ROOT), "TZ": "Europe/Berlin", **env},
         input=stdin,
         stdin=subprocess.DEVNULL if stdin is None else None,

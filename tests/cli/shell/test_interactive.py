@@ -360,7 +360,7 @@ def test_cli_explains_login_connection_and_usage_errors(port: str) -> None:
 @pytest.mark.slow
 def test_cli_exits_cleanly_when_output_pipe_closes(port: str) -> None:
     for arguments in ("-help", f"-p {port} -maxPRC 0 -e show functions"):
-        line = f"set -o pipefail; {sys.executable} -m iotdb_cluster.tools.cli {arguments} | head -1"
+        line = f"set -o pipefail; {sys.executable} -m iotdb_cluster cli {arguments} | head -1"
         process = subprocess.run(
             ["bash", "-c", line],
             cwd=ROOT,
@@ -403,7 +403,7 @@ def test_cli_import_statement_loads_csv_and_reports_bad_rows(port: str, tmp_path
 class Terminal:
     """A shell process on a pseudo-terminal."""
 
-    def __init__(self, port: str, home: Path, command: Sequence[str] = ("iotdb_cluster.tools.cli",)) -> None:
+    def __init__(self, port: str, home: Path, command: Sequence[str] = ("iotdb_cluster", "cli")) -> None:
         self.pid, self._master = pty.fork()
         if not self.pid:
             modes = termios.tcgetattr(0)

@@ -1,4 +1,4 @@
-"""The short form of `make catch-up`: a node is down while 50 MiB are written, and catches up by snapshots."""
+"""The short form of `make bench-catch-up`: a node is down while 50 MiB are written, and catches up by snapshots."""
 
 from collections.abc import Callable
 

@@ -1,6 +1,0 @@
-"""Runs `iotdb_cluster.cli.chunk_file` under its released name."""
-
-import runpy
-
-if __name__ == "__main__":
-    runpy.run_module("iotdb_cluster.cli.chunk_file", run_name="__main__", alter_sys=True)
