@@ -19,6 +19,7 @@ from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.episodes import EpisodeStore
 from iotdb_cluster.coordinator.alerts.exemptions import forget_obsolete_exemptions
+from iotdb_cluster.coordinator.alerts.interrupted_news import correcting_events
 from iotdb_cluster.coordinator.alerts.outbox import Outbox
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, job_session
 from iotdb_cluster.coordinator.alerts.readings import ReadingSource
@@ -101,6 +102,7 @@ class AlertRefresher:
         self._tracked = TrackedSource(binding.databases, attributes, self._length(CELL_MS), 0, binding.version)
         self._followed: object = None  # identifies the last claim whose changes have reached what is remembered
         self._reload_until_ms = math.inf
+        self._corrections_due_ms = -math.inf  # of the events that an interrupted round may have left
         self._slice_length = self._length(FIRST_SLICE_LENGTH_MS)
         self._uploading: set[str] = set()
         self._first_evaluated = -TIME_MAX
@@ -127,7 +129,11 @@ class AlertRefresher:
                 result = await self._round()
                 if result.is_complete and not self._rule.is_filled:
                     await self._change(changes.RecordFill(*self._identity, self.binding.rollup.revision))
-                if clock.monotonic_ms() >= self._upkeep_due_ms:
+                if began_ms >= self._corrections_due_ms and not self._has_backlog:
+                    await self._correct_events()
+                    self._corrections_due_ms = self._reload_until_ms if began_ms < self._reload_until_ms else math.inf
+                # The upkeep deletes events, so it waits until they have been checked.
+                if clock.monotonic_ms() >= self._upkeep_due_ms and self._corrections_due_ms > -math.inf:
                     self._upkeep_due_ms = clock.monotonic_ms() + UPKEEP_MS
                     await self._upkeep()
                 return result
@@ -185,6 +191,13 @@ class AlertRefresher:
             raise InvariantViolation("an alert was evaluated without its table of events")
         self._has_noted = True
         await self._outbox.append(events, max((delivery.number for delivery in self._rule.deliveries), default=0))
+
+    async def _correct_events(self) -> None:
+        if self._outbox is not None:
+            events = await correcting_events(self._node.world.workers, self._queries, self.binding.view, self._outbox)
+            if len(events.episodes):
+                await self._confirm()
+                await self._note(events)
 
     async def _upkeep(self) -> None:
         if self._outbox is not None:
@@ -278,6 +291,7 @@ class AlertRefresher:
         if self._followed != (claim.replaced_ids, losses):
             self._store.forget()
             self._reload_until_ms = now_ms + RELOAD_MS
+            self._corrections_due_ms = -math.inf
         has_own_changes = any(self._labels.selects_view(change.selectors) for change in claim.new_changes.by_device)
         if has_own_changes or now_ms < self._reload_until_ms:
             await self._store.reload()

@@ -265,6 +265,31 @@ def test_a_new_leader_completes_a_message(step: str) -> None:
         assert len({episode["id"] for episode in trial.messenger.episodes(HOOK)}) == 1
 
 
+@pytest.mark.parametrize("event", ["open", "ended"])
+def test_an_event_is_corrected_if_its_rows_change_before_its_episode_is_stored(trial: AlertTrial, event: str) -> None:
+    trial.sql(WARM)
+    if event == "ended":
+        thaw(trial, "a")
+        trial.until_told(("a", "open"))
+    trial.wait(20 * SECOND)
+    mistaken_from = trial.now - (HOUR if event == "open" else 0)
+
+    async def hang(*_: object) -> None:
+        await asyncio.Event().wait()
+
+    with patch.object(EpisodeStore, "replace", side_effect=hang, autospec=True) as replace:
+        thaw(trial, "a") if event == "open" else trial.write("a", (0, -20))
+        trial.poll(lambda: replace.called)
+        assert waiting_events(trial) == 1 + (event == "ended")
+        trial.sql(f"DELETE FROM rooms WHERE time >= {mistaken_from}")
+    trial.restart_all()
+    trial.wait(MINUTE)
+    is_open = trial.sql("SELECT unit FROM warm WHERE end_time IS NULL") == [("a",)]
+    assert (is_open, trial.told()[-1]) == ((False, ("a", "withdrawn")) if event == "open" else (True, ("a", "open")))
+    assert ("a", event) in trial.told()
+    assert len({episode["id"] for episode in trial.messenger.episodes(HOOK)}) == 1
+
+
 def test_an_alert_that_cannot_run_says_so(trial: AlertTrial) -> None:
     trial.sql(WARM)
     assert "Alerts depended on this" in trial.sql.warnings("ALTER TABLE rooms DROP COLUMN temp")[0]
