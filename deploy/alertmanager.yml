@@ -1,4 +1,4 @@
-# Sends all alerts to one webhook; see `iotdb docs monitoring` and `iotdb docs device-alerts`.
+# Sends all alerts to one webhook; see `iotdb docs monitoring`.
 route:
   receiver: webhook
   group_by: [alertname, site] # one message if a whole site fails

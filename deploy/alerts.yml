@@ -327,7 +327,7 @@ groups:
         annotations:
           summary: "The cluster has had no successful backup for over a day"
           description: >-
-            `iotdb nodetool schedule` shows why, or with the timer `journalctl -u iotdb-backup`.
+            `iotdb nodetool schedule` shows why.
 
       - alert: IotdbBackupOverdue
         expr: min without (instance) (iotdb_backup_overdue_seconds) > 0

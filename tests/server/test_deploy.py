@@ -127,17 +127,10 @@ def test_deployments_restart_failed_nodes_but_not_removed_ones() -> None:
         assert parse_arguments([str(word) for word in service["command"][1:]]).idle_if_refused
 
 
-def test_the_timers_back_up_verify_and_prune_even_after_a_failure() -> None:
-    options, steps = {}, []
-    for timer in sorted(ROOT.glob("deploy/*.timer")):
-        unit = timer.with_suffix(".service").read_text()
-        lines = re.findall(r"\nEnvironment=(.*)", unit)
-        variables = dict(word.split("=") for line in lines for word in shlex.split(line))
-        for step, line in re.findall(r"\n(Exec\w+)=\S+ nodetool (.*)", unit):
-            name, *arguments = Template(line).substitute(variables).split()
-            options[name] = nodetool.commands[name].make_context(name, arguments).params
-            steps.append((step, name))
-    assert steps == [("ExecStart", "backup"), ("ExecStopPost", "prune"), ("ExecStart", "verify")]
-    assert options["prune"]["keep_within_ms"] == 48 * 3_600_000
-    assert options["verify"]["repository"] == options["backup"]["repository"]
-    assert options["backup"]["repository"] == options["prune"]["repository"] == "/var/backups/iotdb"
+def test_the_timer_verifies_the_repository() -> None:
+    unit = (ROOT / "deploy/iotdb-verify.service").read_text()
+    variables = dict(word.split("=") for line in re.findall(r"\nEnvironment=(.*)", unit) for word in shlex.split(line))
+    (line,) = re.findall(r"\nExecStart=\S+ nodetool (.*)", unit)
+    name, *arguments = Template(line).substitute(variables).split()
+    assert name == "verify"
+    assert nodetool.commands[name].make_context(name, arguments).params["repository"] == "/var/backups/iotdb"
