@@ -124,7 +124,7 @@ class IndexObject(msgspec.Struct, omit_defaults=True):
     """The root of an index, a catalog or a section. The first five fields are those of an `ArchiveIndex`.
 
     A root with catalogs has no `shards`. Releases before 0.9.0 require that field, so none of them can take such an
-    index for complete and prune the rest, even if the repository's format file is outdated. (R)
+    index for complete and prune the rest, even if the repository's format file is outdated.
     """
 
     schemas: dict[int, ArchivedFile] = {}

@@ -307,7 +307,7 @@ class Pruning:
         return unreadable
 
     def _remove_snapshots(self, kept: list[str], snapshot_ids: list[str], lock: str) -> int:
-        """Remove snapshots and return the new generation. The lock's last check proves that no backup ran. (R)"""
+        """Remove snapshots and return the new generation. The lock's last check proves that no backup ran."""
         repository = self._repository
         check_lock(repository, lock)
         generation = repository.advance_generation()

@@ -263,7 +263,7 @@ class SnapshotWriter:
         return [meta, *roots], meta.size + inventory.distinct_bytes()
 
     async def _commit(self, snapshot: BackupSnapshot) -> None:
-        """Publish the snapshot. A prune or a copy of the cluster that the checks miss finds the pending record. (R)
+        """Publish the snapshot. A prune or a copy of the cluster that the checks miss finds the pending record.
 
         That record stays if the publication fails, because it may have taken effect.
         """

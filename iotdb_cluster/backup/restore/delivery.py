@@ -83,7 +83,7 @@ class ShardDelivery:
             await self._fetcher.end(node.id, listing.copy)
 
     async def _wait_for_majority(self, group: GroupRecord, calls: Mapping[int, asyncio.Task[None]]) -> None:
-        """Wait until a majority of the voters has the files. (R)
+        """Wait until a majority of the voters has the files.
 
         The leader is always awaited, and other healthy replicas get as much time again, which saves them a repair.
         """

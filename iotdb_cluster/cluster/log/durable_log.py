@@ -714,7 +714,7 @@ class DurableLog:
         return self._end - FIRST_BATCH_OFFSET <= NEARLY_EMPTY_SHARE * self._options.segment_bytes
 
     def _spares_needed(self) -> int:
-        """Return how many free segments it takes to have `spare_segments` of preallocated space (R)."""
+        """Return how many free segments it takes to have `spare_segments` of preallocated space."""
         must_leave = bool(self._in_use) and self._in_use[-1].needs_renewal
         return max(int(must_leave), self._options.spare_segments - self._is_nearly_empty())
 

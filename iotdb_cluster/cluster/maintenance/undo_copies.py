@@ -73,7 +73,7 @@ class UndoCopies:
     # --- saving -------------------------------------------------------------------------------------------------------
 
     async def save(self) -> None:
-        """Write the copies that are queued now. This must precede any job that writes a shard's files. (R)"""
+        """Write the copies that are queued now. This must precede any job that writes a shard's files."""
         if not (copies := self._queue.copies):
             return
         last = copies[-1].key

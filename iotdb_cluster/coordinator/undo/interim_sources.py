@@ -45,7 +45,7 @@ class InterimSource:
         self._database = database
 
     async def close(self) -> None:
-        """Make all groups refuse the writes that a node with an older catalog still sends here. (R)"""
+        """Make all groups refuse the writes that a node with an older catalog still sends here."""
         names = tuple(field_series(*self._merge.source.fields)) if self._merge.is_of_column else ()
         header, sealed = EntryHeader(NO_REQUEST, self._database.id), set[int]()
 
