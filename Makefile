@@ -150,10 +150,10 @@ raft-oracle: env ## N random directives through our Raft core and etcd's, compar
 	$(PY) -m tests.raft.oracle --n $(N) --seed $(SEED) $(if $(JOBS),--jobs $(JOBS))
 
 sim: env         ## deterministic simulation of nodes, clients and faults: SEED=n for one seed; SEEDS=m START=n JOBS=2; PRECISION=us, ns
-	$(PY) -m iotdb_cluster.simulation $(if $(TABLES),--tables) $(if $(ROLLUPS),--rollups) $(if $(CORRECTIONS),--corrections) $(if $(SIGNALS),--signals) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
+	$(PY) -m tests.simulator $(if $(TABLES),--tables) $(if $(ROLLUPS),--rollups) $(if $(CORRECTIONS),--corrections) $(if $(SIGNALS),--signals) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
 
 sim-membership: env ## random sequences of joins and leaves with crashes, simulated: SEED=n for one; SEEDS=m START=n JOBS=2; PRECISION=us, ns
-	$(PY) -m iotdb_cluster.simulation --growth $(if $(ROLLUPS),--rollups) $(if $(CORRECTIONS),--corrections) $(if $(SIGNALS),--signals) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
+	$(PY) -m tests.simulator --growth $(if $(ROLLUPS),--rollups) $(if $(CORRECTIONS),--corrections) $(if $(SIGNALS),--signals) --jobs $(JOBS) --precision $(PRECISION) $(if $(SEEDS),--seeds $(SEEDS) --seed $(START),--seed $(SEED))
 
 sim-installation: env ## a whole installation against one model: 400 seeds; SEEDS=m or MINUTES=m, START=n JOBS=2 NODES=3; PROCESSES=1 real nodes
 	$(PY) -m tests.installation --pairs $(if $(PROCESSES),--processes,--reduce) --jobs $(JOBS) --seed $(START) \
@@ -175,7 +175,7 @@ sim-restores: env   ## restores with deletes, expiry, slot moves and faults, sim
 	$(PY) -m tests.installation --preset restores --jobs $(JOBS) --seeds $(or $(SEEDS),200) --seed $(START)
 
 sim-zones: env   ## NODES=48 simulated nodes in three zones form a cluster, grow, and lose a zone; SEED=n
-	$(PY) -m iotdb_cluster.simulation --zones $(or $(NODES),48) --precision $(PRECISION) --seeds 1 --seed $(SEED)
+	$(PY) -m tests.simulator --zones $(or $(NODES),48) --precision $(PRECISION) --seeds 1 --seed $(SEED)
 
 failover: env    ## write downtime when a node is killed or paused: TRIALS=100 kills, PAUSE=60 seconds; HOSTS=1: whole hosts
 	$(PY) -m tests.cluster.failover --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
@@ -197,7 +197,7 @@ storage-model: env ## compare the store with a dict model: N=20000 random histor
 	$(PY) -m tests.storage.histories --n $(N) --first $(or $(FIRST),0) --seed $(SEED) --jobs $(JOBS)
 
 powercut: env    ## power failure at each of the first CALLS=2000 disk operations, on one, two or all nodes; JOBS, STEP=1
-	$(PY) -m iotdb_cluster.simulation.powercut --calls $(CALLS) --step $(STEP) --jobs $(JOBS) --seed $(SEED)
+	$(PY) -m tests.simulator.powercut --calls $(CALLS) --step $(STEP) --jobs $(JOBS) --seed $(SEED)
 
 bitflips: env    ## FLIPS=2000 flipped bits in every kind of file: each must be detected or harmless
 	$(PY) -m tests.corruption.bit_flips --n $(FLIPS) --seed $(SEED)

@@ -11,10 +11,7 @@ README = re.sub(r"!\[[^\]]*\]\([^)]*\)\n+", "", README)  # pictures
 # The server runs without the manual and the deployment files, so a build context may leave them out.
 OPTIONAL_DATA = [name for name in ("docs", "docs/design", "conf", "deploy") if (Path(__file__).parent / name).is_dir()]
 DATA_PACKAGES = {f"iotdb_cluster.{name.replace('/', '.')}": name for name in ("thrift", *OPTIONAL_DATA)}
-PACKAGES = find_namespace_packages(
-    include=["iotdb_cluster*"],
-    exclude=["iotdb_cluster.simulation*", "*.__pycache__"],  # `make sim` runs in a checkout
-)
+PACKAGES = find_namespace_packages(include=["iotdb_cluster*"], exclude=["*.__pycache__"])
 
 setup(
     packages=[*PACKAGES, *DATA_PACKAGES],

@@ -11,7 +11,7 @@ def tunable(default: _Number, *, tests: tuple[float, ...] = (), **presets: float
     """Return `default`, the value of a module constant that selects a path or a batch size but changes no result.
 
     `presets` gives its value in each named set of thresholds that some tests lower together. Seeded tests draw from
-    those and from `tests`. Only `simulation/thresholds.py`, which no node imports, uses these values. It reads them
-    from the source, so they must be literals.
+    those and from `tests`. Only `tests/simulator/thresholds.py`, which no node imports, uses these values. It reads
+    them from the source, so they must be literals.
     """
     return default

@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.simulation.disk import DiskMount
 from tests.backup.scenario import REPOSITORY, Plant
+from tests.simulator.disk import DiskMount
 from tests.support.simulated_backups import files_below, run_job
 
 TARGETS = [{"directory": "/backup"}, {"repository": REPOSITORY}]

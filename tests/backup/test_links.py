@@ -10,8 +10,8 @@ import pytest
 import zstandard
 
 from iotdb_cluster.meta import commands
-from iotdb_cluster.simulation.file_loss import DiskImage, put_back
-from iotdb_cluster.simulation.nodes import send_nodetool_command
+from tests.simulator.file_loss import DiskImage, put_back
+from tests.simulator.nodes import send_nodetool_command
 from tests.support.link_ends import BACKUP
 from tests.support.linked_clusters import LinkedClusters, ScriptedCluster
 from tests.support.simulated_backups import SETTINGS, Files, files_below, run_job, target_with

@@ -20,9 +20,9 @@ from iotdb_cluster.backup.repository.verification import RepositoryVerification
 from iotdb_cluster.common.errors import CallerError, CorruptData
 from iotdb_cluster.common.nodetool import PruneResult
 from iotdb_cluster.common.retention import Retention
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from tests.backup.archived_shards import random_shard
 from tests.backup.scenario import Plant
+from tests.simulator.disk import SimulatedDisk
 from tests.support.raft_drivers import run_virtual, world_of
 
 

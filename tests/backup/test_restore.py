@@ -11,8 +11,8 @@ from iotdb_cluster.backup.restore.metadata import INCOMPLETE, MetadataRestore
 from iotdb_cluster.cluster.replicas import barrier_at_leader
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT
 from tests.support.simulated_backups import SETTINGS, Files, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 

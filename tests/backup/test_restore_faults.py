@@ -7,10 +7,10 @@ from posixpath import basename, dirname
 
 import pytest
 
-from iotdb_cluster.simulation.file_loss import put_back, take_image
-from iotdb_cluster.simulation.nodes import small_groups
 from iotdb_cluster.storage.disk.filenames import ABSENT, MANIFEST
 from tests.backup.scenario import Fleet
+from tests.simulator.file_loss import put_back, take_image
+from tests.simulator.nodes import small_groups
 from tests.support.simulated_backups import wait_for_job
 
 pytestmark = pytest.mark.slow

@@ -19,11 +19,11 @@ from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.entries import InstalledCounts
 from iotdb_cluster.meta import DatabaseRecord
 from iotdb_cluster.schema import SchemaTree, SeriesSpec
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.read import piece_tablets
 from iotdb_cluster.storage.read.checksum import shard_checksum
 from iotdb_cluster.tables.layout import ROW_MARKER
+from tests.simulator.disk import SimulatedDisk
 from tests.storage.store_model import flush
 
 SHARD, COPY = ShardId(1, 0), ShardId(2, 0)

@@ -25,8 +25,8 @@ from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.meta.backup_schedule import BackupSchedule, ScheduledRun
 from iotdb_cluster.runtime.outside_calls import NoResponse
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from tests.backup.scenario import REPOSITORY, WEEK_MS, Bucket, Fleet
+from tests.simulator.disk import SimulatedDisk
 from tests.support.silent_loss import doctor, lose_files, shard_of
 from tests.support.simulated_backups import files_below, run_job, target_with, wait_for_job
 from tests.support.simulated_sessions import SqlSession

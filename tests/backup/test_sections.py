@@ -23,11 +23,11 @@ from iotdb_cluster.backup.repository.layout import SNAPSHOTS, BackupSnapshot, Re
 from iotdb_cluster.backup.repository.stores import RetryPolicy
 from iotdb_cluster.cluster.slot_moves import CopyServer
 from iotdb_cluster.cluster.transport.messages import ListedSection
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo, ShardId
 from iotdb_cluster.storage.disk.manifest import ManifestState, manifest_bytes
 from iotdb_cluster.storage.sections import SECTION_SHARDS, SectionKey, section_of
 from tests.backup.scenario import REPOSITORY, WEEK_MS, Plant
+from tests.simulator.disk import SimulatedDisk
 from tests.support.raft_drivers import run_virtual, world_of
 from tests.support.simulated_backups import files_below
 from tests.support.stored_values import stored_doubles

@@ -14,12 +14,12 @@ from iotdb_cluster.cluster.transport import Deadline, messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import commands
 from iotdb_cluster.raft import ConfChange, ConfChangeSingle, ConfChangeType, ConfState, Entries, Message, RaftSnapshot
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.simulation.nodes import node_name
-from iotdb_cluster.simulation.swarm import cheap_passwords
-from iotdb_cluster.simulation.syncs import SlowSyncs
 from iotdb_cluster.storage import MoveStage
 from tests.raft.memory_log import MemoryLog
+from tests.simulator.disk import PowerCut, SimulatedDisk
+from tests.simulator.nodes import node_name
+from tests.simulator.swarm import cheap_passwords
+from tests.simulator.syncs import SlowSyncs
 from tests.support.simulated_cluster import Trial
 
 LEARNER = 999

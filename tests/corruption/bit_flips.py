@@ -32,7 +32,7 @@ from iotdb_cluster.data.entries import CreateSeriesEntry, EntryHeader, ListParti
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.schema import SeriesSpec
-from iotdb_cluster.simulation.disk import SimulatedDisk
+from tests.simulator.disk import SimulatedDisk
 from tests.storage.window_statistics import statistics_of
 from tests.support import log_model
 

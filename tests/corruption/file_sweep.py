@@ -15,10 +15,10 @@ from typing import Any
 from iotdb_cluster.common.errors import CallerError, SystemFault
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.checked_node import CheckedNode
-from iotdb_cluster.simulation.file_loss import DiskImage, FileLoss, possible_losses, put_back, take_image
-from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
-from iotdb_cluster.simulation.swarm import cheap_passwords
+from tests.simulator.checked_node import CheckedNode
+from tests.simulator.file_loss import DiskImage, FileLoss, possible_losses, put_back, take_image
+from tests.simulator.nodes import PARTITION_MS, node_name
+from tests.simulator.swarm import cheap_passwords
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

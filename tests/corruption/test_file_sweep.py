@@ -8,11 +8,11 @@ from functools import cache
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.simulation.file_loss import Damage, FileLoss
-from iotdb_cluster.simulation.nodes import PARTITION_MS
-from iotdb_cluster.simulation.swarm import cheap_passwords
 from tests.corruption import file_sweep
 from tests.corruption.file_sweep import VICTIM, StoppedCluster, check_alone, check_with_peers, one_of_each_kind
+from tests.simulator.file_loss import Damage, FileLoss
+from tests.simulator.nodes import PARTITION_MS
+from tests.simulator.swarm import cheap_passwords
 from tests.support.silent_loss import doctor
 from tests.support.simulated_sessions import SqlSession
 

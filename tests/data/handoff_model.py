@@ -60,8 +60,8 @@ from iotdb_cluster.data.moves import (
 )
 from iotdb_cluster.data.outcomes import EntryResult
 from iotdb_cluster.schema import PathPattern, SeriesSpec
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ShardId, StagedShard
+from tests.simulator.disk import PowerCut, SimulatedDisk
 from tests.support.store_contents import copy_of
 
 PATHS = {5: "root.a", 6: "root.b"}

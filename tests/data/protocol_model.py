@@ -55,7 +55,7 @@ from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.data.outcomes import EntryResult, NotReady, Retiring
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.schema import PathPattern, SeriesSpec
-from iotdb_cluster.simulation.disk import SimulatedDisk
+from tests.simulator.disk import SimulatedDisk
 
 DATABASE, PATH, DEVICE = 5, "root.sg", "root.sg.d"
 SERIES = ("s1", "s2")

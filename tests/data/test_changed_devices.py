@@ -15,7 +15,7 @@ from iotdb_cluster.data import changed_devices
 from iotdb_cluster.data.change_tracking import ChangeTrackers, ReleaseChanges, TrackedSource
 from iotdb_cluster.data.changes import RangeDeleted
 from iotdb_cluster.schema import PathPattern, split_path
-from iotdb_cluster.simulation.thresholds import preset, use_thresholds
+from tests.simulator.thresholds import preset, use_thresholds
 
 SOURCE_ID, VIEW_ID = 5, 7
 SOURCE = TrackedSource((SOURCE_ID,), (), 1_000, 0, "")

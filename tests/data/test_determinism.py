@@ -32,7 +32,7 @@ from iotdb_cluster.data.entries import (
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
+from tests.simulator.disk import PowerCut, SimulatedDisk
 
 DATABASES = {5: "root.sg", 6: "root.other"}
 KINDS = {"a": DataType.INT64, "b": DataType.DOUBLE, "c": DataType.TEXT, "d": DataType.BOOLEAN}

@@ -17,12 +17,12 @@ from iotdb_cluster.data.corrections import partial_corrections
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.touched_points import touched_points
 from iotdb_cluster.schema import PathPattern, SchemaTree
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId
 from tests.data.random_blocks import DEVICES
 from tests.data.random_entries import RandomEntries
 from tests.data.test_recorded_entries import CLAIM, DATABASE, LINK_CLAIM, SLOT, VIEW, applied, refusal, validated
 from tests.meta.generated_logs import Recording, replaced
+from tests.simulator.disk import SimulatedDisk
 
 LIMITS = {
     "data.schema_slot": {"OPEN_INTENTS_MAX": 3, "OPEN_SHARD_DELETES_MAX": 5, "PARTITIONS_PER_DATABASE_MAX": 2},

@@ -43,8 +43,8 @@ from iotdb_cluster.data.moves import OwnSlots
 from iotdb_cluster.data.outcomes import DONE, EntryResult, NotReady, Retiring, StaleRequest
 from iotdb_cluster.data.state import DataGroupState, ShardState, SlotState
 from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec, template_declarations
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ShardId
+from tests.simulator.disk import PowerCut, SimulatedDisk
 
 DATABASE_ID = 5
 SLOT = 40

@@ -12,9 +12,9 @@ from iotdb_cluster.data.cleanup_entries import CloseShards, MarkShards
 from iotdb_cluster.data.entries import DropDatabaseEntry, OpenShard
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.runtime.world import replace_file
-from iotdb_cluster.simulation.file_loss import Damage, DiskImage, FileLoss, possible_losses, put_back, take_image
 from iotdb_cluster.storage import ShardId, StagedShard
 from tests.data.test_group import DATABASE_ID, SLOT, Log
+from tests.simulator.file_loss import Damage, DiskImage, FileLoss, possible_losses, put_back, take_image
 
 DIRECTORY = "/data/group1"
 UNITS = f"{DIRECTORY}/units"

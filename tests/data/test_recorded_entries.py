@@ -35,7 +35,7 @@ from iotdb_cluster.data.bodies import BODY_TYPES, EntryKind
 from iotdb_cluster.data.entries import EntryHeader
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.schema import PathPattern, SeriesChange, SeriesSpec
-from iotdb_cluster.simulation.disk import SimulatedDisk
+from tests.simulator.disk import SimulatedDisk
 
 RECORDED = Path(__file__).with_name("entries.txt")
 DATABASE, VIEW, DROPPED, UNKNOWN = 5, 6, 7, 8

@@ -14,9 +14,9 @@ from iotdb_cluster.data.entries import EntryHeader, InstalledCounts, InstallShar
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.moves import Fence, OwnSlots
 from iotdb_cluster.data.outcomes import EntryResult
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage.disk.manifest import ManifestState, manifest_bytes
 from iotdb_cluster.storage.disk.restore_stage import RestoredCopy
+from tests.simulator.disk import SimulatedDisk
 
 DATABASE, VIEW, SLOT, TOKEN = 5, 6, 40, 77
 COUNTS = InstalledCounts(4, 2, 2, 1)

@@ -8,7 +8,7 @@ from iotdb_cluster.data.entries import EntryHeader, OpenShard, encode
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.data.moves import DropSlots, Fence, OwnSlots
 from iotdb_cluster.data.outcomes import NotReady
-from iotdb_cluster.simulation.disk import SimulatedDisk
+from tests.simulator.disk import SimulatedDisk
 
 SLOT = 40
 LIFE = OwnSlots(((SLOT, SLOT, 2),), 1), Fence(20, ((SLOT, SLOT, 3),), 20), DropSlots(((SLOT, SLOT, 3),), 21)

@@ -36,9 +36,9 @@ from iotdb_cluster.data.moves import DiscardImport, Dissolve, DropSlots, Fence, 
 from iotdb_cluster.data.outcomes import DONE, EntryResult, NotReady
 from iotdb_cluster.data.state import DataGroupState
 from iotdb_cluster.schema import PathPattern, SchemaTree, SeriesSpec
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import StagedShard
 from iotdb_cluster.storage.disk.move_stage import checksum_of
+from tests.simulator.disk import PowerCut, SimulatedDisk
 
 DATABASE_ID, SLOT = 5, 40
 SHAPE = shape_of(("s",), (DataType.INT64,))

@@ -19,9 +19,6 @@ from itertools import count, takewhile
 import click
 
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.simulation.nodes import warm_up_parsers
-from iotdb_cluster.simulation.runs import current_commit
-from iotdb_cluster.simulation.thresholds import declared_thresholds
 from tests.installation.pairs import Pairs
 from tests.installation.plan import ROUNDS, Plan, Rounds, draw_plan, parse_rounds
 from tests.installation.presets import PRESETS
@@ -29,6 +26,9 @@ from tests.installation.processes import run_on_processes
 from tests.installation.reduction import reduce_failure
 from tests.installation.scenario import Outcome
 from tests.installation.simulated import simulate
+from tests.simulator.nodes import warm_up_parsers
+from tests.simulator.runs import current_commit
+from tests.simulator.thresholds import declared_thresholds
 
 Run = Callable[[Plan], Outcome]
 

@@ -11,10 +11,10 @@ from typing import Any
 
 from iotdb_cluster.cli.shell.sql_command import sql
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.simulation.client import SimulatedClient
 from tests.installation.commands import run_command
 from tests.installation.model import Violation
 from tests.installation.wire import TIMEOUT_S, WRONG_LOGIN, Login, RequestFailed, post
+from tests.simulator.client import SimulatedClient
 
 SUCCESS_CODES = (200, 400)  # the second suggests another node
 INTERNAL_ERROR = 305

@@ -9,9 +9,9 @@ from random import Random
 
 from iotdb_cluster.runtime.channels import LINK_CONTENT_TYPE, ChannelError, Endpoint
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.world import Simulation
 from tests.installation.cluster import Cluster
 from tests.installation.wire import Login, RequestFailed, post
+from tests.simulator.world import Simulation
 from tests.support.simulated_wan import FAILURE_S, NEW_NODE_SHARE, Fate
 
 

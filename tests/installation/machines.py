@@ -12,10 +12,10 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.node import ClusterNode
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.file_loss import DiskImage, put_back, take_image
-from iotdb_cluster.simulation.nodes import node_name
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.file_loss import DiskImage, put_back, take_image
+from tests.simulator.nodes import node_name
+from tests.simulator.world import Simulation
 
 GRACE_S = 90  # of a shortened TTL or a step of the clocks; longer than any mistake lasts
 DISK_RESERVE_BYTES = 16 * MIB

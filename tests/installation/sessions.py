@@ -15,7 +15,6 @@ from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import LocatedFinding
 from iotdb_cluster.operations.findings import findings
-from iotdb_cluster.simulation.client import send_admin_request
 from tests.installation.clients import (
     execute_in,
     execute_in_session,
@@ -29,6 +28,7 @@ from tests.installation.model import Violation
 from tests.installation.queries import Result
 from tests.installation.refusals import NO_SPACE_FOR_UNDO, Refusals
 from tests.installation.wire import TIMEOUT_S, Login, RequestFailed
+from tests.simulator.client import send_admin_request
 
 T = TypeVar("T")
 

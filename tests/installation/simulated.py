@@ -30,12 +30,6 @@ from iotdb_cluster.server.mqtt.listener import MqttPort
 from iotdb_cluster.server.node import GC_THRESHOLDS
 from iotdb_cluster.server.open_files import DescriptorBudget
 from iotdb_cluster.server.postgres.listener import PostgresPort
-from iotdb_cluster.simulation import nodes
-from iotdb_cluster.simulation.checked_node import ComparingNode
-from iotdb_cluster.simulation.nodes import node_name
-from iotdb_cluster.simulation.swarm import cheap_passwords
-from iotdb_cluster.simulation.thresholds import draw_thresholds, preset, use_thresholds
-from iotdb_cluster.simulation.world import Simulation
 from tests.installation.cluster import Address, Port
 from tests.installation.line import Line, LineChannel
 from tests.installation.machines import DISK_RESERVE_BYTES, GRACE_S, DiskCopy, Machines
@@ -44,6 +38,12 @@ from tests.installation.plan import Plan
 from tests.installation.presets import CENTER_PARTITION_MS
 from tests.installation.scenario import LIMIT_MS, Outcome, Scenario
 from tests.installation.webhooks import SimulatedWebhook
+from tests.simulator import nodes
+from tests.simulator.checked_node import ComparingNode
+from tests.simulator.nodes import node_name
+from tests.simulator.swarm import cheap_passwords
+from tests.simulator.thresholds import draw_thresholds, preset, use_thresholds
+from tests.simulator.world import Simulation
 
 PORTS = {"meta": nodes.META_PORT, "client": nodes.CLIENT_PORT, "web": 18080, "mqtt": 1883, "postgres": 5432}
 CENTER_NODE = 51

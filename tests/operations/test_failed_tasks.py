@@ -23,7 +23,7 @@ from iotdb_cluster.operations import failed_tasks
 from iotdb_cluster.runtime.node_tasks import FatalTask, NodeTasks
 from iotdb_cluster.runtime.tasks import Tasks
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.nodes import node_name
+from tests.simulator.nodes import node_name
 from tests.support.recorded_messages import RecordingMessenger
 from tests.support.silent_loss import doctor
 from tests.support.simulated_cluster import LoadedTrial

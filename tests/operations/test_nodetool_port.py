@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.common.errors import InvariantViolation
-from iotdb_cluster.simulation.nodes import node_name, nodetool_port
+from tests.simulator.nodes import node_name, nodetool_port
 from tests.support.simulated_cluster import Trial
 
 COMMANDS = [

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.simulation.nodes import PARTITION_MS
 from tests.backup.scenario import REPOSITORY, WEEK_MS, Plant
+from tests.simulator.nodes import PARTITION_MS
 from tests.support.simulated_backups import wait_for_job
 from tests.support.simulated_cluster import Trial
 

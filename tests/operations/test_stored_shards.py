@@ -16,7 +16,7 @@ from iotdb_cluster.common.limits import GIB, KIB, MIB
 from iotdb_cluster.meta import NodeAddress
 from iotdb_cluster.operations import stored_shards
 from iotdb_cluster.operations.stored_shards import shard_memory_findings
-from iotdb_cluster.simulation.nodes import PARTITION_MS
+from tests.simulator.nodes import PARTITION_MS
 from tests.support.silent_loss import doctor
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

@@ -24,11 +24,11 @@ from operator import methodcaller
 from pathlib import Path
 from typing import Any, TypeVar
 
-from iotdb_cluster.simulation.thresholds import draw_thresholds
 from tests.query.fleet_scripts import FleetScript, Records
 from tests.query.model import Query, Refused, Row, float32
 from tests.query.scripts import Change, Script
 from tests.query.tree_scripts import TreeScript
+from tests.simulator.thresholds import draw_thresholds
 from tests.support.processes import Processes
 from tests.support.replay import Case, TranscriptSession, same
 from tests.support.tuned_nodes import tuned

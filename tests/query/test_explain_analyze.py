@@ -12,11 +12,11 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.common.cache import clear_caches
-from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from iotdb_cluster.storage import describe_chunk_file
 from iotdb_cluster.storage.chunk.pages import PageReader
 from iotdb_cluster.storage.maintenance.scheduler import CompactionScheduler
 from tests.query.test_statistics import SHARD_TICKS, TICK, History, queries
+from tests.simulator.thresholds import preset, use_thresholds
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

@@ -20,9 +20,9 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.rpc.handler import InsertKind
-from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from iotdb_cluster.storage import statistics_disabled
 from tests.query.naive_points import rounded
+from tests.simulator.thresholds import preset, use_thresholds
 from tests.storage.old_files import OldFormat, old_files
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession

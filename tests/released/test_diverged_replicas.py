@@ -12,7 +12,7 @@ import pytest
 
 from iotdb_cluster.cluster.config import Settings
 from iotdb_cluster.raft import Entries
-from iotdb_cluster.simulation.nodes import node_address, node_name
+from tests.simulator.nodes import node_address, node_name
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

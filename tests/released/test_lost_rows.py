@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT, node_name
 from tests.support.simulated_backups import run_job
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

@@ -189,7 +189,7 @@ def module_name(path: Path) -> str:
 
 @cache
 def layer_of(module: str) -> str:
-    matches = [layer for layer in (*LAYERS, "simulation") if f"{module}.".startswith(f"{layer}.")]
+    matches = [layer for layer in LAYERS if f"{module}.".startswith(f"{layer}.")]
     return OTHER_LAYER.get(module) or max(matches, key=len, default="")
 
 

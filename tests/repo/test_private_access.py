@@ -54,6 +54,8 @@ def test_each_form_of_a_use_is_found(code: str) -> None:
 def test_private_member_use_in_tests_stays_within_limit() -> None:
     uses = []
     for path in [*ROOT.glob("tests/**/*.py"), *ROOT.glob("bench/**/*.py")]:
+        if path.is_relative_to(ROOT / "tests/simulator"):  # it implements an event loop, with the internals of asyncio
+            continue
         if not POSSIBLE_USE.search(source := path.read_text()):
             continue
         for node in ast.walk(ast.parse(source)):

@@ -32,7 +32,7 @@ RESTRICTED = {
     ),
     r"""replace\(['"]`['"], ['"]``""": ("sql_names.backquoted", "common/sql_names.py"),
 }
-OWN_NAMES = ("cli/migrate/state.py", "cli/local_cluster/demo", "table_sql/execute/", "simulation/")  # no user's names
+OWN_NAMES = ("cli/migrate/state.py", "cli/local_cluster/demo", "table_sql/execute/")  # no user's names
 
 
 def unquoted_names(source: str) -> Iterator[str]:

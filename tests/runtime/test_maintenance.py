@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.runtime.job_activity import FORGET_MS, OVERDUE_MS, note_failure, note_progress
 from iotdb_cluster.runtime.maintenance import MaintenanceJob, MaintenanceRunner
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.world import Simulation
 
 INTERVAL_MS = 10_000
 

@@ -14,8 +14,8 @@ from iotdb_cluster.raft import log as raft_log
 from iotdb_cluster.runtime import node_tasks
 from iotdb_cluster.runtime.node_tasks import RETRIES, STREAK_GAP_MS, FatalTask, NodeTasks
 from iotdb_cluster.runtime.tasks import cancel_and_wait, completes_within
-from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.storage.shards import positions
+from tests.simulator.world import Simulation
 from tests.support.raft_drivers import run_virtual
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.rpc.client_records import ClientRecords
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT
 from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
 from tests.support.simulated_cluster import Trial

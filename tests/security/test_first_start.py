@@ -14,8 +14,8 @@ from iotdb_cluster.cluster.config.keys import KEYS
 from iotdb_cluster.cluster.config.unknown_keys import STORAGE_KEYS, is_security_key
 from iotdb_cluster.server.arguments import parse_arguments, read_settings
 from iotdb_cluster.server.other_machines import check_peer_security
-from iotdb_cluster.simulation.nodes import node_main, node_settings
-from iotdb_cluster.simulation.world import NodeFailed, Simulation
+from tests.simulator.nodes import node_main, node_settings
+from tests.simulator.world import NodeFailed, Simulation
 from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
 from tests.support.simulated_cluster import Trial

@@ -12,8 +12,8 @@ import pytest
 from iotdb_cluster.cluster.config import LoadedSettings
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, Status
-from iotdb_cluster.simulation.nodes import send_nodetool_command
-from iotdb_cluster.simulation.world import NodeFailed
+from tests.simulator.nodes import send_nodetool_command
+from tests.simulator.world import NodeFailed
 from tests.support.commands import run_iotdb
 from tests.support.processes import Processes
 from tests.support.simulated_cluster import Trial

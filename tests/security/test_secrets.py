@@ -18,7 +18,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.access.hashing_queue import HashingQueue
 from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.accounts import SessionEnded
-from iotdb_cluster.simulation.nodes import node_name
+from tests.simulator.nodes import node_name
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

@@ -13,8 +13,8 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.accounts import SessionEnded
 from iotdb_cluster.rpc.codec.idl import client
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT, node_name
 from tests.support import mqtt_packets as mqtt
 from tests.support.http_calls import HttpCaller
 from tests.support.simulated_cluster import Trial

@@ -61,9 +61,7 @@ def test_docker_image_installs_all_dependencies_from_lock_file() -> None:
     assert "--require-hashes --requirement /source/requirements/server.lock" in instructions("RUN")[0]
     assert "--no-deps /source " in instructions("RUN")[1]
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    required = {
-        re.split(r"[<>=]", line)[0] for line in project["dependencies"] + project["optional-dependencies"]["mqtt"]
-    }
+    required = {re.split(r"[<>=]", line)[0] for line in project["dependencies"]}
     assert required <= set(re.findall(r"^([\w-]+)==", (ROOT / "requirements/server.lock").read_text(), re.MULTILINE))
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from iotdb_cluster.server.processes.supervisor import Watchdog
-from iotdb_cluster.simulation.nodes import node_name
+from tests.simulator.nodes import node_name
 from tests.support.simulated_cluster import Trial
 
 

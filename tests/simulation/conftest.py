@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from iotdb_cluster.simulation.swarm import cheap_passwords
+from tests.simulator.swarm import cheap_passwords
 
 
 @pytest.fixture(scope="module", autouse=True)

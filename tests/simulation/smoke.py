@@ -14,8 +14,8 @@ from typing import Any
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.client import UNKNOWN_OUTCOME_CODES, SimulatedClient
-from iotdb_cluster.simulation.nodes import (
+from tests.simulator.client import UNKNOWN_OUTCOME_CODES, SimulatedClient
+from tests.simulator.nodes import (
     CLIENT_PORT,
     NAMES,
     SERVES_AGAIN_MS,
@@ -25,8 +25,8 @@ from iotdb_cluster.simulation.nodes import (
     until_serving,
     verify,
 )
-from iotdb_cluster.simulation.transport import NetworkFaults
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.transport import NetworkFaults
+from tests.simulator.world import Simulation
 
 DEVICES = 4
 WRITERS = 3

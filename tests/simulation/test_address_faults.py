@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.simulation.address_faults import ADDRESS_KINDS, draw_address_fault
-from iotdb_cluster.simulation.swarm import Swarm
+from tests.simulator.address_faults import ADDRESS_KINDS, draw_address_fault
+from tests.simulator.swarm import Swarm
 
 pytestmark = pytest.mark.slow
 

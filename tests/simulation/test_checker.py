@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from iotdb_cluster.simulation.history import (
+from tests.simulator.history import (
     Action,
     CellValues,
     ClientOperation,
@@ -21,7 +21,7 @@ from iotdb_cluster.simulation.history import (
     WriteCell,
     project,
 )
-from iotdb_cluster.simulation.linearizability import (
+from tests.simulator.linearizability import (
     NotLinearizable,
     SearchLimitExceeded,
     check_history,

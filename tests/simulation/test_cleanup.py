@@ -14,9 +14,9 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.cleanup_entries import BeginCleanup, CloseShards, EndCleanup, MarkShards, RemoveDevices
 from iotdb_cluster.dialects.write_outcomes import exceeds_limit
-from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
 from iotdb_cluster.storage.disk.filenames import parse_shard_name
 from tests.simulation.test_shards import cluster_of
+from tests.simulator.nodes import PARTITION_MS, node_name
 from tests.support.line_protocol import rejected_lines, send
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

@@ -4,7 +4,7 @@ import json
 
 from click.testing import CliRunner
 
-from iotdb_cluster.simulation.__main__ import main
+from tests.simulator.__main__ import main
 
 
 def test_simulation_command_fails_if_time_runs_out_before_all_seeds_start() -> None:

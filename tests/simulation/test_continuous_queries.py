@@ -6,8 +6,8 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_MS
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import (
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import (
     CLIENT_PORT,
     NAMES,
     SERVES_AGAIN_MS,
@@ -15,7 +15,7 @@ from iotdb_cluster.simulation.nodes import (
     node_settings,
     until_serving,
 )
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.world import Simulation
 
 DURATION_S = 60
 POINTS_PER_S = 4  # source points per second

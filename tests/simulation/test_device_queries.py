@@ -15,8 +15,8 @@ from iotdb_cluster.coordinator.read import slow_shapes
 from iotdb_cluster.coordinator.read.local_reads import LocalReads
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.query.requests import Aggregate, MatchSets, ReadPages
-from iotdb_cluster.simulation.client import InsertRow, SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
+from tests.simulator.client import InsertRow, SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT, node_name
 from tests.support.fast_path import set_fast_path
 from tests.support.simulated_cluster import Trial
 

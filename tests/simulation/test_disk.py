@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
+from tests.simulator.disk import PowerCut, SimulatedDisk
 
 
 def content(disk: SimulatedDisk, path: str) -> bytes:

@@ -14,8 +14,9 @@ from iotdb_cluster.coordinator.read.dependencies import Dependencies
 from iotdb_cluster.coordinator.read.local_queries import LocalQueries, ResultCache
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.rpc.handler import ResultHeader
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import (
+from iotdb_cluster.sql.ast.statements import Statement
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import (
     CLIENT_PORT,
     NAMES,
     SERVES_AGAIN_MS,
@@ -23,8 +24,7 @@ from iotdb_cluster.simulation.nodes import (
     node_settings,
     until_serving,
 )
-from iotdb_cluster.simulation.world import SimulatedWorkers, Simulation
-from iotdb_cluster.sql.ast.statements import Statement
+from tests.simulator.world import SimulatedWorkers, Simulation
 from tests.support.fast_path import set_fast_path
 
 QUERIES = [

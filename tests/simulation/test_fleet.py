@@ -6,10 +6,10 @@ from contextlib import nullcontext
 
 import pytest
 
-from iotdb_cluster.simulation.client import InsertRow
-from iotdb_cluster.simulation.history import ClientOperation, DeleteCells, SeriesHistory, WriteCell
-from iotdb_cluster.simulation.linearizability import count_bounds
-from iotdb_cluster.simulation.nodes import FLEET_NODE, small_groups
+from tests.simulator.client import InsertRow
+from tests.simulator.history import ClientOperation, DeleteCells, SeriesHistory, WriteCell
+from tests.simulator.linearizability import count_bounds
+from tests.simulator.nodes import FLEET_NODE, small_groups
 from tests.storage.old_files import OldFormat, old_files
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial

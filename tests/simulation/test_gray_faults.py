@@ -8,7 +8,7 @@ from itertools import pairwise
 import pytest
 
 from iotdb_cluster.runtime.world import Pool, World, read_file, replace_file
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.world import Simulation
 
 
 def stall_a_write(simulation: Simulation, synced: list[float]) -> None:

@@ -12,10 +12,10 @@ import pytest
 
 from iotdb_cluster.common.errors import InvariantViolation
 from iotdb_cluster.raft import ConfState, Entries, HardState, Message, MessageType, RaftSnapshot
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.simulation.file_loss import flip_random_bit
-from iotdb_cluster.simulation.invariants import CHECK_TURNS, DIGEST_ENTRIES, InvariantChecker
-from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun
+from tests.simulator.disk import PowerCut, SimulatedDisk
+from tests.simulator.file_loss import flip_random_bit
+from tests.simulator.invariants import CHECK_TURNS, DIGEST_ENTRIES, InvariantChecker
+from tests.simulator.loop import NODE_RUN, NodeRun
 
 
 @dataclass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.simulation.growth import run_sequence
+from tests.simulator.growth import run_sequence
 
 pytestmark = pytest.mark.slow
 

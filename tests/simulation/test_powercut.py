@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.simulation.powercut import CutResult, run_cut, run_cuts
+from tests.simulator.powercut import CutResult, run_cut, run_cuts
 
 pytestmark = pytest.mark.slow
 

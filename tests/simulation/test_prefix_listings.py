@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT, node_name
 from tests.support.simulated_cluster import Trial
 
 SETUP = (

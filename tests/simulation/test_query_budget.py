@@ -15,9 +15,9 @@ from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.coordinator.read.local_queries import LocalQueries
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT, NAMES, SERVES_AGAIN_MS, node_main, node_settings, until_serving
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT, NAMES, SERVES_AGAIN_MS, node_main, node_settings, until_serving
+from tests.simulator.world import Simulation
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,7 @@ import pytest
 
 from iotdb_cluster.common.limits import QUERY_IDS_PER_NODE
 from iotdb_cluster.rpc.handler import ResultSet
-from iotdb_cluster.simulation.client import InsertRow
+from tests.simulator.client import InsertRow
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

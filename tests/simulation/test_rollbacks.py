@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.simulation.rollbacks import ROLLBACK_KINDS, RollbackPlan, draw_rollback
-from iotdb_cluster.simulation.swarm import Swarm
+from tests.simulator.rollbacks import ROLLBACK_KINDS, RollbackPlan, draw_rollback
+from tests.simulator.swarm import Swarm
 
 pytestmark = pytest.mark.slow
 

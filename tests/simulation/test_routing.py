@@ -7,9 +7,9 @@ import pytest
 
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.data.group import DataGroup
-from iotdb_cluster.simulation.nodes import PARTITION_MS
-from iotdb_cluster.simulation.world import Simulation
 from tests.simulation.test_shards import DEVICES, Cluster
+from tests.simulator.nodes import PARTITION_MS
+from tests.simulator.world import Simulation
 from tests.support.fast_path import set_fast_path
 
 PARTITIONS = 14

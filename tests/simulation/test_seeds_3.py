@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.simulation.swarm import run_seed
 from tests.simulation.seeds import part
+from tests.simulator.swarm import run_seed
 
 pytestmark = pytest.mark.slow
 

@@ -10,9 +10,9 @@ from iotdb_cluster.common.errors import NotLeader
 from iotdb_cluster.common.request_ids import RequestId
 from iotdb_cluster.common.shard_keys import key_bucket, key_partition
 from iotdb_cluster.meta import command_codec, commands
-from iotdb_cluster.simulation.client import InsertRow
-from iotdb_cluster.simulation.nodes import PARTITION_MS, SERVES_AGAIN_MS, send_nodetool_command, until_serving
 from tests.simulation.test_shards import DEVICES, Cluster, cluster_of
+from tests.simulator.client import InsertRow
+from tests.simulator.nodes import PARTITION_MS, SERVES_AGAIN_MS, send_nodetool_command, until_serving
 from tests.support.store_contents import all_files
 
 

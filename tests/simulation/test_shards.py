@@ -18,10 +18,10 @@ from iotdb_cluster.coordinator.read.group_reader import GroupReader
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.partition.buckets import device_hashes
 from iotdb_cluster.runtime.world import World, read_file
-from iotdb_cluster.simulation.checked_node import CheckedNode
-from iotdb_cluster.simulation.client import InsertRow, SimulatedClient
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.nodes import (
+from tests.simulator.checked_node import CheckedNode
+from tests.simulator.client import InsertRow, SimulatedClient
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.nodes import (
     CLIENT_PORT,
     META_PORT,
     PARTITION_MS,
@@ -31,7 +31,7 @@ from iotdb_cluster.simulation.nodes import (
     send_nodetool_command,
     until_serving,
 )
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.world import Simulation
 from tests.support.fast_path import set_fast_path
 from tests.support.store_contents import all_files
 

@@ -12,9 +12,9 @@ from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
 from iotdb_cluster.cluster.replicas.local_counts import LocalCounter
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.simulation.nodes import META_PORT, PARTITION_MS, node_name
 from iotdb_cluster.storage import ShardId
 from iotdb_cluster.tables.scans import devices
+from tests.simulator.nodes import META_PORT, PARTITION_MS, node_name
 from tests.support.silent_loss import doctor, lose_files, point_counts, shard_of
 from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial

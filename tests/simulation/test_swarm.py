@@ -14,12 +14,12 @@ import pytest
 from iotdb_cluster.cluster.replicas.leadership import Leadership
 from iotdb_cluster.cluster.replicas.step_down import StepDown
 from iotdb_cluster.dialects import DIALECTS
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.nemesis import Nemesis
-from iotdb_cluster.simulation.parameters import DOMAIN_KINDS, FAULT_KINDS, FILE_KINDS, FaultPlan
-from iotdb_cluster.simulation.swarm import Swarm, SwarmFailure, run_seed
-from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.sql.parser import current_parser, is_warm
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.nemesis import Nemesis
+from tests.simulator.parameters import DOMAIN_KINDS, FAULT_KINDS, FILE_KINDS, FaultPlan
+from tests.simulator.swarm import Swarm, SwarmFailure, run_seed
+from tests.simulator.world import Simulation
 
 FIVE_NODES = 11
 LATE_S = 0.5

@@ -6,13 +6,13 @@ import pytest
 
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.checked_node import CheckedNode
-from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS, node_settings, shard_settings, until_serving
-from iotdb_cluster.simulation.tables.clients import MODELS, TableClients, small_steps
-from iotdb_cluster.simulation.tables.corrections import CORRECTION_MODELS
-from iotdb_cluster.simulation.tables.models import ChurnWorkload, TableWorkload
-from iotdb_cluster.simulation.tables.signals import SignalWorkload
-from iotdb_cluster.simulation.world import NodeMain, Simulation
+from tests.simulator.checked_node import CheckedNode
+from tests.simulator.nodes import NAMES, PARTITION_MS, node_settings, shard_settings, until_serving
+from tests.simulator.tables.clients import MODELS, TableClients, small_steps
+from tests.simulator.tables.corrections import CORRECTION_MODELS
+from tests.simulator.tables.models import ChurnWorkload, TableWorkload
+from tests.simulator.tables.signals import SignalWorkload
+from tests.simulator.world import NodeMain, Simulation
 
 
 def run_workload(model: type[TableWorkload], seed: int, bursts: int = 8) -> None:

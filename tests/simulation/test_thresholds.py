@@ -7,7 +7,7 @@ from importlib import import_module
 
 import pytest
 
-from iotdb_cluster.simulation.thresholds import (
+from tests.simulator.thresholds import (
     declared_thresholds,
     draw_thresholds,
     module_sources,

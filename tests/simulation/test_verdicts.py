@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from iotdb_cluster import simulation
 from iotdb_cluster.cluster.transport import COUNT_CURRENT_POINTS, CountPoints
 from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
 from iotdb_cluster.storage import ShardId
+from tests import simulator
 from tests.simulation.test_short_replica import NO_CLEANUP, POINTS, filled
 from tests.support.silent_loss import doctor, lose_files, point_counts
 from tests.support.simulated_cluster import Trial
@@ -124,6 +124,6 @@ def test_simulation_fails_if_an_undamaged_replica_is_marked_as_corrupt() -> None
 
 
 def test_every_simulation_runs_checked_nodes() -> None:
-    sources = {path.name: path.read_text() for path in Path(simulation.__file__).parent.rglob("*.py")}
+    sources = {path.name: path.read_text() for path in Path(simulator.__file__).parent.rglob("*.py")}
     users = [name for name, text in sources.items() if "ClusterNode(" in text or "(ClusterNode)" in text]
     assert users == ["checked_node.py"]

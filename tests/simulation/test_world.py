@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.disk import PowerCut
-from iotdb_cluster.simulation.loop import SimulationDeadlock, VirtualLoop
-from iotdb_cluster.simulation.world import NodeFailed, Simulation, SimulationTimeout
+from tests.simulator.disk import PowerCut
+from tests.simulator.loop import SimulationDeadlock, VirtualLoop
+from tests.simulator.world import NodeFailed, Simulation, SimulationTimeout
 
 PORT = 4000
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.simulation.zone_loss import run_zone_loss
+from tests.simulator.zone_loss import run_zone_loss
 
 pytestmark = pytest.mark.slow
 

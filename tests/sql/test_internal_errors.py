@@ -15,9 +15,9 @@ from itertools import product
 import pytest
 
 from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS, Dialect
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT, NAMES, SERVES_AGAIN_MS, node_main, node_settings, until_serving
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT, NAMES, SERVES_AGAIN_MS, node_main, node_settings, until_serving
+from tests.simulator.world import Simulation
 from tests.sql.generator import SETUP, Generator
 
 SELECT_SHARE = 0.7

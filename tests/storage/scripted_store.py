@@ -13,7 +13,6 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import SystemFault
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import disk_is_full
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
 from iotdb_cluster.storage.disk.durable import make_directory
 from iotdb_cluster.storage.disk.manifest import manifest_bytes
@@ -22,6 +21,7 @@ from iotdb_cluster.storage.maintenance.salvage import plan_salvage, write_salvag
 from iotdb_cluster.storage.maintenance.shared_jobs import AnyCompactionJob, AnyFlushJob
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
 from iotdb_cluster.storage.types import ExpectedShard
+from tests.simulator.disk import SimulatedDisk
 from tests.storage.store_model import MAX, MIN
 from tests.support.store_contents import all_files
 

@@ -18,12 +18,12 @@ from iotdb_cluster.common.blocks import Block, Devices, RowBlock, Tablet, shape_
 from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.sparse_columns import compact as compact_column
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from iotdb_cluster.storage import ReadInterface, ShardId, ShardRead, ShardReader, Store, digest_of, scan_devices
 from iotdb_cluster.storage.latest.search import SCALAR_DEVICES_MAX
 from iotdb_cluster.storage.maintenance.deletion_check import DeletionCheck
 from iotdb_cluster.storage.read.point_count import count_points
 from iotdb_cluster.storage.statistics.states import Needs
+from tests.simulator.thresholds import preset, use_thresholds
 from tests.storage.edge_times import EdgeTimes
 from tests.storage.latest_lookup import latest_by_series, latest_of
 from tests.storage.scan_checks import ScanCheck

@@ -11,10 +11,10 @@ import pytest
 from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions
 from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES, PageCache
 from iotdb_cluster.storage.read import inventory
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 

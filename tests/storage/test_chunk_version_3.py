@@ -8,10 +8,10 @@ import random
 from crc32c import crc32c
 
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
+from tests.simulator.disk import SimulatedDisk
 
 FILE = base64.b64decode(
     "SVRTQ0hVTksDAAAAAAAAAHBjbyEDAIQHBAEEHQAAEEECAOD3////////A7gHAAAAAAAAIAAAAAAAAAAAgEGOkAAAfvfvfAIEAAAAAAAAAgEAAC4A"

@@ -17,8 +17,8 @@ from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions, describe_chunk_file
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.old_files import OldFormat, old_files
 from tests.storage.window_statistics import statistics_of

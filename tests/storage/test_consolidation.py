@@ -13,11 +13,11 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import read_file
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import AnyCompactionJob, ShardId, ShardRead, Store, StoreOptions
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.maintenance import compaction_policy, jobs
 from iotdb_cluster.storage.read.device_scan import scan_devices
+from tests.simulator.disk import SimulatedDisk
 from tests.storage.store_model import flush
 from tests.support.store_contents import all_files
 

@@ -14,7 +14,6 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage.chunk import directory, directory_blocks, file_names, index, layout
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.inspection import describe_chunk_file
@@ -26,6 +25,7 @@ from iotdb_cluster.storage.read.sources import file_uses, scan_sources
 from iotdb_cluster.storage.rows.row_set import RowSet
 from iotdb_cluster.storage.store import Store
 from iotdb_cluster.storage.types import NO_POSITION, ExpectedShard, FileInfo, ShardId
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 
 SHARD = ShardId(1, 0)

@@ -14,7 +14,6 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation, SystemFault
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, ShardId, Store, StoreOptions, round_values
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState, manifest_bytes
 from iotdb_cluster.storage.disk.record_file import MARK, RECORD
@@ -22,6 +21,7 @@ from iotdb_cluster.storage.maintenance.compaction_policy import choose_files
 from iotdb_cluster.storage.maintenance.deletion_check import DeletionCheck
 from iotdb_cluster.storage.maintenance.jobs import CompactionJob
 from iotdb_cluster.storage.statistics.states import stored_needs
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 

@@ -12,11 +12,11 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import read_file, replace_file
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
 from iotdb_cluster.storage.disk.manifest import manifest_bytes
 from iotdb_cluster.storage.shards.fingerprint import ShardFingerprint
 from iotdb_cluster.storage.tombstones import ALL_SERIES
+from tests.simulator.disk import SimulatedDisk
 
 SHARD = ShardId(1, 0)
 SHAPE = shape_of(("s",), (DataType.INT64,))

@@ -12,7 +12,6 @@ import pytest
 from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import (
     ShardId,
     ShardRead,
@@ -29,6 +28,7 @@ from iotdb_cluster.storage.read.live_devices import live_devices
 from iotdb_cluster.storage.rows.device_names import DeviceNames, GrowingNames
 from iotdb_cluster.storage.statistics.states import Needs
 from iotdb_cluster.storage.tombstones import Tombstone
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 
 SHARD = ShardId(1, 0)

@@ -13,10 +13,10 @@ from iotdb_cluster.common.blocks import RowBlock, Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, ShardReader, Store, StoreOptions
 from iotdb_cluster.storage.latest import search
 from iotdb_cluster.storage.shards.latest_cache import ENTRY_BYTES, LatestCache
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.latest_lookup import latest_by_series, latest_of
 

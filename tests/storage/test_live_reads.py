@@ -8,11 +8,11 @@ from iotdb_cluster.common.columns import Column, offsets_of
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import InlineWork
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, ValueBounds, latest_points, scan_shards
 from iotdb_cluster.storage.memory import buffers
 from iotdb_cluster.storage.memory.runs import SortedRun
 from iotdb_cluster.storage.rows.time_index import SAMPLE_ROWS, TimeIndex
+from tests.simulator.disk import SimulatedDisk
 from tests.storage.scan_checks import cells_of
 from tests.storage.store_model import flush
 

@@ -16,7 +16,6 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import (
     ShardId,
     ShardRead,
@@ -32,6 +31,7 @@ from iotdb_cluster.storage import (
 from iotdb_cluster.storage.chunk import multi_device_writer
 from iotdb_cluster.storage.read import inventory
 from iotdb_cluster.storage.read.sources import ScanSource
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.old_files import OldFormat, old_files
 from tests.storage.scan_checks import cells_of

@@ -6,13 +6,13 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.disk.filenames import MANIFEST
 from iotdb_cluster.storage.maintenance import scheduler
 from iotdb_cluster.storage.maintenance.compaction_policy import IDLE_MS
 from iotdb_cluster.storage.shards import backlog
 from iotdb_cluster.storage.types import ExpectedShard
+from tests.simulator.disk import PowerCut, SimulatedDisk
 from tests.storage.store_model import flush
 from tests.storage.test_many_tables import compact, read, write
 

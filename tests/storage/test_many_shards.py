@@ -7,9 +7,9 @@ import numpy as np
 from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions
 from iotdb_cluster.storage.shards.shard import Shard
+from tests.simulator.disk import SimulatedDisk
 
 SHARDS = [ShardId(1, partition) for partition in range(20)]
 

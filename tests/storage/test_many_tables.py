@@ -12,10 +12,10 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import SHARED_SHARDS_MIN
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, scan_devices
 from iotdb_cluster.storage.maintenance import scheduler, shared_jobs
 from iotdb_cluster.storage.maintenance.compaction_policy import IDLE_MS
+from tests.simulator.disk import PowerCut, SimulatedDisk
 from tests.storage.store_model import flush
 from tests.support.store_contents import all_files
 

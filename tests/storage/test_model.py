@@ -17,11 +17,11 @@ from hypothesis import strategies as st
 
 from iotdb_cluster.common.columns import factorize
 from iotdb_cluster.common.errors import CorruptData, SystemFault
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, PinnedShard, RowKeys, ShardId, ShardReader, Store, StoreOptions
 from iotdb_cluster.storage.maintenance.deletion_check import DeletionCheck
 from iotdb_cluster.storage.maintenance.standalone import standalone_files
 from iotdb_cluster.storage.tombstones import ALL_SERIES
+from tests.simulator.disk import PowerCut, SimulatedDisk
 from tests.storage import store_model
 from tests.storage.edge_times import PARTITION, EdgeTimes, around
 from tests.storage.old_files import OldFormat, old_files

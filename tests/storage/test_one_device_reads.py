@@ -11,11 +11,11 @@ from iotdb_cluster.common.blocks import shape_of
 from iotdb_cluster.common.columns import DictionaryText, TextColumn
 from iotdb_cluster.common.packed_cells import RowPacker
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, WindowRequest, end_rows, summarize_shards
 from iotdb_cluster.storage.chunk.counters import ReadPath
 from iotdb_cluster.storage.codecs import numbers, strings
 from iotdb_cluster.storage.statistics.states import Needs
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 
 SHARD = ShardId(1, 0)

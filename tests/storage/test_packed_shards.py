@@ -15,13 +15,13 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.simulation.thresholds import use_thresholds
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
 from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.maintenance import packing, stranded
 from iotdb_cluster.storage.maintenance.compaction_policy import IDLE_MS
 from iotdb_cluster.storage.shards.shard import Shard
+from tests.simulator.disk import PowerCut, SimulatedDisk
+from tests.simulator.thresholds import use_thresholds
 from tests.storage import store_model
 from tests.storage.latest_lookup import Series, latest_by_series
 from tests.storage.test_shared_files import WIDTH, History, blocks_of, growth_limit, open_store

@@ -19,13 +19,13 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.world import read_file
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, ShardId, Store, describe_chunk_file
 from iotdb_cluster.storage.chunk import layout, multi_device_writer, page_copies
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.pages import page_record
 from iotdb_cluster.storage.chunk.summary_writer import SummaryWriter
 from iotdb_cluster.storage.shared.parts import whole_file
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.scan_checks import ScanCheck
 from tests.storage.test_model import SHARD, apply, apply_to_model

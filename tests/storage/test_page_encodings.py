@@ -15,11 +15,11 @@ from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column, TextColumn, native
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import EncodingHints
 from iotdb_cluster.storage.codecs.pages import PageEncoder, decode_values, encode_values
+from tests.simulator.disk import SimulatedDisk
 
 LEVELS = (4, 8)
 SHARD = ShardId(1, 0)

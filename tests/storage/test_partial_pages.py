@@ -13,12 +13,12 @@ from iotdb_cluster.common.cache import cache_statistics
 from iotdb_cluster.common.columns import Array, Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ScanCounters, ShardId, ShardRead, Store, scan_shards
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import NumberEncoder, decode_slice
 from iotdb_cluster.storage.read import shard_scan
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 
 ROWS = 1_000

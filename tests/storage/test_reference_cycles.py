@@ -7,7 +7,7 @@ from contextlib import nullcontext
 
 import pytest
 
-from iotdb_cluster.simulation.disk import SimulatedDisk
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.test_shared_files import History
 from tests.support.garbage import cyclic_garbage

@@ -10,11 +10,11 @@ import pytest
 from crc32c import crc32c
 
 from iotdb_cluster.runtime.world import read_file, replace_file
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.chunk.renaming import DeviceRenamer
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo
+from tests.simulator.disk import SimulatedDisk
 
 RELEASED = Path(__file__).parents[1] / "released"
 FILES_PER_RELEASE = 12

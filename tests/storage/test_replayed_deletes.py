@@ -10,8 +10,8 @@ import pytest
 from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 
 DEVICE = "root.sg.d0"

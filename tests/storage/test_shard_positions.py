@@ -10,13 +10,13 @@ from crc32c import crc32c
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.runtime.world import read_file
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.shards.remains import Hole
 from iotdb_cluster.storage.shards.shard import active_tombstones, applicable_tombstones
 from iotdb_cluster.storage.shards.spill import Spill
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import FileInfo
+from tests.simulator.disk import SimulatedDisk
 
 
 def points_in(hole: Hole | None) -> set[tuple[int, int]]:

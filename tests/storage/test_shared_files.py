@@ -15,9 +15,9 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import SHARED_SHARDS_MAX
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
 from iotdb_cluster.storage import ExpectedShard, ShardId, Store, StoreOptions
 from iotdb_cluster.storage.maintenance import shared_jobs, sharing
+from tests.simulator.disk import PowerCut, SimulatedDisk
 from tests.storage import store_model
 from tests.storage.weeks import Weeks
 from tests.storage.window_statistics import statistics_of

@@ -17,7 +17,6 @@ from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import (
     ScanCounters,
     ShardId,
@@ -40,6 +39,7 @@ from iotdb_cluster.storage.read.overlap import overlap_groups
 from iotdb_cluster.storage.read.selection import ScanSelection
 from iotdb_cluster.storage.read.skipping import PageSkipper
 from iotdb_cluster.storage.statistics.states import Needs
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.old_files import OldFormat, old_files
 from tests.storage.scan_checks import Cells, ScanCheck, cells_of

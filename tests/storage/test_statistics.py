@@ -15,11 +15,11 @@ from hypothesis import strategies as st
 from iotdb_cluster.common.blocks import Tablet, shape_of
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, Store, StoreOptions
 from iotdb_cluster.storage.chunk.summary_writer import segment_states
 from iotdb_cluster.storage.statistics.extremes import segment_bounds
 from iotdb_cluster.storage.statistics.states import States, merge_states
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.window_statistics import statistics_of
 

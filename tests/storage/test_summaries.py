@@ -19,10 +19,10 @@ from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.query.requests import Aggregate, AggregateOutput, DevicePart, MeasurementInfo
 from iotdb_cluster.query.shard_reads.aggregation import aggregate
 from iotdb_cluster.query.shard_reads.cursors import ReadableShard
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import RowKeys, ScanCounters, ShardId, Store, describe_chunk_file, statistics_disabled
 from iotdb_cluster.storage.chunk.summary_writer import segment_offsets
 from iotdb_cluster.storage.statistics.states import Needs, States
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 
 SHARD = ShardId(1, 0)

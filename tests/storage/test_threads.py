@@ -19,8 +19,8 @@ from iotdb_cluster.common.limits import INLINE_SORTED_MAX
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import Abandoned, InlineAwareLock, InlineWork, Work
 from iotdb_cluster.runtime.world import RealFileSystem
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, ShardReader, Store, StoreOptions
+from tests.simulator.disk import SimulatedDisk
 from tests.storage.latest_lookup import latest_of
 from tests.storage.window_statistics import statistics_of
 

@@ -14,11 +14,11 @@ from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import compact
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import ShardId, ShardReader, Store, StoreOptions
 from iotdb_cluster.storage.chunk import layout, multi_device_writer
 from iotdb_cluster.storage.chunk.pages import PageReader
 from iotdb_cluster.storage.read import inventory
+from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
 from tests.storage.latest_lookup import Series, latest_by_series
 

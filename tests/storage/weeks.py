@@ -14,8 +14,8 @@ from iotdb_cluster.common.blocks import Devices, Tablet, shape_of
 from iotdb_cluster.common.columns import Column, factorize
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import AnyCompactionJob, RowKeys, ShardId, Store
+from tests.simulator.disk import SimulatedDisk
 from tests.support.simulated_backups import files_below
 from tests.support.stored_values import open_chunk_file
 

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.runtime.cancellation import Abandoned, Work
-from iotdb_cluster.simulation.world import SimulatedWorkers
+from tests.simulator.world import SimulatedWorkers
 
 
 def set_fast_path(monkeypatch: pytest.MonkeyPatch, *, works: bool) -> None:

@@ -18,10 +18,10 @@ from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.rpc.handler import Completion, Session
 from iotdb_cluster.runtime.channels import Channel, Endpoint, no_channel
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.checked_node import ComparingNode
-from iotdb_cluster.simulation.file_loss import DiskImage, put_back, take_image
-from iotdb_cluster.simulation.nodes import META_PORT, node_name, node_settings, send_nodetool_command, until_serving
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.checked_node import ComparingNode
+from tests.simulator.file_loss import DiskImage, put_back, take_image
+from tests.simulator.nodes import META_PORT, node_name, node_settings, send_nodetool_command, until_serving
+from tests.simulator.world import Simulation
 
 POLL_S: Final = 0.2
 FETCH_ROWS: Final = 10_000

@@ -19,7 +19,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Self, TypeVar
 
 from iotdb_cluster.links import messages
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.world import Simulation
 from tests.support.link_ends import Record, SimulatedCluster
 from tests.support.simulated_wan import Fate, SimulatedWan
 

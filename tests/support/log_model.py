@@ -21,9 +21,9 @@ from iotdb_cluster.cluster.log import (
 )
 from iotdb_cluster.cluster.log.durable_log import LogOptions
 from iotdb_cluster.raft import ConfState, Entries, HardState
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.loop import VirtualLoop
-from iotdb_cluster.simulation.world import SimulatedWorkers
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.loop import VirtualLoop
+from tests.simulator.world import SimulatedWorkers
 
 BLOCK = 4096
 DIRECTORY = "/node/log"

@@ -12,7 +12,7 @@ from typing import Any
 from unittest.mock import patch
 
 import iotdb_cluster
-from iotdb_cluster.simulation.loop import VirtualLoop
+from tests.simulator.loop import VirtualLoop
 
 SERVER = str(Path(iotdb_cluster.__file__).parent)
 SIMULATION = f"{SERVER}/simulation"

@@ -40,9 +40,9 @@ from iotdb_cluster.raft import (
 from iotdb_cluster.runtime.maintenance import MaintenanceRunner
 from iotdb_cluster.runtime.node_tasks import NodeTasks
 from iotdb_cluster.runtime.world import Pool, World
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
-from iotdb_cluster.simulation.world import SimulatedClock, SimulatedWorkers
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.loop import NODE_RUN, NodeRun, VirtualLoop
+from tests.simulator.world import SimulatedClock, SimulatedWorkers
 
 T = TypeVar("T")
 TICK_MS = 100

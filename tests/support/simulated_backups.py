@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from iotdb_cluster.runtime.world import read_file, replace_file
-from iotdb_cluster.simulation.disk import SimulatedDisk
+from tests.simulator.disk import SimulatedDisk
 from tests.support.simulated_cluster import Trial
 
 SETTINGS = {"replication": 1, "partition_interval_ms": 604_800_000, "memtable_flush_age_ms": 500}

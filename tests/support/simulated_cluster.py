@@ -18,10 +18,11 @@ from iotdb_cluster.meta.commands import Command
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.raft import ConfState
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.checked_node import CheckedNode
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.nodes import (
+from iotdb_cluster.storage import ShardId
+from tests.simulator.checked_node import CheckedNode
+from tests.simulator.client import SimulatedClient
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.nodes import (
     CLIENT_PORT,
     NODES,
     SERVES_AGAIN_MS,
@@ -32,8 +33,7 @@ from iotdb_cluster.simulation.nodes import (
     until_serving,
     verify,
 )
-from iotdb_cluster.simulation.world import Simulation
-from iotdb_cluster.storage import ShardId
+from tests.simulator.world import Simulation
 
 POLL_S = 0.1
 DEVICES = 3

@@ -8,11 +8,11 @@ import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.reader import ChunkFile
+from tests.simulator.disk import SimulatedDisk
 
 
 def open_chunk_file(data: bytes) -> ChunkFile:

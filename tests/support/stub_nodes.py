@@ -12,8 +12,8 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.runtime.maintenance import MaintenanceRunner
 from iotdb_cluster.runtime.node_tasks import NodeTasks
-from iotdb_cluster.simulation.nodes import node_settings
-from iotdb_cluster.simulation.world import WALL_START_MS, Simulation
+from tests.simulator.nodes import node_settings
+from tests.simulator.world import WALL_START_MS, Simulation
 
 
 async def sleep_ms(duration_ms: float) -> None:

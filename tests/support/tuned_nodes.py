@@ -9,7 +9,7 @@ from unittest.mock import patch
 
 from iotdb_cluster.cli.local_cluster import loopback
 from iotdb_cluster.cli.main import main
-from iotdb_cluster.simulation.thresholds import use_thresholds
+from tests.simulator.thresholds import use_thresholds
 from tests.support.processes import Processes
 
 

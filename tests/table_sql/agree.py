@@ -25,7 +25,7 @@ import numpy as np
 
 from iotdb_cluster.cli.client.connection import RequestRefused, ServerConnection
 from iotdb_cluster.rpc.codec.idl import client
-from iotdb_cluster.simulation.thresholds import draw_thresholds
+from tests.simulator.thresholds import draw_thresholds
 from tests.support.memory_tables import MemoryTables
 from tests.support.processes import Processes
 from tests.support.tsblocks import TsBlockReader

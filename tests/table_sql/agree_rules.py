@@ -23,7 +23,7 @@ from typing import Any
 
 from bench.harness.resources import cpu_ms
 from iotdb_cluster.cli.client.connection import RequestRefused
-from iotdb_cluster.simulation.thresholds import draw_thresholds
+from tests.simulator.thresholds import draw_thresholds
 from tests.support.processes import Processes
 from tests.support.tuned_nodes import tuned
 from tests.table_sql.agree import QUERIES_PER_DATABASE, TableClient, table_script

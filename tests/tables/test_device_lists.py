@@ -14,9 +14,9 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from iotdb_cluster.query.requests import Scan
-from iotdb_cluster.simulation.nodes import small_groups
 from iotdb_cluster.storage import tombstones
 from iotdb_cluster.tables.scans import devices as listings
+from tests.simulator.nodes import small_groups
 from tests.support.fast_path import set_fast_path
 from tests.support.packed_names import pack_all_names
 from tests.support.simulated_cluster import Trial

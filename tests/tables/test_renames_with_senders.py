@@ -7,7 +7,7 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.simulation.client import SimulatedClient
+from tests.simulator.client import SimulatedClient
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession
 

@@ -12,8 +12,8 @@ from iotdb_cluster.runtime.turns import TurnGate, next_turn
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.server.postgres.channel import ClientChannel
 from iotdb_cluster.server.postgres.queries import PipelinedIndexes
-from iotdb_cluster.simulation.nodes import node_name
 from iotdb_cluster.tables.scans import devices
+from tests.simulator.nodes import node_name
 from tests.support.fast_path import set_fast_path
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

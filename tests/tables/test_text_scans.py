@@ -9,10 +9,10 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.simulation.thresholds import use_thresholds
 from iotdb_cluster.storage.chunk import layout, pages
 from iotdb_cluster.storage.read import shard_scan
 from iotdb_cluster.tables.scans import fragment_input
+from tests.simulator.thresholds import use_thresholds
 from tests.storage.old_files import OldFormat, old_files
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, TAG, SqlSession

@@ -19,11 +19,11 @@ from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.query.shard_reads import aggregation
-from iotdb_cluster.simulation.nodes import node_name
 from iotdb_cluster.tables.changes import SetColumnType
 from tests.coordinator.corrections.test_resends import paused_after
 from tests.coordinator.views.support import refreshed, refuses
 from tests.server.mqtt.test_rules import Site
+from tests.simulator.nodes import node_name
 from tests.support.fast_path import set_fast_path
 from tests.support.line_protocol import send
 from tests.support.simulated_backups import SETTINGS, files_below, run_job, target_with

@@ -12,7 +12,7 @@ import pytest
 from iotdb_cluster.cluster.log import DurableLog
 from iotdb_cluster.cluster.log.record import StateRecord
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.simulation.disk import PowerCut
+from tests.simulator.disk import PowerCut
 from tests.support import log_model
 from tests.support.log_model import LogHarness
 

@@ -9,7 +9,7 @@ import pytest
 from iotdb_cluster.cluster.log import Identity, set_identifier
 from iotdb_cluster.cluster.log.identity import open_identity, read_identity
 from iotdb_cluster.common.errors import CorruptData, InvariantViolation, SystemFault
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
+from tests.simulator.disk import PowerCut, SimulatedDisk
 
 LOG = "/node/log"
 DATA = ("/node/data1", "/mnt/data2")

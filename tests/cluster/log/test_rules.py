@@ -37,7 +37,7 @@ from iotdb_cluster.raft import (
     SnapshotNotReady,
     Unavailable,
 )
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
+from tests.simulator.disk import PowerCut, SimulatedDisk
 from tests.support import log_model
 from tests.support.log_model import LogHarness
 from tests.support.raft_drivers import watch_reads

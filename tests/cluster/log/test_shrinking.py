@@ -15,8 +15,8 @@ from iotdb_cluster.cluster.log.record import StateRecord
 from iotdb_cluster.cluster.log.segment import segment_numbers
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.raft import HardState
-from iotdb_cluster.simulation.disk import PowerCut
 from tests.cluster.log.test_rules import append
+from tests.simulator.disk import PowerCut
 from tests.support.log_model import DIRECTORY, LogHarness
 from tests.support.simulated_cluster import Trial
 

@@ -9,9 +9,9 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB, MIB
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.nodes import CLIENT_PORT
+from tests.simulator.client import SimulatedClient
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.nodes import CLIENT_PORT
 from tests.support.simulated_cluster import Trial
 
 pytestmark = pytest.mark.slow

@@ -14,9 +14,9 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import KIB, LOG_BLOCK_BYTES
 from iotdb_cluster.runtime.world import RealFileSystem, read_file, replace_file
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.nodes import PARTITION_MS
 from iotdb_cluster.storage.disk.record_file import RecordFile
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.nodes import PARTITION_MS
 from tests.support.silent_loss import doctor, lose_files, point_counts, shard_of
 from tests.support.simulated_cluster import LoadedTrial, Trial
 from tests.support.simulated_sessions import SqlSession

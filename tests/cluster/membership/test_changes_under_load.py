@@ -8,7 +8,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import SLOTS
 from iotdb_cluster.meta import ReplicaRole
 from iotdb_cluster.raft import ConfState
-from iotdb_cluster.simulation.nodes import META_PORT, node_name
+from tests.simulator.nodes import META_PORT, node_name
 from tests.support.simulated_cluster import LoadedTrial
 
 pytestmark = pytest.mark.slow

@@ -14,9 +14,9 @@ from iotdb_cluster.common.nodetool import Placement
 from iotdb_cluster.meta import LEVEL, META_GROUP, META_VOTERS_MAX, commands
 from iotdb_cluster.meta.cluster import DOMAINS_LEVEL
 from iotdb_cluster.operations.findings import placement_findings
-from iotdb_cluster.simulation.client import InsertRow
-from iotdb_cluster.simulation.nodes import node_name, until_serving
-from iotdb_cluster.simulation.topology import Topology, check_placement
+from tests.simulator.client import InsertRow
+from tests.simulator.nodes import node_name, until_serving
+from tests.simulator.topology import Topology, check_placement
 from tests.support.simulated_cluster import Trial
 
 pytestmark = pytest.mark.slow

@@ -13,7 +13,7 @@ from iotdb_cluster.cluster.membership.forced_meta_recovery import CHECK_MS
 from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import LEVEL, META_GROUP, commands
-from iotdb_cluster.simulation.nodes import node_address, node_name, nodetool_port, send_nodetool_command
+from tests.simulator.nodes import node_address, node_name, nodetool_port, send_nodetool_command
 from tests.support.simulated_cluster import LoadedTrial
 
 pytestmark = pytest.mark.slow

@@ -15,9 +15,9 @@ from iotdb_cluster.cluster.membership.rollback_guard import Witness
 from iotdb_cluster.cluster.replicas import meta_replica
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.simulation.file_loss import DiskImage, put_back, take_image
-from iotdb_cluster.simulation.nodes import node_name, until_serving
-from iotdb_cluster.simulation.swarm import cheap_passwords
+from tests.simulator.file_loss import DiskImage, put_back, take_image
+from tests.simulator.nodes import node_name, until_serving
+from tests.simulator.swarm import cheap_passwords
 from tests.support.simulated_cluster import Trial
 
 SERIES = "root.plant.d1.s1"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from iotdb_cluster.simulation.client import InsertRow
-from iotdb_cluster.simulation.nodes import node_name
+from tests.simulator.client import InsertRow
+from tests.simulator.nodes import node_name
 from tests.support.simulated_cluster import Trial
 
 WEEKS = 600

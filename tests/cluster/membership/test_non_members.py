@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.transport import NodePeers, encode_body, messages
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import LEVEL
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
-from iotdb_cluster.simulation.nodes import node_address, node_name
+from tests.simulator.nodes import node_address, node_name
 from tests.support.simulated_cluster import Trial
 
 OTHER = (77).to_bytes(8, "big")

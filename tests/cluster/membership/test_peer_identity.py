@@ -10,8 +10,8 @@ from iotdb_cluster.cluster.membership.registration import Registration
 from iotdb_cluster.cluster.transport import Introduction, wrong_peer_error
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import MetaState, commands
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import (
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import (
     CLIENT_PORT,
     PARTITION_MS,
     WrittenPoints,

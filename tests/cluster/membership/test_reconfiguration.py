@@ -11,7 +11,7 @@ from iotdb_cluster.cluster.membership.controller import MembershipController
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import commands
 from iotdb_cluster.raft import ConfChange, ConfChangeSingle, ConfChangeType, ConfState
-from iotdb_cluster.simulation.nodes import node_name
+from tests.simulator.nodes import node_name
 from tests.support.simulated_cluster import LoadedTrial
 
 NODES = 4

@@ -13,8 +13,8 @@ from iotdb_cluster.cluster.membership.admin_api import MembershipApi
 from iotdb_cluster.cluster.transport import Calls, NodePeers, PeerMethod, messages
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.meta import NodeRecord, commands
-from iotdb_cluster.simulation.nodes import META_PORT, node_name
 from tests.cluster.membership.test_forced_meta_recovery import RecoveryTrial
+from tests.simulator.nodes import META_PORT, node_name
 from tests.support.raft_drivers import context_of
 from tests.support.simulated_cluster import Trial
 

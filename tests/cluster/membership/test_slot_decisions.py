@@ -13,7 +13,7 @@ from iotdb_cluster.data.handoff import SlotExport
 from iotdb_cluster.data.moves import DiscardImport, DropSlots, Fence, ImportPart, MoveReady, OwnSlots, runs_of
 from iotdb_cluster.data.state import DataGroupState
 from iotdb_cluster.partition.table import PartitionTable
-from iotdb_cluster.simulation.disk import SimulatedDisk
+from tests.simulator.disk import SimulatedDisk
 
 A, B, C = 1, 2, 3
 

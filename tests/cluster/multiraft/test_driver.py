@@ -15,7 +15,7 @@ from iotdb_cluster.cluster.multiraft.heartbeats import CommitNotices
 from iotdb_cluster.common.errors import NotLeader, OutcomeUnknown
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.raft import Entries, MessageType
-from iotdb_cluster.simulation.loop import VirtualLoop
+from tests.simulator.loop import VirtualLoop
 from tests.support.raft_drivers import TICK_MS, RaftCluster, run_virtual, watch_reads
 
 

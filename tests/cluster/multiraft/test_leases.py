@@ -17,8 +17,8 @@ from iotdb_cluster.cluster.replicas.lifecycle import promise_ms
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import CLOCK_DRIFT_MAX
 from iotdb_cluster.raft import MessageType
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.nodes import node_settings
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.nodes import node_settings
 from tests.support.raft_drivers import TICK_MS, RaftCluster, run_virtual
 
 PROMISE_MS = 3 * TICK_MS  # the test cluster's election timeout is 5 ticks

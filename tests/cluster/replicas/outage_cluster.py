@@ -10,9 +10,10 @@ from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.node import ClusterNode
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.checked_node import ComparingNode
-from iotdb_cluster.simulation.client import InsertRow, SimulatedClient
-from iotdb_cluster.simulation.nodes import (
+from iotdb_cluster.storage import ShardId
+from tests.simulator.checked_node import ComparingNode
+from tests.simulator.client import InsertRow, SimulatedClient
+from tests.simulator.nodes import (
     CLIENT_PORT,
     NAMES,
     WrittenPoints,
@@ -20,8 +21,7 @@ from iotdb_cluster.simulation.nodes import (
     until_serving,
     verify,
 )
-from iotdb_cluster.simulation.world import WALL_START_MS, Simulation
-from iotdb_cluster.storage import ShardId
+from tests.simulator.world import WALL_START_MS, Simulation
 
 LOG_ENTRIES_MAX: Final = 8
 STAGE_MS: Final = 120_000

@@ -16,7 +16,7 @@ from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.request_ids import NO_REQUEST, RequestId
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.data.entries import EntryHeader, OpenShard, encode, encode_insert
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.world import Simulation
 
 INSERT = encode_insert(
     EntryHeader(RequestId(1, 1, 1, 1), 1),

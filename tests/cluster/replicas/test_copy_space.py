@@ -8,8 +8,8 @@ from iotdb_cluster.cluster.replicas import CopySpace
 from iotdb_cluster.common.errors import NoRoom
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.runtime.world import replace_file
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.nodes import node_name, node_settings
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.nodes import node_name, node_settings
 
 
 def space_with_room(room_bytes: int) -> tuple[CopySpace, SimulatedDisk]:

@@ -16,7 +16,7 @@ from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.messages import GOSSIP, GossipUpdate
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.runtime.idle import IdleRounds
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.world import Simulation
 from tests.support.raft_drivers import context_of
 
 

@@ -14,18 +14,18 @@ from iotdb_cluster.cluster.replicas import kept_shards, snapshots
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.runtime.world import read_file, replace_file
-from iotdb_cluster.simulation.client import InsertRow
-from iotdb_cluster.simulation.file_loss import put_back, take_image
-from iotdb_cluster.simulation.nodes import NAMES
-from iotdb_cluster.simulation.powercut import ForkPool
-from iotdb_cluster.simulation.swarm import cheap_passwords
-from iotdb_cluster.simulation.world import WALL_START_MS, Simulation
 from iotdb_cluster.storage import MergeRequest, ShardId, Store
 from iotdb_cluster.storage.chunk.layout import HEADER
 from iotdb_cluster.storage.disk.filenames import parse_shard_name
 from iotdb_cluster.storage.disk.manifest import Manifest, manifest_bytes
 from iotdb_cluster.storage.maintenance.scheduler import CompactionScheduler
 from tests.cluster.replicas.outage_cluster import COLD, DATA, WARM, OutageCluster
+from tests.simulator.client import InsertRow
+from tests.simulator.file_loss import put_back, take_image
+from tests.simulator.nodes import NAMES
+from tests.simulator.powercut import ForkPool
+from tests.simulator.swarm import cheap_passwords
+from tests.simulator.world import WALL_START_MS, Simulation
 
 pytestmark = pytest.mark.slow
 
@@ -138,7 +138,7 @@ def test_changed_damaged_and_rolled_back_shards_are_fetched_and_the_others_are_k
 def test_kept_and_fetched_parts_of_shared_files_with_equal_numbers_survive_a_power_cut(
     kept: set[ShardId], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("iotdb_cluster.simulation.disk.PERSISTED", ("none",))
+    monkeypatch.setattr("tests.simulator.disk.PERSISTED", ("none",))
     with filled(12, shared_shards_min=2) as cluster:
         assert all(store.uses_shared_files(shard) for store, shard in by_day(cluster))
         cluster.stop_victim()
@@ -153,7 +153,7 @@ def test_kept_shards_with_own_manifests_survive_a_power_cut(
     kept: set[ShardId], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Unlike the manifest of shared files, these are not written again when the snapshot is loaded."""
-    monkeypatch.setattr("iotdb_cluster.simulation.disk.PERSISTED", ("none",))
+    monkeypatch.setattr("tests.simulator.disk.PERSISTED", ("none",))
     with filled(2) as cluster:
         assert not any(store.uses_shared_files(shard) for store, shard in by_day(cluster))
         cluster.stop_victim()

@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.multiraft.outbox import Channel, PeerOutbox, read_bat
 from iotdb_cluster.cluster.replicas import leadership
 from iotdb_cluster.cluster.replicas.leadership import Leadership, Probation
 from iotdb_cluster.raft import Entries, Message, MessageType, ProgressState
-from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
+from tests.simulator.loop import NODE_RUN, NodeRun, VirtualLoop
 from tests.support.raft_drivers import RaftCluster, run_virtual, world_of
 
 STEADY_S = leadership.STEADY_MS / 1000

@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.cluster.replicas.overload import GRACE_MS_MAX, OwnLoad, grace_ms, ignored_peers, is_only_busy
 from iotdb_cluster.cluster.replicas.sickness import Cause, Diagnosis, Symptom
-from iotdb_cluster.simulation.loop import NODE_RUN, NodeRun, VirtualLoop
+from tests.simulator.loop import NODE_RUN, NodeRun, VirtualLoop
 from tests.support.raft_drivers import TICK_MS, RaftCluster, run_virtual
 
 

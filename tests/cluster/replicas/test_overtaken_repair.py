@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cluster.slot_moves import repair
-from iotdb_cluster.simulation.nodes import NAMES
-from iotdb_cluster.simulation.swarm import cheap_passwords
-from iotdb_cluster.simulation.world import Simulation
 from tests.cluster.replicas.outage_cluster import WARM, OutageCluster
+from tests.simulator.nodes import NAMES
+from tests.simulator.swarm import cheap_passwords
+from tests.simulator.world import Simulation
 
 pytestmark = pytest.mark.slow
 

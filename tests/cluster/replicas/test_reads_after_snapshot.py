@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from iotdb_cluster.common.limits import KIB
-from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
+from tests.simulator.nodes import PARTITION_MS, node_name
 from tests.support.simulated_cluster import Trial
 
 SERIES = "root.db.d.s"

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.simulation.nodes import node_address, node_name
+from tests.simulator.nodes import node_address, node_name
 from tests.support.doctor import findings
 from tests.support.simulated_cluster import Trial
 

@@ -17,8 +17,8 @@ from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.raft import RaftSnapshot
 from iotdb_cluster.runtime.world import FileSystem, Pool, make_durable_directories, replace_file
-from iotdb_cluster.simulation.disk import PowerCut, SimulatedDisk
-from iotdb_cluster.simulation.world import SimulatedWorkers
+from tests.simulator.disk import PowerCut, SimulatedDisk
+from tests.simulator.world import SimulatedWorkers
 from tests.support.simulated_cluster import Trial
 from tests.support.store_contents import copy_of
 

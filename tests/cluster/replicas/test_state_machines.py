@@ -36,7 +36,7 @@ from iotdb_cluster.raft import ConfState, Entries, Message, MessageType, RaftSna
 from iotdb_cluster.runtime.idle import IdleRounds
 from iotdb_cluster.runtime.node_tasks import NodeTasks
 from iotdb_cluster.runtime.tasks import cancel_and_wait
-from iotdb_cluster.simulation.disk import SimulatedDisk
+from tests.simulator.disk import SimulatedDisk
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 from tests.support.simulated_cluster import LoadedTrial
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.simulation.nodes import DATA_PORT, META_PORT, node_name
+from tests.simulator.nodes import DATA_PORT, META_PORT, node_name
 from tests.support.simulated_cluster import Trial
 
 pytestmark = pytest.mark.slow

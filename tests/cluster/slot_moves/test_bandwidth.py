@@ -18,8 +18,8 @@ from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.messages import ClientLoad
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from iotdb_cluster.storage import FileInfo, PinnedShard, ShardId
+from tests.simulator.disk import SimulatedDisk
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 SOURCE_NODE, FILE_BYTES = 1, 10 * MIB

@@ -15,11 +15,11 @@ from iotdb_cluster.cluster.slot_moves import FileFetcher
 from iotdb_cluster.common.errors import NoRoom
 from iotdb_cluster.common.limits import KIB, MIB
 from iotdb_cluster.data.copies import CopiedFile
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.nodes import META_PORT, node_name
 from iotdb_cluster.storage import Store
 from iotdb_cluster.storage.maintenance.scheduler import CompactionScheduler
 from tests.backup.scenario import Fleet
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.nodes import META_PORT, node_name
 from tests.support.silent_loss import doctor, shard_of
 from tests.support.simulated_sessions import SqlSession
 

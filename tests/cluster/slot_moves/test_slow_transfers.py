@@ -9,7 +9,7 @@ from iotdb_cluster.cli.client.change_progress import format_work_left
 from iotdb_cluster.cluster.slot_moves import source as move_source
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.nodetool import Migration
-from iotdb_cluster.simulation.nodes import PARTITION_MS, node_name
+from tests.simulator.nodes import PARTITION_MS, node_name
 from tests.support.simulated_cluster import Trial
 
 

@@ -16,11 +16,11 @@ from iotdb_cluster.cluster.transport import messages
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.data.moves import MoveReady
 from iotdb_cluster.meta import commands
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.disk import SimulatedDisk
-from iotdb_cluster.simulation.nodes import NAMES, PARTITION_MS
-from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.storage import MoveStage
+from tests.simulator.client import SimulatedClient
+from tests.simulator.disk import SimulatedDisk
+from tests.simulator.nodes import NAMES, PARTITION_MS
+from tests.simulator.world import Simulation
 from tests.support.simulated_cluster import Trial
 
 MOVED_MS = 60_000

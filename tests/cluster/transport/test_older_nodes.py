@@ -11,8 +11,8 @@ from iotdb_cluster.cluster.transport.methods import PeerMethod
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.query.metadata.schema_reads import HasTag, SchemaRead
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT, node_name
 from tests.support.simulated_cluster import Trial
 
 

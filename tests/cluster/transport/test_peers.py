@@ -8,7 +8,7 @@ from iotdb_cluster.cluster.config import NodeAddress
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport.peers import SWEEP_MS, NodePeers
 from iotdb_cluster.rpc.peers.messages import PeerIdentity
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.world import Simulation
 
 SWEEP_S = SWEEP_MS / 1000
 

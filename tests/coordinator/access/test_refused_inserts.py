@@ -8,8 +8,8 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.rpc.handler import InsertKind, TextRow
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT, node_name
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

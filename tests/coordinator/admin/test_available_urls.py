@@ -1,7 +1,7 @@
 """SHOW AVAILABLE URLS, from which Java clients learn where to fail over."""
 
 from iotdb_cluster.rpc.handler import ClientRoute
-from iotdb_cluster.simulation.nodes import CLIENT_PORT
+from tests.simulator.nodes import CLIENT_PORT
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

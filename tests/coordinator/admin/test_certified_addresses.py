@@ -11,7 +11,7 @@ from iotdb_cluster.coordinator.read import announced_addresses
 from iotdb_cluster.rpc.handler import ClientRoute
 from iotdb_cluster.runtime.certificates import Certificate, parse_certificates
 from iotdb_cluster.runtime.origins import Origin
-from iotdb_cluster.simulation.nodes import CLIENT_PORT
+from tests.simulator.nodes import CLIENT_PORT
 from tests.support.certificates import make_authority, make_certificate
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from iotdb_cluster.runtime.world import World
-from iotdb_cluster.simulation.checked_node import CheckedNode
-from iotdb_cluster.simulation.nodes import node_name
+from tests.simulator.checked_node import CheckedNode
+from tests.simulator.nodes import node_name
 from tests.support.recorded_messages import RecordingMessenger
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

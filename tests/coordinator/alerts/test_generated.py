@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.simulation.thresholds import declared_thresholds, use_thresholds
 from tests.coordinator.alerts.harness import HOOK, MINUTE, SECOND, AlertTrial
+from tests.simulator.thresholds import declared_thresholds, use_thresholds
 from tests.support.alert_model import ModelAlert
 
 TICK = 10 * SECOND  # all times are multiples of it, and the checks run between two of them

@@ -19,7 +19,7 @@ from iotdb_cluster.coordinator.tables.dropped_columns import DroppedColumnPurger
 from iotdb_cluster.coordinator.tables.writer import TableWriter
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.data.statement_steps import OpenStatement
-from iotdb_cluster.simulation.tables.clients import small_steps
+from tests.simulator.tables.clients import small_steps
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, SqlSession
 

@@ -12,8 +12,8 @@ from iotdb_cluster.cluster.serving.writes import WriteServing
 from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
 from iotdb_cluster.coordinator.write.writer import ChangeEntries
 from iotdb_cluster.meta.levels import FEATURE_LEVELS
-from iotdb_cluster.simulation.tables.clients import small_steps
 from tests.coordinator.corrections.test_atomicity import followed_by
+from tests.simulator.tables.clients import small_steps
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

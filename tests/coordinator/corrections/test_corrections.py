@@ -16,9 +16,9 @@ from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
 from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
 from iotdb_cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.coordinator.write.writer import ChangeEntries
-from iotdb_cluster.simulation.tables.clients import small_steps
 from iotdb_cluster.tables.writes.corrections import SAMPLES_MAX, TimeSample
 from tests.coordinator.corrections.test_atomicity import followed_by, open_statements
+from tests.simulator.tables.clients import small_steps
 from tests.support.simulated_backups import files_below, run_job, target_with
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

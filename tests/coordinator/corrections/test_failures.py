@@ -13,8 +13,8 @@ from iotdb_cluster.coordinator.schema.catalog import SchemaCatalog
 from iotdb_cluster.data.blocks import encoded_bytes
 from iotdb_cluster.data.correction_entries import StageRows, decode_row_step
 from iotdb_cluster.data.receipt_entries import SettleReceipts
-from iotdb_cluster.simulation.tables.clients import small_steps
 from tests.coordinator.corrections.test_atomicity import open_statements
+from tests.simulator.tables.clients import small_steps
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 from tests.support.write_interfaces import unique

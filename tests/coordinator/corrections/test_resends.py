@@ -20,9 +20,9 @@ from iotdb_cluster.coordinator.table_queries import spool
 from iotdb_cluster.coordinator.table_queries.bulk_writer import BulkWriter
 from iotdb_cluster.coordinator.table_queries.inserts import TableInserts
 from iotdb_cluster.coordinator.tree_statements import TreeStatements
-from iotdb_cluster.simulation.client import SimulatedClient
-from iotdb_cluster.simulation.nodes import CLIENT_PORT, node_name
-from iotdb_cluster.simulation.tables.clients import small_steps
+from tests.simulator.client import SimulatedClient
+from tests.simulator.nodes import CLIENT_PORT, node_name
+from tests.simulator.tables.clients import small_steps
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

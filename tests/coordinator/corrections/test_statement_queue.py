@@ -6,8 +6,8 @@ import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.corrections.statement_driver import StatementDriver
-from iotdb_cluster.simulation.tables.clients import small_steps
 from tests.coordinator.corrections.test_atomicity import open_statements
+from tests.simulator.tables.clients import small_steps
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

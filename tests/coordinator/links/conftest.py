@@ -10,9 +10,9 @@ from iotdb_cluster.coordinator.links import linked_table, receiver, reconnection
 from iotdb_cluster.links import messages
 from iotdb_cluster.meta import commands
 from iotdb_cluster.runtime.tasks import cancel_and_wait
-from iotdb_cluster.simulation.world import Simulation
 from tests.coordinator.links.memory_link import MemoryLink
 from tests.coordinator.links.memory_nodes import MemoryTrackers
+from tests.simulator.world import Simulation
 
 
 @pytest.fixture(autouse=True)

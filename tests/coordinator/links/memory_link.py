@@ -22,11 +22,11 @@ from iotdb_cluster.data.link_tracking import TableChanges
 from iotdb_cluster.links import messages
 from iotdb_cluster.meta import META_GROUP, commands
 from iotdb_cluster.schema import PathPattern
-from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Category, Table, TableColumn
 from iotdb_cluster.tables.layout import attribute_key
 from tests.coordinator.links.memory_nodes import Cells, MemoryNode, link_rows
+from tests.simulator.world import Simulation
 from tests.support.link_rows import mapping_of
 
 COLUMNS = TableColumn("meter", ClientType.STRING, Category.TAG), TableColumn("kw", ClientType.STRING, Category.FIELD)

@@ -17,9 +17,9 @@ from iotdb_cluster.coordinator.links import reconnection
 from iotdb_cluster.coordinator.links.trackers import BufferedRows, LinkTrackers, complete_from
 from iotdb_cluster.data.link_tracking import CELL_MS, NO_CHANGES, UNKNOWN_HISTORY, TableChanges, TrackedTable
 from iotdb_cluster.meta import commands
-from iotdb_cluster.simulation.nodes import META_PORT, node_name
 from iotdb_cluster.tables.catalog import Table
 from tests.coordinator.views.support import DAY, HOUR, WEEK, advance_clocks, create_meters, insert
+from tests.simulator.nodes import META_PORT, node_name
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

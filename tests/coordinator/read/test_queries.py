@@ -37,9 +37,9 @@ from iotdb_cluster.query.requests import (
 )
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.simulation.loop import VirtualLoop
-from iotdb_cluster.simulation.world import SimulatedWorkers
 from iotdb_cluster.sql import ParseContext, parse
+from tests.simulator.loop import VirtualLoop
+from tests.simulator.world import SimulatedWorkers
 from tests.support.raft_drivers import context_of, run_virtual, world_of
 
 

@@ -15,7 +15,7 @@ from iotdb_cluster.coordinator.read.query_queue import QueryQueue
 from iotdb_cluster.query.budget import MemoryAccount, NodeBudget, shortage_key
 from iotdb_cluster.query.requests import RunningQuery
 from iotdb_cluster.rpc.handler import Session
-from iotdb_cluster.simulation.world import Simulation
+from tests.simulator.world import Simulation
 
 
 class Node:

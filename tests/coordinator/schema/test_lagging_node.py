@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from iotdb_cluster.simulation.nodes import node_name
+from tests.simulator.nodes import node_name
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

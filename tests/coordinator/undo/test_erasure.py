@@ -12,8 +12,8 @@ import pytest
 import zstandard
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.simulation.disk import SimulatedDisk
 from tests.coordinator.undo.support import WEEK, listed, slip, tree_session
+from tests.simulator.disk import SimulatedDisk
 from tests.support.simulated_backups import files_below
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

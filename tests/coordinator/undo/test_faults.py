@@ -8,7 +8,6 @@ import pytest
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.meta.undo_records import UndoState
-from iotdb_cluster.simulation.client import SimulatedClient
 from tests.coordinator.undo.support import (
     READINGS,
     WEEK,
@@ -20,6 +19,7 @@ from tests.coordinator.undo.support import (
     tree_session,
 )
 from tests.coordinator.views.support import refuses
+from tests.simulator.client import SimulatedClient
 from tests.support.simulated_cluster import CLIENT_PORT, Trial, node_name
 from tests.support.simulated_sessions import SqlSession
 

@@ -2,9 +2,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from iotdb_cluster.simulation.world import Simulation
 from tests.coordinator.views.lone_node import LoneNode, dumped_catalog
 from tests.coordinator.views.support import WEEK, create_meters
+from tests.simulator.world import Simulation
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

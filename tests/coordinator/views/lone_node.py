@@ -11,7 +11,6 @@ from iotdb_cluster.common.time_ranges import Intervals, unite
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
 from iotdb_cluster.data.changed_devices import DeviceChange
 from iotdb_cluster.meta import MetaState, command_codec, commands
-from iotdb_cluster.simulation.world import Simulation
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.table_sql.views.analysis import RollupPlan, plan_rollup
 from iotdb_cluster.table_sql.views.scopes import ViewLabels
@@ -19,6 +18,7 @@ from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.layout import tag_node
 from tests.coordinator.views.support import HOUR, HOURLY_QUERY, WEEK, create_meters, refreshed
+from tests.simulator.world import Simulation
 from tests.support.simulated_cluster import Trial
 from tests.support.stub_nodes import INLINE_WORKERS, BareNode
 

@@ -11,8 +11,8 @@ import pytest
 
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.coordinator.views import frozen_readings
-from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from tests.coordinator.views.support import DAY, HOUR, WEEK, advance_clocks, refreshed, start_of_next_hour
+from tests.simulator.thresholds import preset, use_thresholds
 from tests.support.counter_model import plain_step, tolerant_steps
 from tests.support.simulated_backups import run_job
 from tests.support.simulated_cluster import Trial

@@ -10,8 +10,8 @@ from iotdb_cluster.coordinator.views import jobs
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.data.splitting import batch_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
-from iotdb_cluster.simulation.nodes import META_PORT, node_name
 from tests.coordinator.views.support import CREATE_HOURLY, DAY, WEEK, create_meters, insert, metric, refreshed
+from tests.simulator.nodes import META_PORT, node_name
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from tests.coordinator.views.support import HOUR, WEEK, advance_clocks, refreshed, start_of_next_hour
+from tests.simulator.thresholds import preset, use_thresholds
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

@@ -11,9 +11,9 @@ from iotdb_cluster.coordinator.views import jobs, ranges
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.slices import SliceWriter
 from iotdb_cluster.coordinator.views.trackers import TrackerClient
-from iotdb_cluster.simulation.thresholds import preset, use_thresholds
 from tests.coordinator.views.support import HOUR, WEEK, advance_clocks, refreshed, start_of_next_hour
 from tests.coordinator.views.test_generated import MINUTE, QUERIES, comparable, random_correction, random_rows
+from tests.simulator.thresholds import preset, use_thresholds
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
 

@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.simulation.client import SimulatedClient
+from tests.simulator.client import SimulatedClient
 from tests.support.simulated_cluster import Trial
 
 CLIENTS, DATABASES = 12, 4

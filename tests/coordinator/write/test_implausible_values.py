@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import V0_12
 from iotdb_cluster.rpc.handler import InsertKind
-from iotdb_cluster.simulation.world import WALL_START_MS
+from tests.simulator.world import WALL_START_MS
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import FIELD, SqlSession
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.simulation.client import InsertRow
+from tests.simulator.client import InsertRow
 from tests.support.garbage import cyclic_garbage
 from tests.support.simulated_cluster import Trial
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from random import Random
 
-from iotdb_cluster.simulation.file_loss import Damage, possible_losses, put_back, take_image
 from tests.installation.installation import Installation
 from tests.installation.machines import DISK_RESERVE_BYTES, SPACE_NEWS_S
 from tests.installation.refusals import NO_SPACE_FOR_UNDO
@@ -13,6 +12,7 @@ from tests.installation.sessions import until
 from tests.installation.steps.faults import STATEMENT_S
 from tests.installation.steps.registry import step
 from tests.installation.subjects import Subject
+from tests.simulator.file_loss import Damage, possible_losses, put_back, take_image
 
 DATA = "/data/data"
 

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Iterator
 
 import click
 
-from iotdb_cluster.simulation.runs import current_commit
 from tests.installation.undoing.alone import Outcome, Plan, reduced, refuses_too_many, run_alone
 from tests.installation.undoing.histories import MOVES
+from tests.simulator.runs import current_commit
 
 JUDGED_UNDOS_MIN = 50  # the share of refusals among fewer says little
 

@@ -8,14 +8,14 @@ from collections.abc import Sequence
 from random import Random
 from typing import NamedTuple
 
-from iotdb_cluster.simulation.swarm import cheap_passwords
-from iotdb_cluster.simulation.world import NodeFailed, Simulation
 from tests.installation.model import Violation
 from tests.installation.scenario import LIMIT_MS
 from tests.installation.sessions import Sessions
 from tests.installation.simulated import SimulatedNodes, failing_on_logged_bugs
 from tests.installation.undoing.histories import CRASH_SHARE, MOVES, is_in_tree, run_history
 from tests.installation.undoing.operator import Operator
+from tests.simulator.swarm import cheap_passwords
+from tests.simulator.world import NodeFailed, Simulation
 
 UNRECOVERABLE_SHARE_MAX = 0.2
 

@@ -21,7 +21,7 @@ from iotdb_cluster.server.http.connections import HttpConnection, HttpConnection
 from iotdb_cluster.server.http.permits import HttpWorkload, Permit
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.transfers import DEFAULT_UPLOAD, UploadRules
-from iotdb_cluster.simulation.nodes import node_settings
+from tests.simulator.nodes import node_settings
 from tests.support.stub_nodes import simulate
 
 BATCH = bytes(350 * KIB)

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from iotdb_cluster.simulation.thresholds import declared_thresholds, use_thresholds
 from tests.coordinator.views.support import advance_clocks
+from tests.simulator.thresholds import declared_thresholds, use_thresholds
 from tests.support.memory_tables import MemoryTables
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

@@ -21,7 +21,7 @@ from pathlib import Path
 import psycopg
 
 from bench.harness.thrift import RequestFailed
-from iotdb_cluster.simulation.thresholds import draw_thresholds
+from tests.simulator.thresholds import draw_thresholds
 from tests.support.postgres_port import postgres_node
 from tests.table_sql.agree import TableClient
 from tests.table_sql.postgres.agree import Verdict, compare, reference_server, report, set_zone

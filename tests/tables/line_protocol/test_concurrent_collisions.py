@@ -14,8 +14,8 @@ from iotdb_cluster.coordinator.write.parts import WriteFailure
 from iotdb_cluster.coordinator.write.service import WriteService
 from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.simulation.nodes import node_name
-from iotdb_cluster.simulation.world import SimulatedWorkers
+from tests.simulator.nodes import node_name
+from tests.simulator.world import SimulatedWorkers
 from tests.support.line_protocol import rejected_lines, send
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession

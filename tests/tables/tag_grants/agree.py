@@ -19,7 +19,7 @@ from itertools import cycle, product
 from pathlib import Path
 from typing import NamedTuple
 
-from iotdb_cluster.simulation.thresholds import draw_thresholds
+from tests.simulator.thresholds import draw_thresholds
 from tests.support.postgres_port import PostgresNode, postgres_node
 from tests.support.write_interfaces import PASSWORD, reserved_port
 from tests.table_sql.agree import literal

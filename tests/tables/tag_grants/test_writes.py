@@ -11,9 +11,9 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.corrections.reads import CorrectionReads
 from iotdb_cluster.server.mqtt.ingest import Ingest
 from iotdb_cluster.server.mqtt.packets import Publish
-from iotdb_cluster.simulation.tables.clients import small_steps
 from tests.coordinator.corrections.test_atomicity import followed_by
 from tests.coordinator.corrections.test_corrections import fill, findings, interrupt, stored
+from tests.simulator.tables.clients import small_steps
 from tests.support.line_protocol import rejected_lines
 from tests.support.simulated_cluster import Trial
 from tests.support.simulated_sessions import SqlSession
