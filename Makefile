@@ -183,7 +183,7 @@ failover: env    ## write downtime when a node is killed or paused: TRIALS=100 k
 upgrade: env     ## a rolling upgrade of six nodes from 0.2.0 through 0.9.0, under queries, materialized views and backups
 	$(PY) -m pytest -q tests/released/upgrade_six_nodes.py
 
-compare-releases: env ## the same inputs on releases and the working tree: each difference needs a reason; PARTS="commands lenient statements writes files"; ARGS=--help
+compare-releases: env ## the same inputs on the previous release and the working tree: each difference needs a reason; PARTS="commands lenient statements writes files"; ARGS=--help
 	$(PY) -m tests.released.compare --seed $(SEED) $(if $(PARTS),--parts $(PARTS)) $(ARGS)
 
 mutants: env     ## mutation tests: each patch must fail the suite that it names; ONLY="name ...", JOBS=n, SKIP_BASELINE=1

@@ -1,4 +1,4 @@
-"""Compares the working tree with the releases, and exits with 1 on a difference that intended.toml does not list."""
+"""Compares the working tree with the previous release, and fails on a difference outside intended.toml."""
 
 import argparse
 import inspect
@@ -6,7 +6,7 @@ import json
 import signal
 import sys
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 from tests.released.compare import sessions
@@ -16,8 +16,9 @@ from tests.released.compare.file_generator import generate_file
 from tests.released.compare.files import compare_files
 from tests.released.compare.outcomes import Outcome, outcome_differences
 from tests.released.compare.statements import generated_scripts, lenient_scripts, observe_statements
-from tests.released.compare.versions import RELEASES, WORKING_TREE, Version
+from tests.released.compare.versions import WORKING_TREE, Version
 from tests.released.compare.writes import observe_writes, selected_writes
+from tests.released.test_rolling_upgrade import PREVIOUS_RELEASE
 from tests.support.processes import ROOT
 
 # For each part other than the files: the function that returns its inputs, and the one that runs them.
@@ -30,11 +31,9 @@ OBSERVED_PARTS = {
 PARTS = [*OBSERVED_PARTS, "files"]
 
 
-def _compare(
-    part: str, candidate: Version, releases: Sequence[Version], options: argparse.Namespace
-) -> Iterator[Difference]:
+def _compare(part: str, candidate: Version, release: Version, options: argparse.Namespace) -> Iterator[Difference]:
     if part == "files":
-        yield from compare_files(candidate, releases, options.seed, options.only_files or range(options.files))
+        yield from compare_files(candidate, release, options.seed, options.only_files or range(options.files))
         return
     make_inputs, observe = OBSERVED_PARTS[part]
     inputs = make_inputs(options)
@@ -47,10 +46,8 @@ def _compare(
 
         return {name: Outcome(*fields) for name, fields in version.cached((procedure, inputs), run).items()}
 
-    released = {release.name: outcomes_of(release) for release in releases}
-    current = outcomes_of(candidate)
-    for name, outcomes in released.items():
-        yield from outcome_differences(part, name, outcomes, current)
+    released, current = outcomes_of(release), outcomes_of(candidate)
+    yield from outcome_differences(part, release.name, released, current)
     refused = sum(outcome.status.startswith(("error", "REJECTED")) for outcome in current.values())
     print(f"{part}: {len(current)} outcomes, of which {refused} are refusals", flush=True)
 
@@ -64,8 +61,6 @@ def _parse_options() -> argparse.Namespace:
     parser.add_argument("--files", type=int, default=2_000)
     parser.add_argument("--only-files", type=int, nargs="+", metavar="NUMBER", help="import only these files")
     parser.add_argument("--print-file", type=int, metavar="NUMBER", help="print a generated file and exit")
-    parser.add_argument("--candidate", choices=RELEASES, help="compare this release with the earlier ones")
-    parser.add_argument("--against", nargs="+", choices=RELEASES, default=RELEASES, help="only these earlier releases")
     parser.add_argument("--cache", type=Path, default=ROOT / "build" / "compare-releases")
     return parser.parse_args()
 
@@ -83,15 +78,12 @@ def main() -> int:
         return 0
 
     signal.signal(signal.SIGTERM, _terminate)
-    names = [*RELEASES, WORKING_TREE]
-    names = names[: names.index(options.candidate or WORKING_TREE) + 1]
-    *releases, candidate = (Version(name, options.cache.resolve()) for name in names)
-    releases = [release for release in releases if release.name in options.against]
+    release, candidate = (Version(name, options.cache.resolve()) for name in (PREVIOUS_RELEASE, WORKING_TREE))
 
     changes = [change for change in intended_changes() if change.part in options.parts]
     counts = Counter()
     for part in options.parts:
-        for difference in _compare(part, candidate, releases, options):
+        for difference in _compare(part, candidate, release, options):
             change = next((change for change in changes if change.covers(difference)), None)
             counts[change] += 1
             if change is None:

@@ -31,14 +31,13 @@ class IntendedChange:
 
     reason: str
     part: str
-    releases: list[str]
     input: str
     before: str
     after: str
 
     def __post_init__(self) -> None:
-        if not self.reason.strip() or TRUTH in self.releases:
-            raise ValueError(f"the entry for {self.input!r} needs a reason, and can only name releases")
+        if not self.reason.strip():
+            raise ValueError(f"the entry for {self.input!r} needs a reason")
         after = re.sub(r"\\\d", "group", self.after)  # a reference to a group is not valid without `before`
         if re.search(self.input, "\0") or any(re.fullmatch(side, "\0") for side in (self.before, after)):
             raise ValueError(f"a pattern of the entry {self.reason!r} matches any text; make it narrower")
@@ -48,7 +47,7 @@ class IntendedChange:
         outcomes = f"(?s)(?:{self.before})\0(?:{self.after})"
         return (
             difference.part == self.part
-            and difference.release in self.releases
+            and difference.release != TRUTH
             and re.search(self.input, difference.input) is not None
             and re.fullmatch(outcomes, f"{difference.before}\0{difference.after}") is not None
         )

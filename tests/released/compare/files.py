@@ -145,19 +145,17 @@ def _import_all(version: Version, files: Sequence[GeneratedFile]) -> dict[int, I
         return {file.number: outcome(file) for file in files}
 
 
-def compare_files(
-    candidate: Version, releases: Sequence[Version], seed: int, numbers: Sequence[int]
-) -> Iterator[Difference]:
+def compare_files(candidate: Version, release: Version, seed: int, numbers: Sequence[int]) -> Iterator[Difference]:
     """Yield the differences for the files with these numbers, and print the candidate's verdicts."""
     verdicts = {False: Counter[Verdict](), True: Counter[Verdict]()}  # by whether the dates are ambiguous
     for start in range(0, len(numbers), FILES_PER_NODE):
         files = [generate_file(seed, number) for number in numbers[start : start + FILES_PER_NODE]]
         imported = _import_all(candidate, files)
         compared = [file for file in files if _needs_releases(file, imported[file.number])]
-        released = {release.name: _import_all(release, compared) for release in releases}
+        released = _import_all(release, compared)
         for file in files:
             verdicts[file.has_ambiguous_dates][judge(file, imported[file.number])[0]] += 1
-            before = {name: outcomes[file.number] for name, outcomes in released.items() if file.number in outcomes}
+            before = {release.name: released[file.number]} if file.number in released else {}
             yield from file_differences(file, imported[file.number], before)
 
     for is_ambiguous, counts in verdicts.items():

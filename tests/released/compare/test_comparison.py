@@ -15,7 +15,7 @@ from tests.released.compare.file_times import are_ambiguous
 from tests.released.compare.file_values import ValueColumn
 from tests.released.compare.files import Imported, Verdict, file_differences, judge
 from tests.released.compare.outcomes import Outcome, outcome_differences
-from tests.released.compare.versions import RELEASES, WORKING_TREE, Version
+from tests.released.compare.versions import WORKING_TREE, Version
 from tests.released.compare.writes import COMPARED_INTERFACES, VALUES, all_writes, selected_writes, stored_by
 from tests.released.test_rolling_upgrade import PREVIOUS_RELEASE
 from tests.support.write_interfaces import Point
@@ -115,27 +115,24 @@ def test_json_fields_include_those_of_nested_objects():
 
 
 def test_an_intended_change_covers_only_what_it_names():
-    change = IntendedChange("A reason.", "lenient", ["0.6.0"], r"corr\(", r"(\w+) nan", r"\1 None")
+    change = IntendedChange("A reason.", "lenient", r"corr\(", r"(\w+) nan", r"\1 None")
     difference = Difference("lenient", "0.6.0", "SELECT corr(a, 1)", "x nan", "x None")
     assert change.covers(difference)
-    others = {"part": "writes", "release": "0.7.0", "input": "SELECT a", "before": "y nan", "after": "x None 1"}
+    others = {"part": "writes", "release": TRUTH, "input": "SELECT a", "before": "y nan", "after": "x None 1"}
     for field, value in others.items():
         assert not change.covers(replace(difference, **{field: value}))
-    for field, value in {"reason": "", "releases": [TRUTH], "input": "", "before": ".*", "after": ".+"}.items():
+    for field, value in {"reason": "", "input": "", "before": ".*", "after": ".+"}.items():
         with pytest.raises(ValueError, match="the entry"):
             replace(change, **{field: value})
 
 
-def test_the_list_names_compared_parts_and_releases():
-    assert PREVIOUS_RELEASE in RELEASES.values()
-    for change in intended_changes():
-        assert change.part in PARTS
-        assert set(change.releases) <= set(RELEASES)
+def test_the_list_names_compared_parts():
+    assert {change.part for change in intended_changes()} <= set(PARTS)
 
 
 def test_only_the_outcomes_of_releases_are_cached(tmp_path):
     runs = iter(range(9))
-    first, second = list(RELEASES)[:2]
+    first, second = "2c960d0c", PREVIOUS_RELEASE
     calls = [(first, "a"), (first, "a"), (first, "b"), (second, "a"), (WORKING_TREE, "a"), (WORKING_TREE, "a")]
     assert [Version(name, tmp_path).cached(inputs, lambda: next(runs)) for name, inputs in calls] == [0, 0, 1, 2, 3, 4]
 

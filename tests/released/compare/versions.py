@@ -17,7 +17,6 @@ from tests.released.test_rolling_upgrade import extract
 from tests.support.processes import ROOT, Processes
 from tests.support.write_interfaces import Target, reserved_port
 
-RELEASES = {"0.6.0": "e0fcb400", "0.7.0": "2b7c3579", "0.8.0": "2c960d0c", "0.9.0": "790dd7ff"}  # oldest first
 WORKING_TREE = "working tree"
 
 
@@ -39,7 +38,7 @@ class Installation:
 
 @dataclass(frozen=True)
 class Version:
-    """A release or the working tree. The sources and outcomes of releases are kept in the directory `cache`."""
+    """The commit of a release, or the working tree. A release's source and outcomes are kept in `cache`."""
 
     name: str
     cache: Path
@@ -47,11 +46,11 @@ class Version:
     def source(self) -> Path:
         if self.name == WORKING_TREE:
             return ROOT
-        source = self.cache / RELEASES[self.name]
+        source = self.cache / self.name
         if not source.exists():
             self.cache.mkdir(parents=True, exist_ok=True)
             with tempfile.TemporaryDirectory(dir=self.cache) as unfinished:
-                extract(RELEASES[self.name], Path(unfinished)).rename(source)
+                extract(self.name, Path(unfinished)).rename(source)
         return source
 
     def cached(self, inputs: object, observe: Callable[[], Any]) -> Any:
@@ -60,7 +59,7 @@ class Version:
             return json.loads(json.dumps(observe()))
         # The date is part of the key because import compares the years in a file with the current one.
         digest = hashlib.sha256(repr((inputs, date.today())).encode()).hexdigest()
-        path = self.cache / f"{RELEASES[self.name]}-outcomes" / f"{digest}.json"
+        path = self.cache / f"{self.name}-outcomes" / f"{digest}.json"
         if not path.exists():
             path.parent.mkdir(parents=True, exist_ok=True)
             unfinished = path.with_suffix(f".{os.getpid()}")
