@@ -13,6 +13,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import IO
 
+from iotdb_cluster import __version__
 from iotdb_cluster.cli.client.connection import ServerConnection
 from iotdb_cluster.cli.import_export.files.batch import (
     ImportBatch,
@@ -135,7 +136,8 @@ def import_files(
         overwrites.search(screen)
         if overwrites.example is not None and not options.last_wins:
             raise DataFileError(explain_conflict(overwrites.example, overwrites.conflicts, options))
-        key = options.resume_key([planned.title for planned in inputs])  # the other files affect names and types
+        # Another release may cut the input elsewhere, and the other files affect names and types.
+        key = repr((__version__, options, [planned.title for planned in inputs]))
         states = [] if dry_run else [_open_resume_file(planned, key, state_directory, screen) for planned in inputs]
         resume_files = list(filter(None, states))
         load = _resumed_load(connect, retry_s, resume_files, screen)

@@ -287,12 +287,9 @@ class TsFileInput(PlannedInput):
             lines.append(f"Times range from {first} to {last} UTC in the server's precision ({precision})")
         return lines
 
-    def resume_key(self, _command: str) -> str:
-        options = self._options
-        targets = filter(None, (options.table, options.device))
-        key = repr((options.server, options.source_version, options.database, *targets))
+    def resume_key(self, command: str) -> str:
         paths = (Path(f"{file.path.resolve()}{suffix}") for file in self._files for suffix in ("", *SUFFIXES))
-        return key + "".join(
+        return command + "".join(
             f"{path} {path.stat().st_size} {path.stat().st_mtime_ns}\n" for path in paths if path.exists()
         )
 

@@ -1,12 +1,10 @@
 """Tests `iotdb import` against a real node: behaviour common to all formats and targets, then special cases."""
 
 import json
-import os
 import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -22,12 +20,6 @@ from iotdb_cluster.cli.import_export.files import hashes, records
 from iotdb_cluster.cli.import_export.files.formats import parquet
 from iotdb_cluster.cli.import_export.files.formats.base import DetectionStage
 from iotdb_cluster.cli.import_export.files.formats.registry import all_formats
-from iotdb_cluster.cli.import_export.files.options import Options
-from iotdb_cluster.cli.import_export.files.planned_input import ImportReporter
-from iotdb_cluster.cli.import_export.importer import import_files
-from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.dialects import V1_0
-from iotdb_cluster.rpc.zones import zone_info
 from tests.cli.import_export.import_database import ImportDatabase, fetch, write_lines
 from tests.support.tsfile_writer import write_tsfile
 
@@ -203,41 +195,27 @@ def test_import_retries_and_resumes_after_disconnect(case: ImportCase, monkeypat
     assert case.summary(len(sent) if case.format == "tsfile" else 18) in output
 
 
-def test_resume_key_with_a_zone_types_and_a_table_is_that_of_release_0_5() -> None:
-    options = Options(
-        time=("d", "t"), zone=zone_info("Europe/Berlin"), zone_name="Europe/Berlin", zone_given=True,
-        types={"v": ClientType.INT32}, rename={"a": ""}, database="site", file_tags=("k",), server="h:1",
-    )  # fmt: skip
-    assert options.resume_key(["a.csv"]) == (
-        "(Options(device=None, device_columns=(), measurement_column=None, wide=False, time=('d', 't'), "
-        "time_format=None, zone=zoneinfo.ZoneInfo(key='Europe/Berlin'), zone_name='Europe/Berlin', zone_given=True, "
-        "separator=None, decimal=None, encoding=None, quoting=None, formula_escape=True, sheet=None, skip_rows=None, "
-        "names=(), nulls=(), types={'v': <ClientType.INT32: 1>}, rename={'a': ''}, last_wins=False, precision='ms'), "
-        "['a.csv'])('h:1', 'site', None, ('k',), ())"
-    )
+def test_an_import_is_not_resumed_with_other_options(case: ImportCase, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tsfile_input, "BATCH_CELLS_MAX", 1)
+    monkeypatch.setattr(tablet_sender, "IN_FLIGHT_MAX", 1)
+    rows = [(T0 + index, f"s{index}", index + 0.5) for index in range(4)]
+    files = case.file("first", rows[:2]), case.file("second", rows[2:])
+    send, sent, fails = ServerConnection.send, set(), [True]
 
+    def lose_last_row(connection: ServerConnection, method: str, *arguments: Any) -> None:
+        if method.startswith("insertTablet"):
+            packed = arguments[0].timestamps if method == "insertTablet" else b"".join(arguments[0].timestampsList)
+            sent.update(times := np.frombuffer(packed, ">i8").tolist())
+            if rows[-1][0] in times and fails:
+                raise Disconnected("the server closed the connection")
+        send(connection, method, *arguments)
 
-def test_import_resumes_from_state_file_of_previous_release(db: ImportDatabase) -> None:
-    file = write_lines("old.csv", f"Time,root.{db.name}.d.v", "1,1")
-    os.utime(file, ns=(7, 7))
-    key = (
-        f"{Path(file).stat().st_size} 7 (Options(device=None, device_columns=(), measurement_column=None, wide=False, "
-        "time=(), time_format=None, zone=datetime.timezone.utc, zone_name='UTC', zone_given=False, separator=None, "
-        "decimal=None, encoding=None, quoting=None, formula_escape=True, sheet=None, skip_rows=None, names=(), "
-        "nulls=(), types={}, rename={}, last_wins=False, precision='ms'), ['old.csv'])"
-    )
-    progress = {"parts": 1, "rows": 1, "refused": 0, "counts": {"read": 1, "stored": 1}, "done": False}
-    write_lines(".old.csv.import-state", json.dumps({"key": sha256(key.encode()).hexdigest(), "progress": progress}))
-    assert import_files(lambda: db.tree.open_another(V1_0), [file], Options(), ImportReporter(print))
-    assert not db.exists()
-
-    path = Path("old.tsfile").resolve()
-    write_tsfile(path, [(f"root.{db.name}.{device}", "v", {1: 1.5}) for device in "ab"])
-    key = f"('127.0.0.1:{db.tree.port}', None, None){path} {path.stat().st_size} {path.stat().st_mtime_ns}\n"
-    position = {"key": sha256(key.encode()).hexdigest(), "files": 0, "devices": 1, "errors": 0}
-    write_lines(".old.tsfile.import-state", json.dumps(position))
-    db.run(path)
-    assert fetch(db.tree, f"SELECT v FROM root.{db.name}.* ALIGN BY DEVICE") == [(1, f"root.{db.name}.b", 1.5)]
+    monkeypatch.setattr(ServerConnection, "send", lose_last_row)
+    case.run(*files, "--retry-seconds", 0, code=2)
+    sent.clear()
+    fails.clear()
+    case.run(*files, "--replace")
+    assert (sorted(sent), case.stored()) == ([row[0] for row in rows], rows)
 
 
 # --- rows and columns into a table ------------------------------------------------------------------------------------

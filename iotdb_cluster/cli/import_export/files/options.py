@@ -103,45 +103,6 @@ class Options:
                 option = self.tag_option if name == "device_columns" else _SPELLINGS.get(name)
                 raise DataFileError(f"{option or '--' + name.replace('_', '-')} does not apply to {files}")
 
-    def resume_key(self, titles: list[str]) -> str:
-        """Return the text that identifies an import of these inputs with these options.
-
-        Resume files store its hash, so the labels and their order must not change when a field is renamed. Append a new
-        option only if it is set, which keeps the keys of earlier releases valid.
-        """
-        values = {
-            "device": self.device,
-            "device_columns": self.device_columns,
-            "measurement_column": self.measurement_column,
-            "wide": self.wide,
-            "time": self.time,
-            "time_format": self.time_format,
-            "zone": self.zone,
-            "zone_name": self.zone_name,
-            "zone_given": self.zone_given,
-            "separator": self.separator,
-            "decimal": self.decimal,
-            "encoding": self.encoding,
-            "quoting": self.quoting,
-            "formula_escape": self.formula_escape,
-            "sheet": self.sheet,
-            "skip_rows": self.skip_rows,
-            "names": self.names,
-            "nulls": self.nulls,
-            "types": self.types,
-            "rename": self.rename,
-            "last_wins": self.last_wins,
-            "precision": self.precision,
-        }
-        values |= {label: value for label, value in (("midnight", self.midnight), ("suffixes", self.suffixes)) if value}
-        layouts = ("block_tag", self.block_tag), ("group_column", self.group_column), ("policy", self.default_policy)
-        values |= {label: value for label, value in layouts if value}
-        values |= {"repeated_hour": self.repeated_hour} if self.repeated_hour else {}
-        listed = ", ".join(f"{label}={value!r}" for label, value in values.items())
-        destination = self.database, self.table, self.file_tags, self.sheet_tags
-        suffix = repr((self.server, *destination)) if any(destination) else ""
-        return f"(Options({listed}), {titles!r}){suffix}"
-
 
 # The fields of `Options` that every format uses, or that are set without an option.
 _GENERAL_FIELDS = (
