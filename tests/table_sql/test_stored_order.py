@@ -35,7 +35,8 @@ def by_meter(call, rest=""):
 AT_DATA_GROUPS = [
     "SELECT site, date_trunc('day', time), sum(counter_diff(kwh)), avg(kw) FROM readings GROUP BY 1, 2",
     "SELECT date_trunc('day', time - INTERVAL '1 ms'), sum(counter_diff(kwh)) FROM readings GROUP BY 1",
-    "SELECT state, sum(counter_diff(kwh % 7)), max(counter_diff(n)) FROM readings WHERE kw > 2 GROUP BY ROLLUP (state)",
+    "SELECT state, sum(counter_diff(kwh - floor(kwh / 7) * 7)), max(counter_diff(n)) FROM readings WHERE kw > 2 "
+    "GROUP BY ROLLUP (state)",
     "SELECT meter, increase(kwh), increase(n), count(*), last(kw, time) FROM readings GROUP BY 1",
     "SELECT increase(kwh) FILTER (WHERE state = 'on'), time_weighted_avg(kw) FROM readings",
     "SELECT increase(kwh) FROM readings WHERE kw > 99",

@@ -202,6 +202,8 @@ def test_idle_memtable_is_flushed_unless_it_is_tiny(monkeypatch: pytest.MonkeyPa
         trial.simulation.run_until(15_000)
         assert trial.memory("root.a") == 0
         assert trial.files() == 3
+        # Until the log has shrunk, even a tiny memtable is flushed, because it holds a segment.
+        trial.poll(lambda: not any(node.context.log.has_grown for node in trial.nodes.values()), 30_000)
         trial.insert("root.a.d", [101])  # too little for a file
         trial.simulation.run_until(100_000)
         assert trial.memory("root.a") > 0
