@@ -13,11 +13,11 @@ from iotdb_cluster.cluster.maintenance.memory_pressure import REUSE_DELAY_MS
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.serving import PointServing
 from iotdb_cluster.common.limits import MIB
-from iotdb_cluster.coordinator.read.local_queries import LocalQueries
 from iotdb_cluster.coordinator.read.statement_reads import StatementReads
 from tests.simulator.client import SimulatedClient
 from tests.simulator.nodes import CLIENT_PORT, NAMES, SERVES_AGAIN_MS, node_main, node_settings, until_serving
 from tests.simulator.world import Simulation
+from tests.support.fast_path import set_fast_path
 
 pytestmark = pytest.mark.slow
 
@@ -169,7 +169,7 @@ def test_concurrent_queries_wait_for_memory_instead_of_failing(nodes: Cluster, m
         return await execute(reads, request)
 
     monkeypatch.setattr(StatementReads, "execute", slow)
-    monkeypatch.setattr(LocalQueries, "try_execute", lambda *_: asyncio.sleep(0))
+    set_fast_path(monkeypatch, works=False)
 
     async def concurrently() -> list[Any]:
         # Depending on how often they are restarted, the queries take between 6 and 19 s together.
@@ -217,7 +217,7 @@ def test_query_timeout_covers_a_whole_call_but_not_the_time_between_fetches(
         return await execute(reads, request)
 
     monkeypatch.setattr(StatementReads, "execute", slow)
-    monkeypatch.setattr(LocalQueries, "try_execute", lambda *_: asyncio.sleep(0))
+    set_fast_path(monkeypatch, works=False)
     # Planning takes 0.3 s and the first fetch 0.9 s: each alone is within the timeout.
     assert "time out" in nodes.open(client, "SELECT v FROM root.a.d LIMIT 1").status.message
     assert "time out" in nodes.open(client, "SELECT v INTO root.a.copy(v) FROM root.a.d").status.message

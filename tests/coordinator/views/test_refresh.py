@@ -12,6 +12,7 @@ import pytest
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
+from iotdb_cluster.coordinator.table_queries import reader
 from iotdb_cluster.coordinator.views import ranges
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.server.http.rest import calls
@@ -131,6 +132,7 @@ def test_long_fill_continues_over_several_refreshes(
 
     monkeypatch.setattr(RollupReads, "computed_rows", slow_query)
     monkeypatch.setattr(ranges, "PHASE_MS", 200)
+    monkeypatch.setattr(reader, "is_filling", lambda *_: False)  # a query would wait for the end of the fill
     rows = [(week * WEEK, "a", week) for week in range(12)]
     insert(sql, rows[:-1])
     sql(CREATE_HOURLY)
@@ -268,6 +270,7 @@ def test_fill_gets_past_many_failing_windows(trial: Trial, sql: SqlSession, monk
     insert(sql, [(hour * HOUR, "a", hour // 3) for hour in range(4)])
     sql(CREATE_HOURLY.replace("avg(kw)", "6 / CAST(max(kw) AS INT32)"))
     trial.until(lambda: metric(trial, "written_rows_total") > 0)
+    sql("ALTER MATERIALIZED VIEW hourly ACCEPT GAPS")
     assert stored(sql) == [(3 * HOUR, "a", 6)]
 
 
