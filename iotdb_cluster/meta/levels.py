@@ -69,6 +69,8 @@ class Features(NamedTuple):
     tag_searches: bool  # the schema slot selects the devices of a table by any of their tags
     long_device_deletes: bool  # replicas apply a delete of hundreds of named devices in a few milliseconds
     paired_reads: bool  # one message per peer confirms the reads of several groups
+    delivery_by_recipient: bool  # an alert records the recipients that lag, and new receivers get its open episodes
+    past_mutes: bool  # an alert keeps its ended mutes, for the rows that arrive late
 
 
 FEATURE_LEVELS: Final = {
@@ -106,6 +108,8 @@ FEATURE_LEVELS: Final = {
     "tag_searches": 12,
     "long_device_deletes": 12,
     "paired_reads": 12,
+    "delivery_by_recipient": 12,
+    "past_mutes": 12,
 }
 
 

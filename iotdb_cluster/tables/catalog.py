@@ -104,7 +104,7 @@ DeviceTests: TypeAlias = tuple[tuple[int, tuple[str, ...]], ...]
 class Exemption(msgspec.Struct, frozen=True, array_like=True):
     """A mute or a retirement of some devices of an alert, from `start` until before `end`.
 
-    A mute only holds back messages. A retirement ends the open episodes, and hides the readings from the alert.
+    A mute only concerns messages. A retirement ends the open episodes, and hides the readings from the alert.
     """
 
     devices: DeviceTests
@@ -114,11 +114,22 @@ class Exemption(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Delivery(msgspec.Struct, frozen=True, array_like=True):
-    """The `number` of an alert's last event that a receiver has got, and whether it knows that the alert fails."""
+    """The `number` of an alert's last event that a receiver has got, and whether it knows that the alert fails.
+
+    Since level 12, `lagging` has a digest and an earlier number for each recipient that has missed a message. A
+    receiver that was added to an alert `lacks_open` until it has been told of the open episodes.
+    """
 
     receiver: str
     number: int = 0
     knows_failure: bool = False
+    lagging: tuple[tuple[str, int], ...] = ()
+    lacks_open: bool = False
+
+    @property
+    def common_number(self) -> int:
+        """The number of the last event that all recipients have got."""
+        return min([self.number, *(number for _, number in self.lagging)])
 
 
 class AlertRule(msgspec.Struct, frozen=True):

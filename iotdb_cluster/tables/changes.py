@@ -302,10 +302,14 @@ class RecordDelivery(CatalogChange, frozen=True):
 
 
 class ExemptDevices(CatalogChange, frozen=True):
-    """Mute or retire devices of an alert. A mute replaces an earlier one of the same devices."""
+    """Mute or retire devices of an alert. A mute replaces an earlier one of the same devices.
+
+    Since level 12, it `keeps_mutes` that have ended, as `ResumeDevices` does.
+    """
 
     table_id: int
     exemption: Exemption
+    keeps_mutes: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class ResumeDevices(CatalogChange, frozen=True):
@@ -314,6 +318,7 @@ class ResumeDevices(CatalogChange, frozen=True):
     table_id: int
     devices: DeviceTests
     time: int
+    keeps_mutes: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class ForgetExemptions(CatalogChange, frozen=True):

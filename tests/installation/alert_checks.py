@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from fractions import Fraction
 from math import inf
 
-from iotdb_cluster.coordinator.alerts.channel import LATE_BURST
+from iotdb_cluster.alerts.pacing import LATE_BURST
 from iotdb_cluster.meta import MetaState
 from tests.installation.alerts import RECEIVER, AlertModel, Clock, Episode, Retirement
 from tests.installation.definition_checks import expect_listed
@@ -31,13 +31,13 @@ def _meta_state(installation: Installation) -> MetaState | None:
     return max((node.context.meta.state for node in nodes if node.built), key=lambda state: state.applied)
 
 
-def retirements_of(installation: Installation, database: str, name: str) -> list[Retirement]:
-    """Return the retirements of an alert, whose exact times only the server knows. Real processes have none."""
+def retirements_of(installation: Installation, database: str, name: str, *, mutes: bool = False) -> list[Retirement]:
+    """Return the retirements or mutes of an alert, whose times only the server knows. Real processes have none."""
     state, per_ms = _meta_state(installation), installation.edge.cluster.per_ms
     return [
         Retirement(unit, Fraction(each.start, per_ms), Fraction(each.end, per_ms))
         for each in (state.tables.get(database, name).alert.exemptions if state else ())
-        if each.is_retirement
+        if each.is_retirement != mutes
         for unit in dict(each.devices)[UNIT_TAG]
     ]
 
@@ -113,6 +113,7 @@ def _untold(installation: Installation, name: str, news: Sequence[tuple[Episode,
     return [
         episode
         for episode, *reach in news
+        if installation.edge.cluster.machines or episode.unit not in told.flapping_units
         if not any(each.episode.unit == episode.unit and overlaps(each.episode, *reach) for each in told.notices)
     ]
 
@@ -123,6 +124,9 @@ def _closed_news(installation: Installation, name: str, alert: AlertModel) -> li
     earlier = {episode[:3] for episode in alert.earlier_episodes}
     changed = [each for each in alert.episodes if each.end is not None and each[:3] not in earlier]
     changed = [each for each in changed if each.end >= alert.defined_ms and each.unit not in alert.muted_units]
+    for mute in retirements_of(installation, "cold", name, mutes=True):  # rows of its time can arrive later
+        begin = mute.start - alert.form.delay_ms
+        changed = [each for each in changed if each.unit != mute.unit or each.start < begin or each.end > mute.end]
     evidence = inbox.evidence(name, inbox.recent(1)) if changed else None
     closed = [each for each in alert.earlier_episodes if each.end is not None]
     return [
@@ -143,6 +147,8 @@ async def _check_delivery(installation: Installation, name: str, alert: AlertMod
         stored = {unit for (unit,) in await edge.select(f"SELECT unit FROM cold.{name} WHERE end_time IS NULL")}
         inbox.receive()
         known = told.open_units()
+        if not edge.cluster.machines:  # real processes wait for minutes before each summary
+            stored, known = stored - told.flapping_units, [unit for unit in known if unit not in told.flapping_units]
         if unknown := stored - set(known) - told.formerly_open_units():
             await edge.execute(f"REFRESH ALERT cold.{name}")  # one that only the clock supports waits for a round
             raise RequestFailed(f"{name}: the receiver does not know of the open episodes of {sorted(unknown)}")

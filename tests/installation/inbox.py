@@ -33,6 +33,7 @@ class Told:
     checked: int = 0  # the number of notices that are known to be supported
     forgotten: int = 0  # the number of notices from a cluster that was lost or rolled back since
     late_messages: int = 0  # with only late episodes
+    flapping_units: set[str] = field(default_factory=set)  # that were ever called so
     error: str | None = None
 
     def latest(self) -> dict[str, Notice]:
@@ -76,6 +77,7 @@ class Inbox:
                 notices = list(map(_notice, body["episodes"]))
                 told = self.told[body["alert"]]
                 told.notices += notices
+                told.flapping_units.update(each["tags"]["unit"] for each in body["episodes"] if each.get("flapping"))
                 told.late_messages += all(notice.is_late for notice in notices)
 
     def record_loss(self) -> None:

@@ -16,6 +16,7 @@ from random import Random
 from typing import Any
 from unittest.mock import patch
 
+from iotdb_cluster.alerts import pacing
 from iotdb_cluster.backup import capture
 from iotdb_cluster.backup.restore.installation import FileInstallation
 from iotdb_cluster.backup.restore.reasons import InsertReason
@@ -50,7 +51,8 @@ CENTER_NODE = 51
 POWER_CUT_SHARE = 0.7  # of the crashes
 FORGET_FAILURES_MS = 30_000  # of maintenance work that is no longer attempted
 ABANDONED_BACKUP_MS = 60_000  # until the files that a crashed backup has pinned are released
-MESSAGE_GAPS_MS = {"GAP_MS": 1_000, "LATE_GAP_MS": 3_000}  # each check waits for the messages of alerts
+MESSAGE_GAP_MS = 1_000  # each check waits for the messages of alerts
+MESSAGE_DELAYS_MS = {"LATE_GAP_MS": 3_000, "STEADY_MS": 12_000, "SUMMARY_GAPS_MS": (3_000, 6_000)}
 SAME_DAMAGE_MAX = 4  # failures of one transfer; the first should make the source verify its file
 SUMMARY_ZONES = ("UTC", "Asia/Kathmandu", "Asia/Dubai")  # the last two have a midnight within the history
 SETTINGS = {"web_plain_passwords": True, "ttl_grace_ms": GRACE_S * 1000, "disk_free_min_bytes": DISK_RESERVE_BYTES}
@@ -232,7 +234,8 @@ def simulate(plan: Plan) -> Outcome:
         _rare_collections(),
         patch.object(job_activity, "FORGET_MS", FORGET_FAILURES_MS),
         patch.object(capture, "COPY_IDLE_MS_MAX", ABANDONED_BACKUP_MS),
-        patch.multiple(channel, **MESSAGE_GAPS_MS),
+        patch.object(channel, "GAP_MS", MESSAGE_GAP_MS),
+        patch.multiple(pacing, **MESSAGE_DELAYS_MS),
         use_thresholds(_thresholds(plan)),
         Simulation(plan.seed) as simulation,
         failing_on_logged_bugs(simulation),

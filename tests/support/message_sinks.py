@@ -170,7 +170,7 @@ class _SmtpHandler(socketserver.StreamRequestHandler):
                     sender, recipients = address, []
                     self._reply("250 ok" if is_admitted else "530 log in first")
                 case "RCPT":
-                    recipients.append(address)
+                    recipients += [address] * (address not in sink.unknown_recipients)
                     self._reply("550 no such user" if address in sink.unknown_recipients else "250 ok")
                 case "DATA":
                     self._receive(sender, recipients)

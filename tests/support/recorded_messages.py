@@ -5,33 +5,49 @@ from __future__ import annotations
 import asyncio
 import json
 from collections import defaultdict
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from iotdb_cluster.runtime.messengers import DeliveryError, Message
+from iotdb_cluster.runtime.messengers import ONLY_RECIPIENT, DeliveryError, Destination, Message
 
 TIMEOUT_S = 15
 
 
 class RecordingMessenger:
-    """Records the `messages` by URL. Those to `dead` URLs time out, and those to `forgetful` ones fail on arrival."""
+    """Records the `messages` by URL. Those to `dead` URLs time out, and those to `forgetful` ones fail on arrival.
+
+    A URL that ends with `?to=a,b` has these recipients, and the messages of each are also recorded by its name.
+    `refuse` returns the error for a recipient that does not accept a message.
+    """
 
     def __init__(self) -> None:
         self.messages: defaultdict[str, list[Message]] = defaultdict(list)
         self.dead: set[str] = set()
         self.forgetful: set[str] = set()
+        self.refuse: Callable[[str, Message], DeliveryError | None] = lambda _recipient, _message: None
+        self.attempts: list[str] = []  # the recipients
 
-    async def check(self, url: str) -> str:
+    async def check(self, url: str) -> Destination:
         scheme, separator, rest = url.partition("://")
         if not separator:
             raise DeliveryError("the URL has no scheme")
-        return f"{scheme}://{rest.partition('/')[0]}"
+        recipients = url.partition("?to=")[2].split(",") if "?to=" in url else [ONLY_RECIPIENT]
+        return Destination(f"{scheme}://{rest.partition('/')[0]}", tuple(recipients))
 
-    async def send(self, url: str, message: Message) -> None:
+    async def send(self, url: str, message: Message, recipients: Sequence[str] | None = None) -> None:
+        recipients = recipients or (await self.check(url)).recipients
+        self.attempts += recipients
         if url in self.dead:
             await asyncio.sleep(TIMEOUT_S)
             raise DeliveryError(f"no response for {TIMEOUT_S} s")
-        self.messages[url].append(message)
+        errors = {name: error for name in recipients if (error := self.refuse(name, message))}
+        accepted = [name for name in recipients if name not in errors]
+        for key in [url, *filter(None, accepted)] if accepted else ():
+            self.messages[key].append(message)
         await asyncio.sleep(0.05)
+        for error in errors.values():
+            error.accepted = frozenset(accepted)
+            raise error
         if url in self.forgetful:
             raise DeliveryError("the connection was lost")
 

@@ -3,38 +3,34 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Hashable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeAlias
 
-from iotdb_cluster.alerts.messages import AlertFacts, Composer, Episode
+from msgspec import structs
+
+from iotdb_cluster.alerts.incidents import OpenIncidents
+from iotdb_cluster.alerts.message_facts import AlertFacts, Episode, State, digest
+from iotdb_cluster.alerts.pacing import Pacing
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.time_units import HOUR_MS
+from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.coordinator.alerts.outlet import Outlet, Sent, Task
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.views.jobs import ViewProgress
+from iotdb_cluster.coordinator.views.jobs import SOURCE_FAILS, ViewProgress
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.runtime.messengers import Message
+from iotdb_cluster.runtime.messengers import ReceiverKind
+from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.alert_statements import condition_text
 from iotdb_cluster.tables.catalog import Delivery, Table
 from iotdb_cluster.tables.changes import RecordDelivery
 
 GAP_MS = 15_000  # between two messages, during which further events collect
-LATE_BURST = 5  # messages with only late episodes that are sent at once; then one follows ...
-LATE_GAP_MS = 600_000  # ... this often, so that an import sends no flood
+PAGE_EVENTS_MAX = tunable(2_000, tests=(2,))  # that are read together; no message has more
+TURN_MS = 5_000  # after which a task starts no further message, so that other alerts get their turn
 REPEAT_MS = 120_000  # Alertmanager forgets open alerts when it restarts
 FAILURE_MS = 120_000  # for which an alert may fail without a message, unless its error is lasting
 REMINDER_MS = 12 * HOUR_MS
-
-Send: TypeAlias = Callable[[Callable[[Composer], Message]], Awaitable[None]]
-"""Composes a message on a worker, and sends it. Raises DeliveryError."""
-
-
-class Task(NamedTuple):
-    """Work that may send a message, and that is due at a monotonic time."""
-
-    due_ms: float
-    run: Callable[[], Awaitable[None]]
 
 
 def facts_of(node: NodeContext, alert: Table) -> AlertFacts:
@@ -53,82 +49,206 @@ def facts_of(node: NodeContext, alert: Table) -> AlertFacts:
         [tag.name for tag in alert.tags],
         [tag.name for tag in source.tags] if source else [],
         chart,
+        alert.id,
     )
 
 
 class AlertChannel:
-    """The messages of one alert to one receiver. Each is recorded after it was sent, so a new leader may repeat it."""
+    """The messages of one alert to one receiver. Each is recorded after it was sent, so a new leader may repeat it.
 
-    def __init__(self, services: AlertServices, send: Send, repeats: bool) -> None:
+    With `reopens`, the receiver is told of the open episodes although its record says that it knows them.
+    """
+
+    def __init__(
+        self, services: AlertServices, outlet: Outlet, alert: Table, delivery: Delivery, *, reopens: bool
+    ) -> None:
         self._services = services
         self._node = services.refreshing.node
         self._clock = self._node.world.clock
-        self._send = send
-        self._read_round: int | None = None  # of `event_rounds`, up to which all events were sent
-        self._deferred_round: int | None = None  # at which only late episodes were waiting
-        self._number = 0
-        self._events_due_ms = -math.inf
-        self._late_due_ms = -math.inf
-        self._repeat_due_ms = self._clock.monotonic_ms() + REPEAT_MS if repeats else math.inf
-        self._reminder_due_ms = self._clock.monotonic_ms() + REMINDER_MS
+        self._outlet = outlet
+        self._alert = alert
+        self._recorded = delivery
+        self._number = 0  # of the last event that all recipients have got, except for the lagging ones
+        self._lagging: dict[str, int] = {}
+        self._adopt(delivery)
+        self._knows_failure = delivery.knows_failure
+        self._lacks_open = delivery.lacks_open or reopens
+        self._pacing = Pacing(summarizes=not outlet.kind.keeps_incidents)
+        self._incidents = OpenIncidents()
+        self._announcements: list[Episode] = []  # that have no event, and are still to be sent
+        self._read_round: int | None = None  # of `event_rounds`, up to which all events were sent or delayed
+        self._delayed_until_ms = math.inf
+        self._gap_end_ms = -math.inf
+        self._open_due_ms = -math.inf if outlet.kind.keeps_incidents else math.inf
+        self._reminder_gap_ms = REPEAT_MS if outlet.kind is ReceiverKind.ALERTMANAGER else REMINDER_MS
+        self._reminder_due_ms = self._clock.monotonic_ms() + self._reminder_gap_ms
+        self._status_since_ms: int | None = None  # of the failure or recovery that is still to be sent
 
-    def tasks(self, alert: Table, delivery: Delivery, progress: ViewProgress | None) -> list[Task]:
-        tasks = []
-        rounds = self._services.event_rounds[alert.id]
-        if rounds != self._read_round:
-            late_due_ms = self._late_due_ms if rounds == self._deferred_round else -math.inf
-            tasks.append(Task(max(self._events_due_ms, late_due_ms), partial(self._send_events, alert, delivery)))
-        else:  # an event that is waiting could end one of the open episodes
-            tasks.append(Task(self._repeat_due_ms, partial(self._repeat_open, alert)))
-        if progress is None:
-            return tasks
-        if (failure := progress.failure) is not None:
-            due_ms = progress.failing_since_ms + (0 if failure.is_lasting else FAILURE_MS)
-            due_ms = max(due_ms, self._reminder_due_ms) if delivery.knows_failure else due_ms
-            tasks.append(Task(due_ms, partial(self._send_failure, alert, delivery, failure.message)))
-        elif delivery.knows_failure and progress.attempted_ms is not None:
-            tasks.append(Task(-math.inf, partial(self._send_failure, alert, delivery, None)))
+    def _adopt(self, delivery: Delivery) -> None:
+        """Take over a record that is ahead of this channel."""
+        if delivery.number > self._number or not self._number:
+            names = {digest(name): name for name in self._outlet.recipients}
+            self._number = delivery.number
+            self._lagging |= {names[key]: number for key, number in delivery.lagging if key in names}
+
+    def tasks(
+        self, alert: Table, delivery: Delivery, progress: ViewProgress | None, *, source_fails: bool
+    ) -> dict[Hashable, Task]:
+        """Return the tasks by their subjects."""
+        self._alert, self._recorded = alert, delivery
+        self._adopt(delivery)
+        has_news = self._services.event_rounds[alert.id] != self._read_round
+        tasks: dict[Hashable, Task] = {}
+        if self._lacks_open:
+            tasks["events"] = Task(-math.inf, self._send_open)
+        else:
+            tasks["events"] = Task(self._gap_end_ms if has_news else self._delayed_until_ms, self._send_events)
+            if not has_news:  # an event that is waiting could end one of the open episodes
+                tasks["open"] = Task(self._open_due_ms, self._repeat_open)
+        tasks |= {("lagging", name): Task(0, partial(self._catch_up, name)) for name in self._lagging}
+        if self._as_record() != delivery:
+            tasks["record"] = Task(-math.inf, self._record)
+        if progress is not None and (task := self._status_task(progress, source_fails)) is not None:
+            tasks["status"] = task
         return tasks
 
-    async def _record(self, alert: Table, delivery: Delivery) -> None:
-        await change_catalog(
-            self._node, RecordDelivery(alert.database, alert.id, delivery), self._node.write_deadline()
-        )
+    def last_task(self) -> Task | None:
+        """Return the task that ends the incidents of an alert which is gone, or no longer has this receiver."""
+        is_needed = self._outlet.kind.keeps_incidents and (self._incidents or self._knows_failure)
+        return Task(-math.inf, self._close) if is_needed else None
 
-    async def _send_episodes(self, alert: Table, episodes: list[Episode]) -> None:
-        facts = facts_of(self._node, alert)
-        await self._send(lambda composer: composer.episodes(facts, episodes))
+    def _as_record(self) -> Delivery:
+        delivery = structs.replace(self._recorded, number=self._number, knows_failure=self._knows_failure)
+        if not self._node.meta.state.features.delivery_by_recipient:
+            return delivery
+        lagging = tuple(sorted((digest(name), number) for name, number in self._lagging.items()))
+        return structs.replace(delivery, lagging=lagging, lacks_open=self._lacks_open and delivery.lacks_open)
 
-    async def _send_events(self, alert: Table, delivery: Delivery) -> None:
+    async def _record(self) -> None:
+        if (delivery := self._as_record()) != self._recorded:
+            change = RecordDelivery(self._alert.database, self._alert.id, delivery)
+            await change_catalog(self._node, change, self._node.write_deadline())
+
+    async def _send_first(self, facts: AlertFacts, events: Sequence[Episode], recipients: Sequence[str]) -> Sent:
+        sent = await self._outlet.send_events(facts, self._incidents.with_openings(events), recipients)
+        if self._outlet.kind.keeps_incidents:
+            self._incidents.record(facts, events[: sent.length], self._clock.wall_ms())
+        return sent
+
+    # --- events -------------------------------------------------------------------------------------------------------
+
+    async def _read(self, after: int) -> list[Episode]:
         await self._services.load("news")
-        from iotdb_cluster.coordinator.alerts.news import read_news
+        from iotdb_cluster.coordinator.alerts.news import read_events
 
-        rounds, now_ms = self._services.event_rounds[alert.id], self._clock.monotonic_ms()
-        if (news := await read_news(self._services.refreshing, alert, max(self._number, delivery.number))) is not None:
-            is_only_late = all(episode.is_late and not episode.was_told for episode in news.episodes)
-            if is_only_late and not news.has_more and now_ms < self._late_due_ms:
-                self._deferred_round = rounds
+        return await read_events(self._services.refreshing, self._alert, after, PAGE_EVENTS_MAX)
+
+    async def _send_events(self) -> None:
+        run, rounds = self._node.world.workers.run, self._services.event_rounds[self._alert.id]
+        events = await self._read(self._number)
+        is_all, now_ms = len(events) < PAGE_EVENTS_MAX, self._clock.wall_ms()
+        delay_ms = await run(self._pacing.delay_ms, events, now_ms, pool=Pool.LONG) if events and is_all else 0
+        if events and not delay_ms:
+            began_ms = self._clock.monotonic_ms()
+            events = await run(self._pacing.marked, events, now_ms, pool=Pool.LONG)
+            if not await self._send_page(events) or not is_all:
+                self._read_round, self._gap_end_ms = None, self._clock.monotonic_ms()
                 return
-            await self._send_episodes(alert, news.episodes)
-            self._number = news.last_number
-            if is_only_late and not news.has_more:
-                self._late_due_ms = max(self._late_due_ms, now_ms - (LATE_BURST - 1) * LATE_GAP_MS) + LATE_GAP_MS
-            self._events_due_ms = now_ms + (0 if news.has_more else GAP_MS)
-        if self._number > delivery.number:
-            await self._record(alert, Delivery(delivery.receiver, self._number, delivery.knows_failure))
-        if news is None or not news.has_more:
-            self._read_round = rounds
+            await run(self._pacing.record, events, now_ms, pool=Pool.LONG)
+            self._gap_end_ms = began_ms + GAP_MS
+        self._read_round, self._delayed_until_ms = rounds, self._clock.monotonic_ms() + (delay_ms or math.inf)
 
-    async def _repeat_open(self, alert: Table) -> None:
+    async def _send_page(self, events: Sequence[Episode]) -> bool:
+        """Send events to the recipients that are not lagging, for one turn. Return whether all were sent."""
+        facts, turn, count = facts_of(self._node, self._alert), self._node.deadline(TURN_MS), len(events)
+        while events and not turn.passed and self._clock.monotonic_ms() >= self._outlet.paused_until_ms:
+            recipients = [name for name in self._outlet.recipients if name not in self._lagging]
+            sent = await self._send_first(facts, events[:count], recipients or self._outlet.recipients)
+            self._lagging = dict.fromkeys(sent.missed, self._number) | self._lagging
+            self._number = events[sent.length - 1].number
+            self._drop_announcements(events[: sent.length])
+            count, events = sent.length + sent.length // 4 + 1, events[sent.length :]  # close to what has just fitted
+        await self._record()
+        return not events
+
+    async def _catch_up(self, recipient: str) -> None:
+        """Send a lagging recipient one message with the events that the others have got."""
+        events = [event for event in await self._read(self._lagging[recipient]) if event.number <= self._number]
+        if events:
+            sent = await self._outlet.send_events(facts_of(self._node, self._alert), events, [recipient])
+            self._lagging[recipient] = events[sent.length - 1].number
+        if not events or self._lagging[recipient] >= self._number:
+            del self._lagging[recipient]
+        await self._record()
+
+    # --- open episodes ------------------------------------------------------------------------------------------------
+
+    async def _read_open(self) -> list[Episode]:
         await self._services.load("news")
         from iotdb_cluster.coordinator.alerts.news import read_open_episodes
 
-        self._repeat_due_ms = self._clock.monotonic_ms() + REPEAT_MS
-        for episodes in await read_open_episodes(self._services.refreshing, alert):
-            await self._send_episodes(alert, episodes)
+        return await read_open_episodes(self._services.refreshing, self._alert)
 
-    async def _send_failure(self, alert: Table, delivery: Delivery, error: str | None) -> None:
-        facts = facts_of(self._node, alert)
-        await self._send(lambda composer: composer.failure(facts, error))
-        self._reminder_due_ms = self._clock.monotonic_ms() + REMINDER_MS
-        await self._record(alert, Delivery(delivery.receiver, delivery.number, error is not None))
+    def _drop_announcements(self, events: Sequence[Episode]) -> None:
+        if self._announcements:
+            outdated = {event.id for event in events}
+            self._announcements = [episode for episode in self._announcements if episode.id not in outdated]
+
+    async def _announce(self) -> bool:
+        """Send the announcements for one turn, and return whether none is left."""
+        facts, turn = facts_of(self._node, self._alert), self._node.deadline(TURN_MS)
+        count = PAGE_EVENTS_MAX
+        while (episodes := self._announcements[:count]) and not turn.passed:
+            sent = await self._send_first(facts, episodes, self._outlet.recipients)
+            self._outlet.keep(episodes[0].id, sent.message, sent.missed)
+            del self._announcements[: sent.length]
+            count = min(PAGE_EVENTS_MAX, sent.length + sent.length // 4 + 1)
+        return not self._announcements
+
+    async def _send_open(self) -> None:
+        """Tell a new receiver of the open episodes whose events it will not get."""
+        if not self._announcements:
+            episodes = await self._read_open()
+            waiting = {event.id for event in await self._read(self._number) if event.state is State.OPEN}
+            self._announcements = [item._replace(was_told=False) for item in episodes if item.id not in waiting]
+        self._lacks_open = not await self._announce()
+        await self._record()
+
+    async def _repeat_open(self) -> None:
+        """Learn which incidents are open, and remind Alertmanager of them."""
+        repeats = self._outlet.kind is ReceiverKind.ALERTMANAGER
+        if not self._announcements:
+            episodes = await self._read_open()
+            self._incidents.record(facts_of(self._node, self._alert), episodes, self._clock.wall_ms())
+            self._announcements = episodes if repeats else []
+        is_done = await self._announce()
+        self._open_due_ms = self._clock.monotonic_ms() + (0 if not is_done else REPEAT_MS if repeats else math.inf)
+
+    async def _close(self) -> None:
+        self._announcements = self._incidents.withdrawals(facts_of(self._node, self._alert))
+        if await self._announce() and self._knows_failure:
+            await self._announce_status(None)
+
+    # --- failures -----------------------------------------------------------------------------------------------------
+
+    def _status_task(self, progress: ViewProgress, source_fails: bool) -> Task | None:
+        if (failure := progress.failure) is not None:
+            error, due_ms = failure.message, progress.failing_since_ms + (0 if failure.is_lasting else FAILURE_MS)
+        elif source_fails:
+            error, due_ms = SOURCE_FAILS, 0
+        else:
+            has_recovered = self._knows_failure and progress.attempted_ms is not None
+            return Task(-math.inf, partial(self._send_status, None)) if has_recovered else None
+        due_ms = max(due_ms, self._reminder_due_ms) if self._knows_failure else due_ms
+        return Task(due_ms, partial(self._send_status, error))
+
+    async def _send_status(self, error: str | None) -> None:
+        await self._announce_status(error)
+        await self._record()
+
+    async def _announce_status(self, error: str | None) -> None:
+        facts = facts_of(self._node, self._alert)
+        since_ms = self._status_since_ms = self._status_since_ms or self._clock.wall_ms()
+        await self._outlet.announce(facts.id, lambda composer: composer.failure(facts, error, since_ms))
+        self._knows_failure, self._status_since_ms = error is not None, None
+        self._reminder_due_ms = self._clock.monotonic_ms() + self._reminder_gap_ms

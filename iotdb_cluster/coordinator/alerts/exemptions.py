@@ -8,8 +8,10 @@ import numpy as np
 
 from iotdb_cluster.alerts.devices import DeviceGroup, listed_names
 from iotdb_cluster.alerts.spans import TIME_MAX
+from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.alerts.episodes import read_episodes
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+from iotdb_cluster.coordinator.alerts.slices import NEWS_MS
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.views.health import current_time
 from iotdb_cluster.query.requests import Steps
@@ -44,10 +46,11 @@ async def count_devices(
 
 
 async def forget_obsolete_exemptions(queries: AlertQueries, alert: Table, source: Table, first_time: int) -> None:
-    """Remove the mutes that have ended, and the retirements that no episode from `first_time` on can depend on."""
+    """Remove the mutes that no news can lie in, and the retirements that no episode from `first_time` on depends on."""
     node = queries.node
     exemptions = alert.alert.exemptions if alert.alert else ()
-    obsolete = [item for item in exemptions if item.end <= (first_time if item.is_retirement else current_time(node))]
+    first_news = current_time(node) - from_ms(NEWS_MS, node.settings.timestamp_precision)
+    obsolete = [item for item in exemptions if item.end <= (first_time if item.is_retirement else first_news)]
     if retirements := [item for item in exemptions if item.is_retirement and item not in obsolete]:
         first_end = max(first_time, min(item.start for item in retirements))
         counts = await count_devices(queries, alert, source, [item.devices for item in retirements], first_end)

@@ -7,7 +7,7 @@ import math
 import re
 from collections.abc import Awaitable, Callable
 
-from iotdb_cluster.alerts.messages import digest
+from iotdb_cluster.alerts.message_facts import digest
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import LocatedFinding

@@ -20,11 +20,13 @@ from iotdb_cluster.coordinator.tables.statement_handlers import AuditDetails, St
 from iotdb_cluster.meta import commands
 from iotdb_cluster.rpc.handler import Completion, ResultSet
 from iotdb_cluster.runtime.messengers import DeliveryError, ReceiverKind
+from iotdb_cluster.runtime.tasks import completes_within
 from iotdb_cluster.tables import alert_statements as st
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.information_schema import Row
 
 TEST_GAP_MS = 10_000  # between the tests of one receiver on one node, except for the administrator's
+TEST_MS_MAX = 40_000
 _ANY_ADDRESS = ("", "0.0.0.0", "::")
 _RESTORED = "it was restored from a backup, which has no URLs: to resume it, run ALTER RECEIVER ... URL '...'"
 
@@ -124,7 +126,7 @@ class ReceiverStatements:
 
     async def _address(self, url: str) -> str:
         try:
-            return await self._node.world.messenger.check(url)
+            return (await self._node.world.messenger.check(url)).address
         except DeliveryError as error:
             raise semantic_error(str(error)) from None
 
@@ -136,12 +138,21 @@ class ReceiverStatements:
             self._admit_test(receiver)
         if receiver.url is None:
             raise semantic_error(f"the receiver '{receiver.name}' cannot be tested, because {_RESTORED}")
+        messenger = self._node.world.messenger
+        recipients: tuple[str, ...] = ()
         try:
-            await self._node.world.messenger.send(receiver.url, composer_for(self._node, receiver).test(receiver.name))
+            recipients = (await messenger.check(receiver.url)).recipients
+            message = composer_for(self._node, receiver).test(receiver.name)
+            if not await completes_within(messenger.send(receiver.url, message, recipients), TEST_MS_MAX):
+                raise DeliveryError(f"no response within {TEST_MS_MAX // 1000} s: check the network and the receiver")
         except DeliveryError as error:
             cause = error if is_administrator else "ask the administrator to test the receiver"
-            raise semantic_error(f"the test message was not delivered: {cause}") from None
-        return Completion(f"Sent a test message to {receiver.address if is_administrator else receiver.name}.")
+            outcome = f"reached {len(error.accepted)} of {len(recipients)} recipients"
+            raise semantic_error(
+                f"the test message {outcome if error.accepted else 'was not delivered'}: {cause}"
+            ) from None
+        count = f"{len(recipients)} recipients at " if len(recipients) > 1 else ""
+        return Completion(f"Sent a test message to {count}{receiver.address if is_administrator else receiver.name}.")
 
     def _admit_test(self, receiver: Receiver) -> None:
         if not receiver.is_active:

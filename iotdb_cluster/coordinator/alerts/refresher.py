@@ -201,7 +201,7 @@ class AlertRefresher:
 
     async def _upkeep(self) -> None:
         if self._outbox is not None:
-            await self._outbox.trim(min((delivery.number for delivery in self._rule.deliveries), default=TIME_MAX))
+            await self._outbox.trim(min((item.common_number for item in self._rule.deliveries), default=TIME_MAX))
         alert = self._node.meta.state.tables.current(self.binding.view)
         await forget_obsolete_exemptions(self._queries, alert, self._plan.source, self._first_time())
 

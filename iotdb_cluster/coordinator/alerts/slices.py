@@ -24,7 +24,7 @@ from iotdb_cluster.table_sql.views.scopes import GroupScope, ViewLabels
 from iotdb_cluster.tables.catalog import AlertRule
 
 GROUP_DEVICES_MAX = tunable(10_000, tests=(2,))  # that are evaluated together
-NEWS_MS = 7 * DAY_MS  # older episodes are history, and cause no message
+NEWS_MS = 7 * DAY_MS  # episodes that ended earlier are history, and cause no message
 TIMELY_MS = 120_000  # an episode that is found later than this is late
 
 
@@ -133,8 +133,7 @@ class SliceEvaluator:
         rule, now = self._rule, self._evaluation.rules.now
         is_open = episodes["end"] == OPEN
         due = episodes["start"] + rule.delay
-        latest = np.where(is_open, np.maximum(episodes["last_time"], due), episodes["end"])
-        is_news: BoolArray = latest >= now - from_ms(NEWS_MS, self._precision)
+        is_news: BoolArray = episodes["end"] >= now - from_ms(NEWS_MS, self._precision)
         if is_history:
             is_news &= episodes["end"] >= rule.defined_at
         # In the middle of a backlog, the last reading seems to have lasted until now.
@@ -142,8 +141,10 @@ class SliceEvaluator:
         if is_live:
             is_presumed[is_presumed] = [name in self.uploading for name in episodes["device"][is_presumed]]
         for mute in rule.exemptions if len(episodes) else ():
-            if not mute.is_retirement and mute.end > now and (is_muted := group.matching(mute.devices)) is not None:
-                is_news &= ~is_muted[episodes["position"]]
+            # Whether an open episode lies within the mute shows only when one of the two ends.
+            is_covered = np.where(is_open, mute.end > now, (due >= mute.start) & (episodes["end"] <= mute.end))
+            if not mute.is_retirement and is_covered.any() and (is_muted := group.matching(mute.devices)) is not None:
+                is_news &= ~(is_covered & is_muted[episodes["position"]])
         is_news &= ~is_presumed & bool(rule.deliveries)
         return is_news
 

@@ -104,6 +104,9 @@ class AlertStatements:
         old = old if statement.replace else None
         self._check_ttl(source, definition.delay)
 
+        # Without any receiver, no episode was news, so the new definition's first round reports the open ones.
+        has_told = old is not None and old.alert is not None and bool(old.alert.deliveries)
+        lacks_open = has_told and state.features.delivery_by_recipient
         rule = AlertRule(
             source.name,
             definition.delay,
@@ -111,7 +114,7 @@ class AlertStatements:
             plan.is_silence,
             plan.fields[0].id if plan.fields else None,
             context.now,
-            tuple(map(Delivery, statement.receivers)),
+            tuple(Delivery(name, lacks_open=lacks_open) for name in statement.receivers),
         )
         owner = None if session.user == state.auth.administrator else session.user
         used = tuple((column.name, column.id) for column in dict.fromkeys((*plan.fields, *plan.used)))
@@ -174,8 +177,9 @@ class AlertStatements:
             return None
         alert = TableAccess(node, call.session).relation(statement.table, statement.privilege, RelationKind.ALERT)
         tests = _device_tests(alert, node.meta.state.tables.source_of(alert), statement.tags)
+        keeps_mutes = node.meta.state.features.past_mutes or UNSET
         if isinstance(statement, st.ResumeDevices):
-            await self._change(changes.ResumeDevices(alert.database, alert.id, tests, context.now))
+            await self._change(changes.ResumeDevices(alert.database, alert.id, tests, context.now, keeps_mutes))
             before, after = alert.alert, node.meta.state.tables.current(alert).alert
             if before and after and (before.exemptions, before.is_paused) == (after.exemptions, after.is_paused):
                 return Completion("Nothing was resumed: test the same tags as in the column muted of SHOW ALERTS.")
@@ -184,14 +188,13 @@ class AlertStatements:
         devices = await self._described_devices(call, alert, tests, context.now)
         if isinstance(statement, st.MuteDevices):
             end = context.now + statement.duration
-            await self._change(
-                changes.ExemptDevices(alert.database, alert.id, Exemption(tests, context.now, end, False))
-            )
+            mute = Exemption(tests, context.now, end, False)
+            await self._change(changes.ExemptDevices(alert.database, alert.id, mute, keeps_mutes))
             until = time_text(end - end % from_ms(1_000, context.precision), context.precision)
             return Completion(f"Muted {devices} until {until}.")
         if isinstance(statement, st.RetireDevices):
             retirement = Exemption(tests, context.now, INT64_MAX, True)
-            await self._change(changes.ExemptDevices(alert.database, alert.id, retirement))
+            await self._change(changes.ExemptDevices(alert.database, alert.id, retirement, keeps_mutes))
             return Completion(f"Retired {devices}.")
         raise UnhandledStatement(type(statement).__name__)
 

@@ -63,6 +63,7 @@ CURRENT_LAG_MS_MAX = 60_000
 ROUND_MS_MIN = 200  # between the starts of refreshes that leave work
 VIEWS_NAMED_MAX = 5  # in a warning
 AWAIT_MS = 2_000  # longest wait within one `AWAIT_REFRESH` call
+SOURCE_FAILS = "its source cannot be refreshed: see that materialized view"
 
 
 class Refresher(Protocol):
@@ -375,6 +376,9 @@ class RollupJobs:
             return False
         return bool(progress.failure and progress.failure.is_lasting) or self._is_failing(self._upstream(progress))
 
+    def has_failing_source(self, progress: ViewProgress) -> bool:
+        return self._is_failing(self._upstream(progress))
+
     def status(self, progress: ViewProgress) -> RollupStatus:
         lag_ms = max(0, self._clock.wall_ms() - progress.current_ms)
         failure = progress.failure
@@ -391,8 +395,8 @@ class RollupJobs:
             state = "CURRENT"
         else:
             state = "REFRESHING"
-        if failure is None and self._is_failing(self._upstream(progress)):
-            failure = RefreshFailure("its source cannot be refreshed: see that materialized view", is_lasting=True)
+        if failure is None and self.has_failing_source(progress):
+            failure = RefreshFailure(SOURCE_FAILS, is_lasting=True)
         return RollupStatus(progress.view.id, state, lag_ms, failure)
 
 

@@ -1,1 +1,1 @@
-"""Sends the messages of alerts: to webhooks and Alertmanager with aiohttp, and to other services with Apprise."""
+"""Sends the messages of alerts: JSON with aiohttp, email with smtplib, and to other services with Apprise."""

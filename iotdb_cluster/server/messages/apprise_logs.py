@@ -13,36 +13,53 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-from iotdb_cluster.server.messages.failures import exception_reason, status_reason
+from iotdb_cluster.runtime.messengers import FailureKind
+from iotdb_cluster.server.messages.failures import Failure, exception_failure, status_failure
 
-_HTTP_STATUS = re.compile(r"\berror=([1-5]\d\d)\b")
+_HTTP_STATUS = re.compile(r"\berror=([1-5]\d\d)")  # the codes of ntfy have two more digits
+# Slack reports these in a response with the status 200.
+_REASONS = {
+    "not_in_channel": "its bot is not a member of the channel: invite the bot there",
+    "channel_not_found": "it does not know the channel: check its name in the URL",
+    "is_archived": "the channel is archived: write another in the URL",
+    "missing_scope": "its token may not post: add the scope chat:write",
+    "invalid_auth": "the login was refused: check the token in the URL",
+    "token_revoked": "its token was revoked: write a new one in the URL",
+    "account_inactive": "the account of its token is inactive: write another token in the URL",
+}
 # Backups use these too, so only the records of a send are dropped.
 _HTTP_LOGGERS = ("connection", "connectionpool", "poolmanager", "response", "util.retry")
 
 
 @dataclass(slots=True)
-class ObservedFailure:
-    """The reason, without secrets, for the first failure that Apprise logged. Later ones often follow from it."""
+class Observation:
+    """The first `failure` that Apprise has logged, with its HTTP `status`. Later ones often follow from it."""
 
-    reason: str | None = None
+    failure: Failure | None = None
+    status: int | None = None
+    has_warned: bool = False
 
 
-_observed: ContextVar[ObservedFailure | None] = ContextVar("observed_failure", default=None)
+_observed: ContextVar[Observation | None] = ContextVar("observation", default=None)
 
 
 class _FailureHandler(logging.Handler):
-    """A handler that derives a reason from a record, and writes nothing."""
+    """A handler that derives a failure from a record, and writes nothing."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        failure = _observed.get()
-        if failure is None or failure.reason is not None:
+        if (observed := _observed.get()) is None:
             return
+        observed.has_warned |= record.levelno >= logging.WARNING
+        for code, reason in _REASONS.items() if observed.status == 200 else ():
+            if f'"{code}"' in record.getMessage():  # the record after a failure has the response
+                observed.failure = Failure(reason, FailureKind.LASTING)
         # Apprise logs while it handles an exception, whose type is more reliable than the record's wording.
-        if (error := sys.exception()) is not None:
-            failure.reason = exception_reason(error)
-        if failure.reason is None and record.levelno >= logging.WARNING:
-            status = _HTTP_STATUS.search(record.getMessage())
-            failure.reason = status_reason(int(status[1])) if status else None
+        if observed.failure is None and (error := sys.exception()) is not None:
+            observed.failure = exception_failure(error)
+        is_first_warning = observed.failure is None and record.levelno >= logging.WARNING
+        if is_first_warning and (status := _HTTP_STATUS.search(record.getMessage())):
+            observed.status = int(status[1])
+            observed.failure = status_failure(observed.status)
 
 
 def _is_outside_a_send(_: logging.LogRecord) -> bool:
@@ -53,19 +70,19 @@ _HANDLER = _FailureHandler()
 
 
 @contextmanager
-def observed_logs() -> Iterator[ObservedFailure]:
-    """Divert the records that the libraries log on this thread, and yield the failure that they describe."""
+def observed_logs() -> Iterator[Observation]:
+    """Divert the records that the libraries log on this thread, and yield what they describe."""
     logger = logging.getLogger("apprise")
     logger.propagate = False
     logger.addHandler(_HANDLER)  # like addFilter, it has no effect the second time
-    if logger.level != logging.DEBUG:  # the level of a mail server's refusal
+    if logger.level != logging.DEBUG:  # the level of the records with a response
         logger.setLevel(logging.DEBUG)
     for name in _HTTP_LOGGERS:
         logging.getLogger(f"urllib3.{name}").addFilter(_is_outside_a_send)
 
-    failure = ObservedFailure()
-    token = _observed.set(failure)
+    observed = Observation()
+    token = _observed.set(observed)
     try:
-        yield failure
+        yield observed
     finally:
         _observed.reset(token)

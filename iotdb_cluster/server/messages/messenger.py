@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from iotdb_cluster.runtime.messengers import DeliveryError, Message, ReceiverKind
+import os
+from collections.abc import Sequence
+
+from iotdb_cluster.runtime.messengers import Destination, InvalidUrl, Message, ReceiverKind
 from iotdb_cluster.runtime.world import Workers
 from iotdb_cluster.server.messages.service_sender import SERVICE_SEND_S_MAX, ServiceSender
 from iotdb_cluster.server.messages.webhooks import WEBHOOK_SEND_S_MAX, WebhookSender
@@ -20,18 +23,23 @@ class NetworkMessenger:
         webhook_timeout_s: float = WEBHOOK_SEND_S_MAX,
         service_timeout_s: float = SERVICE_SEND_S_MAX,
     ) -> None:
+        # The HTTP clients would replace a URL's login by one of the machine, and have no other switch for that.
+        os.environ["NETRC"] = os.devnull
         self._webhooks = WebhookSender(workers, webhook_timeout_s)
         self._services = ServiceSender(service_timeout_s)
 
-    async def check(self, url: str) -> str:
-        return await self._sender(url).check(url)
+    async def check(self, url: str) -> Destination:
+        return await (self._webhooks if self._takes_json(url) else self._services).check(url)
 
-    async def send(self, url: str, message: Message) -> None:
-        await self._sender(url).send(url, message)
+    async def send(self, url: str, message: Message, recipients: Sequence[str] | None = None) -> None:
+        if self._takes_json(url):
+            await self._webhooks.send(url, message)
+        else:
+            await self._services.send(url, message, recipients)
 
-    def _sender(self, url: str) -> WebhookSender | ServiceSender:
+    def _takes_json(self, url: str) -> bool:
         if len(url) > URL_CHARS_MAX:
-            raise DeliveryError(f"the URL is too long: write at most {URL_CHARS_MAX} characters")
+            raise InvalidUrl(f"the URL is too long: write at most {URL_CHARS_MAX} characters")
         if " " in url or not url.isprintable():
-            raise DeliveryError("the URL has a space or a control character: remove it, or write a space as %20")
-        return self._services if ReceiverKind.of(url) is ReceiverKind.SERVICE else self._webhooks
+            raise InvalidUrl("the URL has a space or a control character: remove it, or write a space as %20")
+        return ReceiverKind.of(url) in (ReceiverKind.WEBHOOK, ReceiverKind.ALERTMANAGER)

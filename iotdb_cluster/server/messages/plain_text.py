@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+SENDER_NAME = "IoTDB"
+
 _INVISIBLE = "\N{ZERO WIDTH SPACE}"
 _MENTION_OR_EMOJI = re.compile(r"@|:(?=[a-z+-][\w+-]*:)", re.IGNORECASE)
 _TAG_START = re.compile(r"<(?=[^<>]*>)(?![ =])")
@@ -14,6 +16,11 @@ _LINK_OR_MARKUP = re.compile(r"(?P<link>\bhttps?://[\w.:/?#&=%+,-]+)|[\\`*_~\[\]
 def unchanged(text: str) -> str:
     """Return the text, for a service that displays it literally or for which Apprise escapes it."""
     return text
+
+
+def one_line(text: str) -> str:
+    """Return a text for a header, which a line break would end, and in which `=?` would begin an encoded word."""
+    return " ".join(text.split()).replace("=?", f"={_INVISIBLE}?")
 
 
 def without_mentions(text: str) -> str:

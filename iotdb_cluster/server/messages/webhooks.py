@@ -4,30 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import re
 import ssl
+import time
 from dataclasses import dataclass, field
-from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
+from email.utils import parsedate_to_datetime
+from urllib.parse import SplitResult, unquote_to_bytes
 
 import aiohttp
 from yarl import URL
 
-from iotdb_cluster.runtime.messengers import DeliveryError, Message, ReceiverKind
+from iotdb_cluster.runtime.messengers import DeliveryError, Destination, InvalidUrl, Message, ReceiverKind
 from iotdb_cluster.runtime.sockets import AUTHORITIES, create_context
 from iotdb_cluster.runtime.world import Workers, read_outside
 from iotdb_cluster.server.http.resolver import NameResolver
-from iotdb_cluster.server.messages.failures import exception_reason, status_reason, timeout_reason
+from iotdb_cluster.server.messages.failures import Failure, exception_failure, status_failure, timeout_failure
+from iotdb_cluster.server.messages.urls import ESCAPE_ADVICE, address_of, split_server_url
 
 WEBHOOK_SEND_S_MAX = 15.0
 ALERTMANAGER_PORT = 9093
 ALERTMANAGER_PATH = "/api/v2/alerts"
 
-_HOST = re.compile(r"[a-z0-9_.-]+|[0-9a-f:.]+")
 _FORMS = {
     ReceiverKind.WEBHOOK: "https://[USER:PASSWORD@]HOST[:PORT][/PATH]",
     ReceiverKind.ALERTMANAGER: "alertmanager://[USER:PASSWORD@]HOST[:PORT][/PREFIX]",
 }
-_ESCAPE_ADVICE = "in a login, write / ? # @ as %2F %3F %23 %40"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,33 +40,34 @@ class _Target:
 
 
 def _split(url: str, kind: ReceiverKind) -> SplitResult:
-    """Split a valid URL. Raises DeliveryError."""
-    invalid = DeliveryError(f"the URL has no valid host and port: write {_FORMS[kind]}; {_ESCAPE_ADVICE}")
+    """Split a valid URL. Raises InvalidUrl."""
     if not url.isascii():
-        raise DeliveryError("the URL is not ASCII: percent-encode other characters, and write a host in its xn-- form")
-    try:
-        parts = urlsplit(url)
-        port = parts.port
-    except ValueError:  # its text quotes the URL
-        raise invalid from None
-    if port == 0 or not _HOST.fullmatch(parts.hostname or ""):
-        raise invalid
-
+        raise InvalidUrl("the URL is not ASCII: percent-encode other characters, and write a host in its xn-- form")
+    parts = split_server_url(url, _FORMS[kind])
     # After an unescaped delimiter in a password, a piece of the login would be displayed and contacted as the host.
     if "#" in url or (":" in parts.netloc and "@" in parts.path + parts.query):
-        raise DeliveryError(f"the URL has a #, or an @ after its host: write %23 or %40; {_ESCAPE_ADVICE}")
+        raise InvalidUrl(f"the URL has a #, or an @ after its host: write %23 or %40; {ESCAPE_ADVICE}")
     if kind is ReceiverKind.ALERTMANAGER and parts.query:
-        raise DeliveryError(f"the URL of Alertmanager takes no options: write {_FORMS[kind]}")
+        raise InvalidUrl(f"the URL of Alertmanager takes no options: write {_FORMS[kind]}")
     return parts
+
+
+def _pause_ms(retry_after: str) -> float:
+    """Return the pause in a Retry-After header, which has seconds or a date. It is 0 if the header is invalid."""
+    if retry_after.isascii() and retry_after.isdigit():
+        return float(retry_after) * 1000
+    try:
+        return max(0, (parsedate_to_datetime(retry_after).timestamp() - time.time()) * 1000)
+    except (ValueError, OverflowError):
+        return 0
 
 
 def _target(url: str) -> _Target:
     kind = ReceiverKind.of(url)
     parts = _split(url, kind)
-    login, _, address = parts.netloc.rpartition("@")
-    address = address.lower().removesuffix(":")
+    login = parts.netloc.rpartition("@")[0]
+    address = address_of(parts, ALERTMANAGER_PORT if kind is ReceiverKind.ALERTMANAGER else None)
     if kind is ReceiverKind.ALERTMANAGER:
-        address += "" if parts.port else f":{ALERTMANAGER_PORT}"
         scheme = "https" if parts.scheme == "alertmanagers" else "http"
         path = parts.path.rstrip("/").removesuffix(ALERTMANAGER_PATH) + ALERTMANAGER_PATH
         request_parts = parts._replace(scheme=scheme, netloc=address, path=path)
@@ -80,45 +81,51 @@ def _target(url: str) -> _Target:
     try:  # `encoded` keeps the path and the query as written, because they may be signed
         request_url = URL(request_parts.geturl(), encoded=True)
     except ValueError:
-        raise DeliveryError(f"the URL is not valid: write {_FORMS[kind]}") from None
+        raise InvalidUrl(f"the URL is not valid: write {_FORMS[kind]}") from None
     return _Target(f"{parts.scheme}://{address}", request_url, headers)
 
 
 class WebhookSender:
-    """The sender of JSON over HTTP. It follows no redirects, keeps no cookies and uses no proxy."""
+    """The sender of JSON over HTTP. It follows no redirects, and keeps no cookies."""
 
     def __init__(self, workers: Workers, timeout_s: float) -> None:
         self._workers = workers
         self._timeout_s = timeout_s
         self._tls_context: ssl.SSLContext | None = None
 
-    async def check(self, url: str) -> str:
-        return _target(url).description
+    async def check(self, url: str) -> Destination:
+        return Destination(_target(url).description)
 
     async def send(self, url: str, message: Message) -> None:
         target = _target(url)
+        pause_ms = 0.0
         try:
             async with asyncio.timeout(self._timeout_s):
-                status = await self._post(target, message.body)
+                status, pause_ms = await self._post(target, message.body)
         except TimeoutError:
-            reason = timeout_reason(self._timeout_s)
+            failure = timeout_failure(self._timeout_s)
+        except aiohttp.ClientHttpProxyError as error:
+            failure = Failure(f"the proxy refused it with HTTP status {error.status}: check HTTPS_PROXY and NO_PROXY")
         except aiohttp.ClientResponseError:
-            reason = "it does not respond with HTTP: check the port, and whether it needs TLS"
+            failure = Failure("it does not respond with HTTP: check the port, and whether it needs TLS")
         except (aiohttp.ClientError, OSError, ValueError) as error:  # ValueError: a host that TLS or IDNA refuses
             if isinstance(error, aiohttp.ClientConnectorCertificateError):
                 self._tls_context = None  # the next message reads the authorities again
-            reason = exception_reason(error) or "the connection failed or was lost: check the host, the port and TLS"
+            reason = "the connection failed or was lost: check the host, the port and TLS"
+            failure = exception_failure(error) or Failure(reason)
         except Exception as error:  # the library may raise anything on an unusual response
-            reason = exception_reason(error) or f"the request failed with {type(error).__name__}: check the receiver"
+            reason = f"the request failed with {type(error).__name__}: check the receiver"
+            failure = exception_failure(error) or Failure(reason)
         else:
             if 200 <= status < 300:
                 return
-            reason = status_reason(status)
+            failure = status_failure(status)
         # Outside the handlers, so that no traceback has the library's exception, which may quote the URL.
-        raise DeliveryError(f"cannot send to {target.description}: {reason}")
+        text = f"cannot send to {target.description}: {failure.reason}"
+        raise DeliveryError(text, failure.kind, retry_after_ms=pause_ms)
 
-    async def _post(self, target: _Target, body: bytes) -> int:
-        """Post a body and return the HTTP status. The response's body is not read, so its size does not matter."""
+    async def _post(self, target: _Target, body: bytes) -> tuple[int, float]:
+        """Post a body, and return the HTTP status and the pause that the response asks for. Its body is not read."""
         tls: ssl.SSLContext | bool = await self._context() if target.url.scheme == "https" else True
         async with (
             aiohttp.ClientSession(
@@ -126,10 +133,11 @@ class WebhookSender:
                 cookie_jar=aiohttp.DummyCookieJar(),
                 skip_auto_headers=("Accept-Encoding",),
                 auto_decompress=False,
+                trust_env=True,  # for the proxy
             ) as session,
             session.post(target.url, data=body, headers=target.headers, allow_redirects=False) as response,
         ):
-            return response.status
+            return response.status, _pause_ms(response.headers.get("Retry-After", ""))
 
     async def _context(self) -> ssl.SSLContext:
         if self._tls_context is None:

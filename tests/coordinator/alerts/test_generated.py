@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from iotdb_cluster.alerts import pacing
 from tests.coordinator.alerts.harness import HOOK, MINUTE, SECOND, AlertTrial
 from tests.simulator.thresholds import declared_thresholds, use_thresholds
 from tests.support.alert_model import ModelAlert
@@ -287,6 +288,8 @@ def run_history(seed: int) -> None:
         history.check()  # an episode that late rows have opened is told one round later
         trial.sql("SET SYSTEM TO READONLY")  # alerts pause, and their messages are sent
         trial.wait(20 * SECOND)
+        if any(episode["flapping"] for episode in trial.messenger.episodes(HOOK)):
+            trial.wait(pacing.STEADY_MS)
         history.check_messages()
 
 

@@ -9,14 +9,16 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from iotdb_cluster.coordinator.alerts import exemptions
 from iotdb_cluster.coordinator.alerts.episodes import EpisodeStore
-from iotdb_cluster.coordinator.alerts.news import read_news
+from iotdb_cluster.coordinator.alerts.news import read_events
 from tests.coordinator.alerts.harness import DAY, HOOK, HOUR, MINUTE, SECOND, AlertTrial
 from tests.support import doctor
 from tests.support.simulated_sessions import SqlSession
 
 WARM = "CREATE ALERT warm ON rooms WHEN temp > -15 FOR 5m NOTIFY hook"
 OTHER = "https://other.example/"
+CHAT = "ntfys://chat.example/cold"
 
 
 @pytest.fixture
@@ -36,9 +38,8 @@ def problems(trial: AlertTrial) -> list[str]:
 
 def waiting_events(trial: AlertTrial) -> int:
     services = trial.nodes[1].coordinator.link_services.refreshing
-    news = read_news(services, trial.state().tables.get("plant", "warm"), 0)
-    stored = trial.run(asyncio.wait_for(trial.simulation.spawn_on("node1", news), 10))
-    return 0 if stored is None else stored.last_number - 1_000_000 + 1
+    events = read_events(services, trial.state().tables.get("plant", "warm"), 0, 1_000)
+    return len(trial.run(asyncio.wait_for(trial.simulation.spawn_on("node1", events), 10)))
 
 
 def test_an_episode_is_told_when_its_delay_ends_and_when_it_ends(trial: AlertTrial) -> None:
@@ -67,7 +68,7 @@ def test_an_episode_is_told_when_its_delay_ends_and_when_it_ends(trial: AlertTri
     assert parse_qs(parameters).items() >= {"field": ["temp"], "where": ['["site","north"]', '["unit","f1"]']}.items()
     message = trial.messenger.messages[HOOK][0]
     assert message.title == "OPEN plant.warm: site north, unit f1"
-    assert message.text.splitlines()[:2] == [
+    assert message.text.splitlines()[-2:] == [
         "Check the door",
         "Condition: temp \N{FULLWIDTH GREATER-THAN SIGN} -15 FOR 1m",
     ]
@@ -101,24 +102,27 @@ def test_history_and_old_imports_send_no_flood(trial: AlertTrial) -> None:
     trial.sql(WARM)
     trial.write("imported", *[(age_ms + 30 * DAY, temp) for age_ms, temp in excursions], (20 * DAY, 4))
     trial.wait(MINUTE)
-    assert trial.told() == [("now", "open")]
+    assert trial.told() == [("now", "open"), ("imported", "open")]  # an open episode is news at any age
     assert trial.sql("SELECT count(*) FROM warm") == [(19 + 1 + 20,)]
 
     for number in range(12):
         trial.write(f"recent{number}", *excursions[-4:])
         trial.wait(16 * SECOND)
-    assert len(trial.messenger.messages[HOOK]) == 1 + 5
-    trial.poll(lambda: len(trial.told()) == 1 + 12 * 2, 11 * MINUTE, 5)
-    assert len(trial.messenger.messages[HOOK]) == 1 + 6
+    assert len(trial.messenger.messages[HOOK]) == 2 + 5
+    trial.poll(lambda: len(trial.told()) == 2 + 12 * 2, 11 * MINUTE, 5)
+    assert len(trial.messenger.messages[HOOK]) == 2 + 6
 
 
 def test_a_failed_site_shares_a_message(trial: AlertTrial) -> None:
-    trial.sql("CREATE ALERT quiet ON rooms WHEN SILENT(temp) FOR 1m NOTIFY hook")
+    trial.sql(f"CREATE RECEIVER chat URL '{CHAT}'")
+    trial.sql("CREATE ALERT quiet ON rooms WHEN SILENT(temp) FOR 1m NOTIFY hook, chat")
     rows = ", ".join(f"({trial.now}, 'east', 'f{number}', -20)" for number in range(300))
     trial.sql(f"INSERT INTO rooms (time, site, unit, temp) VALUES {rows}")
     trial.wait(90 * SECOND)
-    (message,) = trial.messenger.messages[HOOK]
+    (message,) = trial.messenger.messages[CHAT]
     assert (message.title, len(trial.told())) == ("plant.quiet: 300 open at site east", 300)
+    sizes = [len(message.body) for message in trial.messenger.messages[HOOK]]
+    assert all(20_000 < size <= 25_000 for size in sizes[:-1])
     assert "And 295 more" in message.text
 
 
@@ -205,7 +209,51 @@ def test_a_mute_holds_messages_back_and_a_retirement_ends_episodes(trial: AlertT
     trial.sql("REFRESH ALERT warm")
     trial.restart_all()
     trial.sql("REFRESH ALERT warm")
+    assert [item.is_retirement for item in trial.state().tables.get("plant", "warm").alert.exemptions] == [False] * 2
+    with patch.object(exemptions, "NEWS_MS", SECOND):  # for which ended mutes are kept
+        trial.restart_all()
+        trial.sql("REFRESH ALERT warm")
     assert trial.state().tables.get("plant", "warm").alert.exemptions == ()
+
+
+def test_a_mute_covers_the_episodes_of_its_times_whenever_they_arrive(trial: AlertTrial) -> None:
+    trial.sql("CREATE ALERT warm ON rooms WHEN temp > -15 FOR 10s NOTIFY hook")
+    for unit in ("before", "within", "across", "beyond"):
+        trial.write(unit, (DAY, -20))
+    trial.sql("ALTER ALERT warm MUTE FOR 1m")
+    trial.write("before", (5 * HOUR, 4), (2 * HOUR, -20))
+    trial.until_told(("before", "ended"))
+    trial.sql("ALTER ALERT warm MUTE FOR 1h")  # continues the first
+    trial.wait(90 * SECOND)
+    trial.sql("ALTER ALERT warm RESUME")
+    trial.restart_all()  # a new leader removes what no longer matters
+    trial.wait(30 * SECOND)
+    (mute,) = trial.state().tables.get("plant", "warm").alert.exemptions
+    start_age, end_age = trial.now - mute.start, trial.now - mute.end
+    trial.write("within", (start_age + 5 * SECOND, 4), (end_age + SECOND, -20))
+    trial.write("across", (start_age + 15 * SECOND, 4), (end_age + SECOND, -20))
+    trial.write("beyond", (start_age - SECOND, 4), (end_age - SECOND, -20))
+    trial.wait(MINUTE)
+    assert sorted(trial.told()) == [("across", "ended"), ("before", "ended"), ("beyond", "ended")]
+    assert trial.sql("SELECT count(*) FROM warm") == [(4,)]
+    assert trial.sql("SELECT muted FROM information_schema.alerts") == [(None,)]
+
+
+def test_an_alert_on_a_stopped_view_says_so(trial: AlertTrial) -> None:
+    trial.sql(
+        "CREATE MATERIALIZED VIEW loads AS "
+        "SELECT date_bin(1m, time) AS time, site, unit, max(load) AS load FROM rooms GROUP BY 1, 2, 3"
+    )
+    trial.sql("CREATE ALERT busy ON loads WHEN load > 5 NOTIFY hook")
+    for round_number in (1, 2):
+        trial.sql("ALTER TABLE rooms DROP COLUMN load")
+        trial.wait(MINUTE)
+        trial.sql(f"UNDO {round_number}")
+        trial.wait(MINUTE)
+    bodies = trial.messenger.bodies(HOOK, "failure")
+    assert [bool(body["error"]) for body in bodies] == [True, False, True, False]
+    assert "its source cannot be refreshed" in bodies[0]["error"]
+    assert len({body["id"] for body in bodies}) == 4
 
 
 def test_a_dead_receiver_delays_no_other_and_gets_its_messages_later(trial: AlertTrial) -> None:
@@ -342,7 +390,7 @@ def test_alertmanager_is_reminded_of_open_episodes(trial: AlertTrial) -> None:
     (first,), (second,) = trial.messenger.bodies(url)
     assert first["labels"] == second["labels"]
     assert first["labels"].items() >= {"alertname": "warm", "site": "north", "unit": "a"}.items()
-    assert first["startsAt"] == second["startsAt"] < first["endsAt"] < second["endsAt"]
+    assert first["startsAt"] == second["startsAt"] < first["endsAt"] <= second["endsAt"]
 
 
 def test_tags_stay_text(trial: AlertTrial) -> None:

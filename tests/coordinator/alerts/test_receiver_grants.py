@@ -9,7 +9,8 @@ from datetime import UTC
 
 import pytest
 
-from iotdb_cluster.alerts.messages import AlertFacts, Composer, Episode, State
+from iotdb_cluster.alerts.message_facts import AlertFacts, Episode, State
+from iotdb_cluster.alerts.messages import Composer
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.meta.levels import PREVIOUS_LEVEL
 from iotdb_cluster.runtime.messengers import ReceiverKind
@@ -119,7 +120,7 @@ def test_an_alert_depends_on_its_owners_grant(
         trial.sql("UNDO 1")
         trial.write("b", (0, 4))
         trial.wait(MINUTE)
-        assert (names(tenant), trial.told()[-1]) == (["hook"], ("b", "open"))
+        assert (names(tenant), sorted(trial.told())) == (["hook"], [("a", "open"), ("b", "open")])
 
 
 def test_a_second_grant_supports_the_alert(trial: AlertTrial, tenant: SqlSession) -> None:
@@ -237,10 +238,10 @@ def test_no_text_of_a_user_becomes_markup(kind: ReceiverKind) -> None:
     for message in (
         composer.episodes(alert, [episode]),
         composer.episodes(alert, [episode, episode]),
-        composer.failure(alert, text),
+        composer.failure(alert, text, 0),
         composer.test(text),
     ):
-        shown = [message.title, message.text]
+        shown = [message.title, message.text, *message.shorter_texts]
         if kind is ReceiverKind.WEBHOOK:
             shown += json.loads(message.body)["text"], json.loads(message.body)["title"]
         elif kind is ReceiverKind.ALERTMANAGER:

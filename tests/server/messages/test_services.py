@@ -6,30 +6,32 @@ import json
 import logging
 import subprocess
 import sys
-from urllib.parse import unquote_plus
+from dataclasses import replace
+from datetime import UTC
+from urllib.parse import unquote_plus, urlsplit
 
 import pytest
 import requests
 
-from iotdb_cluster.runtime.messengers import Message
+from iotdb_cluster.alerts.message_facts import AlertFacts, Episode, State
+from iotdb_cluster.alerts.messages import Composer
+from iotdb_cluster.runtime.messengers import DeliveryError, FailureKind, Incident, Message, ReceiverKind
 from iotdb_cluster.server.messages import service_sender
 from iotdb_cluster.server.messages.messenger import NetworkMessenger
 from iotdb_cluster.server.messages.services import SERVICES, allowed_service
 from tests.server.messages.failing import failure_of
 from tests.support.message_sinks import SmtpSink, WebhookSink
-from tests.support.write_interfaces import reserved_port
 
 TAG = '<a href="x">y</a> [a](b) @all :fire: \\n'
 LINK = "https://db.example.com/a_b?c=1"
 MESSAGE = Message(f"warm {TAG}", f"4 °C in {TAG}\n.\n{LINK}", True)
-ADDRESSES = "from=iotdb@example.com&to=shift@example.com"
 BACKSLASHES = '\\<a href="x"\\>y\\</a\\> \\[a\\](b) @\u200ball :\u200bfire: \\\\n'
 # The description of each URL, and the form in which its service gets TAG.
 EXAMPLES = {
     "slack://TSECRET/BSECRET/SECRET/#ops": ("slack://", '&lt;a href="x"&gt;y&lt;/a&gt; [a](b) @\u200ball'),
     "tgram://123456789:SECRET/42": ("tgram://", "&lt;/a&gt; [a](b) @all :fire: \\n"),
     "discord://1234/SECRET": ("discord://", BACKSLASHES),
-    "ntfy://SECRET": ("ntfy://", TAG),
+    "ntfy://SECRET/SECRET": ("ntfy://", TAG),
     "ntfys://me:SECRET@h.example.com/SECRET": ("ntfys://h.example.com", TAG),
     "gotifys://h.example.com:8443/SECRET": ("gotifys://h.example.com:8443", TAG),
     "pover://SECRET@SECRET": ("pover://", TAG),
@@ -47,10 +49,15 @@ EXAMPLES = {
 
 
 class StubbedHttp:
-    """The replacement of `requests` that responds with `status`, and keeps the texts in each request's body."""
+    """The replacement of `requests` that responds with `status`, and keeps the texts in each request's body.
+
+    `respond` can return another status and body for a request.
+    """
 
     def __init__(self) -> None:
         self.status = 200
+        self.respond = lambda _: None
+        self.requests: list[requests.PreparedRequest] = []
         self.texts: list[str] = []
 
     def send(self, request: requests.PreparedRequest, **_: object) -> requests.Response:
@@ -62,8 +69,9 @@ class StubbedHttp:
         fields = {"ok": True, "status": "success", "data": {"authToken": "a", "userId": "u"}, "requestId": "1"}
         fields |= {"room_id": "!r:example.com", "user_id": "@u:example.com"}
         response = requests.Response()
-        response.status_code = self.status
-        response.raw = io.BytesIO(b"ok" if "slack" in request.url else json.dumps(fields).encode())
+        self.requests.append(request)
+        response.status_code, content = self.respond(request) or (self.status, None)
+        response.raw = io.BytesIO(content or (b"ok" if "slack" in request.url else json.dumps(fields).encode()))
         return response
 
 
@@ -75,13 +83,13 @@ def http(monkeypatch):
 
 
 def test_each_service_has_an_example():
-    assert set(map(allowed_service, [*EXAMPLES, "mailto://"])) == set(SERVICES)
+    assert set(map(allowed_service, EXAMPLES)) == set(SERVICES)
 
 
 @pytest.mark.parametrize("url", EXAMPLES)
 async def test_a_tag_stays_text_and_a_link_stays_whole(messenger, http, url):
     description, escaped_tag = EXAMPLES[url]
-    assert await messenger.check(url) == description
+    assert (await messenger.check(url)).address == description
     assert http.texts == []
     await messenger.send(url, Message(MESSAGE.title, MESSAGE.text, is_bad_news=False))
     (text,) = [text for text in http.texts if LINK in text]
@@ -94,47 +102,68 @@ async def test_a_refusal_names_its_status(messenger, http, url):
     assert "login was refused with HTTP status 401" in await failure_of(messenger.send(url, MESSAGE))
 
 
-async def test_a_mail_is_plain_text_and_its_title_adds_no_header(messenger):
-    with SmtpSink() as sink:
-        assert await messenger.check(sink.url) == f"mailto://127.0.0.1:{sink.port}"
-        await messenger.send(
-            f"{sink.url};boss@example.com", Message(f"{TAG}\r\nBcc: x@example.com", MESSAGE.text, True)
-        )
-    assert sorted(mail.recipients for mail in sink.mails) == [["boss@example.com"], ["shift@example.com"]]
-    mail = sink.mails[0]
-    assert (mail.sender, mail.subject) == ("iotdb@example.com", f"{TAG} Bcc: x@example.com")
-    assert (mail.message.get_content_type(), mail.text) == ("text/plain", MESSAGE.text)
-
-
-async def test_a_mail_in_html_is_escaped(messenger):
-    with SmtpSink() as sink:
-        await messenger.send(f"{sink.url}&format=html", MESSAGE)
-    page = sink.mails[0].message.get_body(("html",)).get_content()
-    assert "&lt;a" in page
-    assert "<a" not in page
-
-
-@pytest.mark.parametrize(("kind", "option"), [("starttls", ""), ("tls", "&mode=ssl")])
-async def test_a_mail_with_tls_and_a_login(messenger, tls, authority, monkeypatch, kind, option):
-    with SmtpSink(login=("me@example.com", "SECRET/1"), **{kind: tls}) as sink:
-        url = f"mailtos://me%40example.com:SECRET%2F1@127.0.0.1:{sink.port}?{ADDRESSES}{option}"
-        assert "certificate is not accepted" in await failure_of(messenger.send(url, MESSAGE))
-        monkeypatch.setenv("SSL_CERT_FILE", str(authority))
-        assert "login was refused" in await failure_of(messenger.send(url.replace("%2F1", "2"), MESSAGE))
+async def test_each_recipient_is_reached_by_itself(messenger, http):
+    url = "tgram://123456789:SECRET/41/42/43"
+    assert (await messenger.check(url)).recipients == ("recipient 1", "recipient 2", "recipient 3")
+    http.respond = lambda request: (403, None) if '"chat_id": 42' in request.body else None
+    with pytest.raises(DeliveryError, match="recipient 2 of tgram://: the login was refused") as raised:
         await messenger.send(url, MESSAGE)
-    assert len(sink.mails) == 1
+    assert (raised.value.accepted, raised.value.kind) == ({"recipient 1", "recipient 3"}, FailureKind.LASTING)
+    http.respond = lambda _: None
+    await messenger.send(url, MESSAGE, ["recipient 2"])
+    assert [json.loads(request.body)["chat_id"] for request in http.requests] == [41, 42, 43, 42]
 
 
-async def test_the_refusals_of_a_mail_server_are_explained(messenger):
-    with SmtpSink() as sink, SmtpSink(login=("me", "x")) as strict, reserved_port() as port:
-        sink.status = 451
-        assert "SMTP status 451" in await failure_of(messenger.send(sink.url, MESSAGE))
-        sink.unknown_recipients.add("shift@example.com")
-        assert "a recipient" in await failure_of(messenger.send(sink.url, MESSAGE))
-        assert "STARTTLS" in await failure_of(messenger.send(sink.url.replace("mailto", "mailtos"), MESSAGE))
-        assert "needs a login" in await failure_of(messenger.send(strict.url, MESSAGE))
-        for url in (f"mailto://me:SECRET@127.0.0.1:{port}?{ADDRESSES}", f"mmost://127.0.0.1:{port}/SECRET"):
-            assert "Connection refused" in await failure_of(messenger.send(url, MESSAGE))
+@pytest.mark.parametrize("url", EXAMPLES)
+async def test_a_service_gets_the_devices_and_their_number_within_its_length(messenger, http, url):
+    condition = f"unit IN ({', '.join(f'_unit_{number}_' for number in range(100))})"
+    chart = {"database": "cold", "table": "rooms", "field": "temp"}
+    alert = AlertFacts("cold", "warm", condition, "Call " * 70, False, UTC, ["unit"], ["unit"], chart)
+    episodes = [Episode(str(age), State.OPEN, [f"freezer{age}"], -age, None, 4.0, False, False) for age in range(9)]
+    await messenger.send(url, Composer(ReceiverKind.SERVICE, "plant", LINK, 0).episodes(alert, episodes))
+    text = max((text for text in http.texts if "freezer0" in text), key=len)
+    assert [f"unit freezer{age}" in text for age in range(9)] == [True] * 5 + [False] * 4
+    assert "And 4 more" in text
+
+
+async def test_pagerduty_opens_and_resolves_incidents_by_their_keys(messenger, http):
+    for incident in (Incident("a", True, False), Incident("late", True, True), Incident("a", False, True)):
+        await messenger.send("pagerduty://SECRET@SECRET", replace(MESSAGE, incident=incident))
+    events = [json.loads(request.body) for request in http.requests]
+    assert [(event["event_action"], event["dedup_key"]) for event in events] == [
+        ("trigger", "a"),
+        ("trigger", "late"),
+        ("resolve", "late"),
+        ("resolve", "a"),
+    ]
+
+
+@pytest.mark.parametrize(
+    "url", ["ntfys://ntfy.example.com?to=cold&token=tk_SECRET", "ntfy://plant:8080/cold", "ntfy://a_b/c?mode=private"]
+)
+async def test_ntfy_sends_only_to_the_named_server(messenger, http, url):
+    await messenger.send(url, MESSAGE)
+    assert [urlsplit(request.url).netloc for request in http.requests] == [urlsplit(url).netloc]
+
+
+async def test_matrix_creates_no_room_and_takes_an_identifier_as_written(messenger, http):
+    await messenger.send("matrixs://SECRET@h.example.com/!abc?discovery=no", MESSAGE)
+    assert any(request.url.endswith("/join/%21abc") for request in http.requests)
+    http.respond = lambda request: (404, b"{}") if "/join/" in request.url else None
+    assert "404" in await failure_of(messenger.send("matrixs://SECRET@h.example.com/#alrams?discovery=no", MESSAGE))
+    assert not any("createRoom" in request.url for request in http.requests)
+
+
+@pytest.mark.parametrize(
+    ("url", "status", "response", "reason"),
+    [
+        ("ntfy://h.example.com/SECRET", 429, b'{"code": 42908, "error": "SECRET"}', "limits the rate"),
+        ("slack://xoxb-1234-SECRET/ops", 200, b'{"ok": false, "error": "not_in_channel"}', "invite the bot"),
+    ],
+)
+async def test_a_services_own_error_is_explained(messenger, http, url, status, response, reason):
+    http.respond = lambda _: (status, response)
+    assert reason in await failure_of(messenger.send(url, MESSAGE))
 
 
 async def test_a_chat_trusts_the_systems_authorities_and_logs_nothing(messenger, tls, authority, monkeypatch, caplog):
@@ -160,11 +189,24 @@ async def test_a_chat_trusts_the_systems_authorities_and_logs_nothing(messenger,
         ("discord://1/SECRET?template=SECRET", "use only"),
         ("discord://1/SECRET?tts=no;%54emplate=SECRET", "use only"),
         ("discord://1/SECRET?emojis=yes", "use only"),
-        (f"mailto://localhost?{ADDRESSES}&pgppub=SECRET", "use only"),
-        (f"mailto://localhost?{ADDRESSES}&store=yes", "use only"),
         ("ntfy://localhost/SECRET?attach=SECRET", "use only"),
-        ("mailto://me:x?SECRET@localhost", "%3F"),
-        ("mailto://localhost?from=iotdb@example.com&to=SECRET", "write mailtos://"),
+        ("ntfy://SECRET", "no recipient"),
+        ("ntfy://plant:8080", "no recipient"),
+        ("ntfy://kühl.example.com/SECRET", "xn--"),
+        ("ntfy://h.example.com/SECRET?mode=cloud", "cannot be changed"),
+        ("ntfy://h.example.com/cold/SECRET!", "invalid recipient"),
+        ("ntfy://h.example.com?to=a&to=SECRET", "repeats the option to"),
+        ("ntfy://me:P@SECRET@h.example.com/cold", "%40"),
+        ("ntfy://me:a:SECRET@h.example.com/cold", "%3A"),
+        ("ntfy://SECRET:2026#north@h.example.com/cold", "%23"),
+        ("ntfy://SECRET:2026/north@h.example.com/cold", "%2F"),
+        ("tgram://123456789:SECRET", "no recipient"),
+        ("tgram://123456789:SECRET/42/b!d", "invalid recipient"),
+        ("slack://xoxb-1234-SECRET", "no recipient"),
+        (f"twilio://AC{'a' * 32}:{'b' * 32}@15551230000", "no recipient"),
+        ("matrixs://me:SECRET@h.example.com/#ops", "access token"),
+        ("matrixs://SECRET@h.example.com/#ops/@boss", "and a room"),
+        ("discord://1/SECRET/SECRET", "too many parts"),
         ("slack://SECRET", "write slack://"),
         ("tgram://SECRET", "write tgram://"),
     ],

@@ -3,10 +3,12 @@
 import asyncio
 import base64
 import json
+import time
+from email.utils import formatdate
 
 import pytest
 
-from iotdb_cluster.runtime.messengers import Message
+from iotdb_cluster.runtime.messengers import DeliveryError, FailureKind, Message
 from iotdb_cluster.server.messages.messenger import NetworkMessenger
 from tests.server.messages.failing import failure_of
 from tests.support.message_sinks import SmtpSink, WebhookSink, needs_alertmanager, running_alertmanager
@@ -36,6 +38,38 @@ async def test_other_statuses_fail_and_redirects_are_not_followed(messenger, sta
     assert reason in text
     assert f"HTTP status {status}" in text
     assert len(sink.requests) == 1
+
+
+@pytest.mark.parametrize(
+    ("status", "retry_after", "kind", "pause_s"),
+    [
+        (429, "120", FailureKind.PASSING, 120),
+        (503, "in 300 s", FailureKind.PASSING, 300),
+        (503, "soon", FailureKind.PASSING, 0),
+        (413, "", FailureKind.CONTENT, 0),
+        (410, "", FailureKind.LASTING, 0),
+    ],
+)
+async def test_a_failure_says_what_can_end_it(messenger, status, retry_after, kind, pause_s):
+    header = formatdate(time.time() + 300, usegmt=True) if retry_after == "in 300 s" else retry_after
+    with WebhookSink() as sink, pytest.raises(DeliveryError) as raised:  # noqa: PT012
+        sink.status, sink.response_headers = status, {"Retry-After": header}
+        await messenger.send(sink.url, MESSAGE)
+    assert (raised.value.kind, raised.value.retry_after_ms / 1000) == (kind, pytest.approx(pause_s, rel=0.2))
+
+
+@pytest.mark.parametrize("scheme", ["http", "mmost"])
+async def test_a_message_uses_the_proxy_and_no_login_of_the_machine(workers, monkeypatch, tmp_path, scheme):
+    (tmp_path / "netrc").write_text("default login machine password SECRET")
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
+    messenger = NetworkMessenger(workers)
+    with WebhookSink() as proxy, WebhookSink() as sink:
+        monkeypatch.setenv("http_proxy", proxy.url)
+        for exempt in ("", "127.0.0.1"):
+            monkeypatch.setenv("no_proxy", exempt)
+            await messenger.send(f"{scheme}://127.0.0.1:{sink.port}/token", MESSAGE)
+    assert proxy.requests[0].path.startswith(sink.url)
+    assert [request.headers["Authorization"] for request in proxy.requests + sink.requests] == [None, None]
 
 
 async def test_the_body_of_a_response_is_not_awaited(messenger):
@@ -85,7 +119,7 @@ async def test_a_certificate_is_accepted_once_its_authority_is_trusted(
     ],
 )
 async def test_a_description_has_only_the_server(messenger, url, description):
-    assert await messenger.check(url) == description
+    assert (await messenger.check(url)).address == description
 
 
 @pytest.mark.parametrize(
