@@ -49,15 +49,15 @@ class _FailureHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         if (observed := _observed.get()) is None:
             return
-        observed.has_warned |= record.levelno >= logging.WARNING
+        is_warning = record.levelno >= logging.WARNING
+        observed.has_warned |= is_warning
         for code, reason in _REASONS.items() if observed.status == 200 else ():
             if f'"{code}"' in record.getMessage():  # the record after a failure has the response
                 observed.failure = Failure(reason, FailureKind.LASTING)
         # Apprise logs while it handles an exception, whose type is more reliable than the record's wording.
         if observed.failure is None and (error := sys.exception()) is not None:
             observed.failure = exception_failure(error)
-        is_first_warning = observed.failure is None and record.levelno >= logging.WARNING
-        if is_first_warning and (status := _HTTP_STATUS.search(record.getMessage())):
+        if observed.failure is None and is_warning and (status := _HTTP_STATUS.search(record.getMessage())):
             observed.status = int(status[1])
             observed.failure = status_failure(observed.status)
 

@@ -70,6 +70,8 @@ def _mailing(url: str) -> _Mailing:
     """Parse a URL. Raises InvalidUrl."""
     options = options_of(url, _OPTIONS)
     parts = split_server_url(url, FORM)
+    if user := unquote(parts.username or ""):
+        options.setdefault("from", user if "@" in user else f"{user}@{parts.hostname}")
     addresses = {name: _addresses(options, name) for name in ("from", "to", "cc", "bcc", "reply")}
     if parts.path.strip("/") or len(addresses["from"]) != 1 or not addresses["to"]:
         raise InvalidUrl(f"the URL needs one sender, a recipient and no path: write {FORM}; {ESCAPE_ADVICE}")

@@ -56,6 +56,12 @@ async def test_a_mail_with_tls_and_a_login(messenger, tls, authority, monkeypatc
     assert len(sink.mails) == 2
 
 
+async def test_the_sender_is_by_default_the_user(messenger):
+    with SmtpSink(login=("me@example.com", "x")) as sink:
+        await messenger.send(f"mailto://me%40example.com:x@127.0.0.1:{sink.port}?to=shift@example.com", MESSAGE)
+    assert sink.mails[0].sender == "me@example.com"
+
+
 async def test_the_refusals_of_a_mail_server_are_explained(messenger):
     with SmtpSink() as sink, SmtpSink(login=("me", "x")) as strict, reserved_port() as port:
         sink.status = 451

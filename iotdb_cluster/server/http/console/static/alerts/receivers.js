@@ -8,7 +8,7 @@ import { executeUpdate, nodeUrl, records } from "../server.js";
 const RECEIVERS_MAX = 1_000;
 const URL_EXAMPLES = [
   ["https://example.com/hook", "a webhook"],
-  ["mailtos://user:password@example.com?to=ops@example.com", "email"],
+  ["mailtos://user:password@smtp.example.com?from=db@example.com&to=ops@example.com", "email"],
   ["ntfys://ntfy.sh/topic", "a phone, with ntfy"],
 ];
 
