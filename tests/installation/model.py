@@ -135,8 +135,9 @@ class TableModel:
         """Record that the values of an open insert have filled the cells that were empty."""
         overlapping = [insert, *self._open[insert]]
         for key, row in insert.rows.items():
-            filled = {Insert({key: state or row}).result(key, row) for state in self.states.get(key, ABSENT)}
-            self._store(key, filled, overlapping)
+            states = self.states.get(key, ABSENT)
+            filled = {Insert({key: state or row}).result(key, row) for state in states}
+            self._store(key, filled | {state for state in states if _may_be_another_device(row, state)}, overlapping)
 
     def _store(self, key: Key, states: Iterable[State], later: Collection[Change]) -> None:
         """Give a row these states, and all that the `later` changes can make of them in any order."""
@@ -209,3 +210,10 @@ def check_rows(reader: str, rows: Collection[Row], states: States) -> None:
 def merged(one: States, other: States) -> States:
     """Return the states that rows have in either."""
     return {key: one.get(key, ABSENT) | other.get(key, ABSENT) for key in one | other}
+
+
+def _may_be_another_device(row: Row, stored: State) -> bool:
+    """Return whether a rule's row keeps waiting, because a further tag could tell it apart from the stored one."""
+    if stored is None or row.unit != "mqtt_rule" or None in (row.temp, row.door):
+        return False
+    return stored.temp not in (None, row.temp) or stored.door not in (None, row.door)
