@@ -16,7 +16,7 @@ STATUS = "USING"  # definitions change atomically, so there is no other
 
 _COLUMNS = {
     "alerts": "database table_name | source_database source_table field condition is_silence:BOOLEAN receivers muted "
-    "owner state lag_seconds:DOUBLE last_error may_alter:BOOLEAN may_drop:BOOLEAN",
+    "owner state lag_seconds:DOUBLE last_error may_alter:BOOLEAN may_drop:BOOLEAN mutes",
     "columns": "database table_name column_name | datatype category status comment",
     "connections": "datanode_id user_id session_id | user_name last_active_time:TIMESTAMP client_ip",
     "data_nodes": "node_id:INT32 | data_region_num:INT32 schema_region_num:INT32 rpc_address rpc_port:INT32 "

@@ -27,6 +27,7 @@ from iotdb_cluster.tables.information_schema import Row
 
 TEST_GAP_MS = 10_000  # between the tests of one receiver on one node, except for the administrator's
 TEST_MS_MAX = 40_000
+ERROR_CHARS_MAX = 500
 _ANY_ADDRESS = ("", "0.0.0.0", "::")
 _RESTORED = "it was restored from a backup, which has no URLs: to resume it, run ALTER RECEIVER ... URL '...'"
 
@@ -38,6 +39,16 @@ def composer_for(node: NodeContext, receiver: Receiver) -> Composer:
     own = f"http{'s' if settings.rpc_tls_certificate else ''}://{format_host_ports(host, settings.web_port)}"
     kind = ReceiverKind.of(receiver.url or "")
     return Composer(kind, settings.cluster_name, receiver.options.console or own, node.world.clock.wall_ms())
+
+
+async def record_error(node: NodeContext, receiver: Receiver, error: str) -> bool:
+    """Record why messages to a receiver's URL fail or, without an error, that they arrive. Return if that is new."""
+    current, error = node.meta.state.receivers.named(receiver.name), error[:ERROR_CHARS_MAX]
+    if current.error == error or current.url != receiver.url:
+        return False
+    since_ms = (current.failing_since_ms or node.world.clock.wall_ms()) if error else 0
+    await node.meta.propose(commands.RecordReceiverError(receiver.name, since_ms, error), node.write_deadline())
+    return True
 
 
 def _options_text(options: ReceiverOptions) -> str:
@@ -146,11 +157,13 @@ class ReceiverStatements:
             if not await completes_within(messenger.send(receiver.url, message, recipients), TEST_MS_MAX):
                 raise DeliveryError(f"no response within {TEST_MS_MAX // 1000} s: check the network and the receiver")
         except DeliveryError as error:
+            await record_error(self._node, receiver, str(error))
             cause = error if is_administrator else "ask the administrator to test the receiver"
             outcome = f"reached {len(error.accepted)} of {len(recipients)} recipients"
             raise semantic_error(
                 f"the test message {outcome if error.accepted else 'was not delivered'}: {cause}"
             ) from None
+        await record_error(self._node, receiver, "")
         count = f"{len(recipients)} recipients at " if len(recipients) > 1 else ""
         return Completion(f"Sent a test message to {count}{receiver.address if is_administrator else receiver.name}.")
 

@@ -15,6 +15,7 @@ from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.coordinator.alerts.channel import AlertChannel
 from iotdb_cluster.coordinator.alerts.outlet import Outlet, Task
 from iotdb_cluster.coordinator.alerts.problems import ProblemWatch
+from iotdb_cluster.coordinator.alerts.receiver_statements import record_error
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.views.jobs import RollupJobs
 from iotdb_cluster.meta import commands
@@ -27,7 +28,6 @@ RETRIES = Backoff(1_000, 60_000)
 LASTING_RETRIES = Backoff(10_000, 300_000)  # frequent wrong logins or addresses get a sender blocked
 FAILURES_TOLERATED = 1  # that may pass, in a row, before a receiver is reported as failing
 PROBLEM_REMINDER_MS = DAY_MS
-ERROR_CHARS_MAX = 500
 FORMER_ALERTS_MAX = 200
 
 
@@ -132,13 +132,8 @@ class Sender:
         self._retries[subject] = _Retry(failures, self._clock.monotonic_ms() + pause_ms)
 
     async def _record_error(self, error: str) -> None:
-        node, receiver = self._node, self._node.meta.state.receivers.named(self.outlet.receiver.name)
-        if receiver.error == (error := error[:ERROR_CHARS_MAX]) or receiver.url != self.outlet.receiver.url:
-            return
-        if error:
-            logger.warning("messages to the receiver %s fail: %s", receiver.name, error)
-        since_ms = (receiver.failing_since_ms or self._clock.wall_ms()) if error else 0
-        await node.meta.propose(commands.RecordReceiverError(receiver.name, since_ms, error), node.write_deadline())
+        if await record_error(self._node, self.outlet.receiver, error) and error:
+            logger.warning("messages to the receiver %s fail: %s", self.outlet.receiver.name, error)
 
     async def _send_heartbeat(self) -> None:
         """Send a heartbeat, unless the cluster cannot store readings."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import msgspec
+
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagTest
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -61,6 +63,13 @@ def _exemptions_text(node: NodeContext, alert: Table, rule: AlertRule) -> str | 
     return "; ".join(texts) or None
 
 
+def _mutes_json(node: NodeContext, rule: AlertRule) -> str:
+    """List the mutes that are in force, each with the values of its tags by position, and its end in Unix ms."""
+    per_ms, now_ms = PER_MS[node.settings.timestamp_precision], node.world.clock.wall_ms()
+    mutes = (item for item in rule.exemptions if not item.is_retirement and item.end // per_ms > now_ms)
+    return msgspec.json.encode([{"tags": item.devices, "until": item.end // per_ms} for item in mutes]).decode()
+
+
 def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
     """Return a row for each alert on which the user has some privilege. Mutes can name any customer's devices."""
     rows = list[Row]()
@@ -88,6 +97,7 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
                 None if status.failure is None else failure_text(access, rollup, status.failure),
                 access.permits(TablePrivilege.ALTER, scope_of(alert)),
                 access.permits(TablePrivilege.DROP, scope_of(alert)),
+                _mutes_json(node, rule) if access.sees_all_devices(alert) else None,
             )
         )
     return rows

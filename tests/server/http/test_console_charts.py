@@ -354,7 +354,7 @@ def test_rejected_mqtt_message_leads_to_a_rule_and_a_chart(page: Any, mqtt_port:
     page.get_by_text("Waiting for a message").wait_for()
     page.get_by_role("button", name="Drop").dblclick()
     page.screenshot(path=tmp_path / "rules.png")
-    page.get_by_role("button", name="Confirm drop").click()
+    page.get_by_role("button", name="Drop rule").click()
     page.get_by_text("None. A rule stores").wait_for()
 
 
@@ -375,7 +375,7 @@ def test_waiting_mqtt_messages_are_replayed_or_discarded(page: Any, port: int, m
     page.get_by_text("1 replayed, 1 waiting").wait_for()
     page.get_by_text("kept/a").wait_for(state="hidden")
     page.get_by_role("button", name="Discard").dblclick()
-    page.get_by_role("button", name="Confirm discard").click()
+    page.get_by_role("button", name="Discard messages").click()
     page.get_by_text("Waiting for a replay").wait_for(state="hidden")
     execute("DROP DATABASE kept")
 
@@ -408,7 +408,7 @@ def test_console_agrees_with_doctor_and_suggests_a_row_per_item(page: Any, mqtt_
     for reason in "iotgateway/status", "only the payload is kept":
         row = page.locator(".waiting tr", has_text=reason)
         row.get_by_role("button", name="Discard").click()
-        row.get_by_role("button", name="Confirm discard").click()
+        page.get_by_role("button", name="Discard messages").click()
         row.wait_for(state="hidden")
     expect_texts(page.locator(".topics tr", has_text="iotgateway"), [])
     send("iotgateway/status", "up")

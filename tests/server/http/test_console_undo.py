@@ -18,7 +18,7 @@ MISTAKE = "DELETE FROM probes WHERE probe <> '<b>m7</b>'"
 LATER = "UPDATE probes SET temp = 0"
 
 
-def test_a_statement_is_undone_after_a_second_click(new_cluster: Callable[..., Processes]) -> None:
+def test_a_statement_is_undone_after_a_confirmation(new_cluster: Callable[..., Processes]) -> None:
     with new_cluster(nodes=1) as node:
         port = node.member(1).web_port
         with closing(HttpCaller(port)) as caller, console_tab(port) as page, start_page(page):
@@ -40,7 +40,7 @@ def test_a_statement_is_undone_after_a_second_click(new_cluster: Callable[..., P
             sql("nonQuery", LATER)
             expect_texts(page.locator("#view td code"), [LATER, MISTAKE])
             expect_texts(page.locator("#view td:nth-child(2)"), ["cold0 rows", "cold1 row"])
-            page.keyboard.press("Enter")  # the focus has stayed with its statement
+            confirmation.click()  # the dialog has stayed with its statement
             advice = page.locator("#view td .wrong", has_text="first run UNDO 2")
             advice.wait_for()
             page.get_by_role("button", name="Undo", exact=True).first.click()

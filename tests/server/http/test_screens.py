@@ -184,6 +184,25 @@ def test_a_link_can_show_every_kind_of_chart(plant: Plant, page: Any) -> None:
     page.wait_for_function("() => document.documentElement.scrollWidth <= innerWidth")
 
 
+@pytest.mark.parametrize("count", [1, 5, 12])
+def test_a_screen_fills_any_display_without_scrolling(plant: Plant, page: Any, count: int, tmp_path: Path) -> None:
+    rooms = [urlencode({"where": json.dumps(["room", room])}) for room in ("n2", "s1", MARKUP)]
+    charts = [f"{ROOMS}&mode={mode}&{room}" for mode in ("devices", "silent", "mean") for room in ("", *rooms)]
+    page.goto(plant.share("sizes", *[chart.rstrip("&") for chart in charts[:count]]))
+    expect_texts(page.locator(".pane .title .soft"), [re.compile(".")] * count)
+    for width, height in (1280, 720), (1920, 1080), (3840, 2160):
+        page.set_viewport_size({"width": width, "height": height})
+        page.wait_for_function(
+            """() => [...document.querySelectorAll('[data-shows="chart"] .plot')].every((plot) =>
+                 Math.abs(plot.querySelector("canvas").clientHeight - plot.clientHeight) < 2)"""
+        )
+        page.screenshot(path=tmp_path / f"{height}.png")
+        assert page.evaluate("[document.body.scrollWidth, document.documentElement.scrollHeight]") == [width, height]
+        last, heading = page.locator(".pane").last.bounding_box(), page.locator(".wall h1").bounding_box()
+        assert 0.97 * height < last["y"] + last["height"] <= height
+        assert heading["height"] > height / 40
+
+
 def drawn_picture(page: Any, url: str) -> Any:
     """Open a page with one chart, and return what it draws."""
     page.goto("about:blank")
@@ -267,7 +286,12 @@ def test_a_chart_becomes_a_shared_screen(plant: Plant, page: Any) -> None:
     click(page, "Add chart")
     page.get_by_role("link", name="Night Shift's").click()
     click(page, "Share")
+    held: list[Any] = []
+    page.route("**/console/table-query", lambda route: held.append(route), times=1)
     click(page, "Create link")
+    page.keyboard.press("Escape")
+    assert page.get_by_role("button", name="Cancel").is_disabled()
+    held[0].continue_()
     link = page.get_by_role("textbox", name="Link").input_value()
     click(page, "Close")
     click(page, "Remove chart")
@@ -296,9 +320,13 @@ def test_a_receiver_is_created_and_corrected_without_keeping_its_url(plant: Plan
         page.get_by_label("URL").fill(f"{url}2")
         click(page, "Create receiver")
         page.get_by_text("its test failed").wait_for()
+        click(page, "Cancel")
+        page.locator(".receivers .bad", has_text="failing").wait_for()
+        click(page, "Change URL")
         page.get_by_label("URL").fill(url)
-        click(page, "Create receiver")
+        click(page, "Save URL")
         page.get_by_text("A test message was sent to night").wait_for()
+        page.locator(".receivers .good", has_text="ready").wait_for()
         server.shutdown()
     assert paths == ["/opensesame2", "/opensesame"]
     assert plant.rows("SHOW RECEIVERS")[0][-1] == f"console='{plant.origin}'"
@@ -319,7 +347,9 @@ def test_a_login_in_the_consoles_address_stays_out_of_a_receivers_links(plant: P
     click(page, "Create receiver")
     page.locator(".receivers").get_by_text("proxied").wait_for()
     options = {row[0]: row[-1] for row in plant.rows("SHOW RECEIVERS")}
-    plant.sql("DROP RECEIVER proxied")
+    click(page, "Drop proxied")
+    click(page, "Drop receiver")
+    page.locator(".receivers").get_by_text("proxied").wait_for(state="hidden")
     assert options["proxied"] == f"console='{plant.origin}'"
 
 
@@ -336,6 +366,8 @@ def test_an_alert_is_created_from_a_chart_and_its_episodes_lead_back_to_it(plant
     page.locator('.plot[data-episodes="1"]').wait_for()
     click(page, "Alert")
     page.get_by_role("combobox", name="Condition").select_option(label="is below")
+    page.get_by_label("Limit").fill("62,5")
+    page.get_by_text("with a point and without a unit").wait_for()
     page.get_by_label("Limit").fill("-10")
     expect_texts(page.locator(".preview td:first-child"), ["south · s1"])
     click(page, "Create alert")
@@ -349,6 +381,13 @@ def test_an_alert_is_created_from_a_chart_and_its_episodes_lead_back_to_it(plant
     page.locator(".open tr", has_text=MARKUP).get_by_role("button", name="Mute").click()
     page.get_by_role("dialog").get_by_role("button", name="Mute").click()
     expect_texts(page.locator(".definitions small.warn"), [re.compile(re.escape(MARKUP))])
+    expect_texts(page.locator(".open tr", has_text="muted until").locator("td:first-child"), [f"north · {MARKUP}"])
+    page.locator(".definitions tr", has_text="cold.warm").get_by_role("button", name="Mute", exact=True).click()
+    page.get_by_role("dialog").get_by_label("room").fill("n2")  # it has no open episode
+    page.get_by_role("dialog").get_by_role("button", name="Mute").click()
+    page.get_by_text("room n2: muted until").wait_for()
+    page.locator(".mute", has_text=MARKUP).get_by_role("button", name="Unmute").click()
+    expect_texts(page.locator(".definitions small.warn"), [re.compile("^room n2")])
     click(page, "Unmute")
     expect_texts(page.locator(".definitions small.warn"), [])
     click(page, "Drop cold.temp_low")

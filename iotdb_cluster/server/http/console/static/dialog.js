@@ -21,24 +21,38 @@ export function openDialog(title, ...content) {
   return dialog;
 }
 
-/** Opens a dialog with a form. It closes once `save()` has succeeded, and shows the error if that throws. */
+/**
+ * Opens a dialog with a form. It closes once `save()` has succeeded, and shows the error if that throws. It cannot be
+ * cancelled meanwhile, because the node would still save.
+ */
 export function openForm(title, action, content, save) {
   const failure = make("p", { class: "wrong", role: "alert" });
-  const submit = make("button", { class: "main" }, action);
+  // The second half of the double click that has opened the dialog must not answer it.
+  const click = (event) => event.detail > 1 && event.preventDefault();
+  const submit = make("button", { class: "main", on: { click } }, action);
+  function setSaving(isSaving) {
+    for (const control of [submit, cancel, dialog.lastElementChild]) control.disabled = isSaving;
+  }
   async function onSubmit(event) {
     event.preventDefault();
-    submit.disabled = true;
+    setSaving(true);
     fill(failure);
     try {
       await save();
       dialog.close();
     } catch (error) {
       fill(failure, error.message);
-      submit.disabled = false;
+      setSaving(false);
     }
   }
-  const cancel = button("Cancel", () => dialog.close());
+  const cancel = button("Cancel", (event) => event.detail < 2 && dialog.close());
   const buttons = make("div", { class: "buttons" }, cancel, submit);
   const dialog = openDialog(title, make("form", { on: { submit: onSubmit } }, content, failure, buttons));
+  dialog.addEventListener("cancel", (event) => submit.disabled && event.preventDefault());
   return dialog;
+}
+
+/** Asks before `act()` does something that cannot be undone. Cancel has the focus. */
+export function confirm(title, action, text, act) {
+  openForm(title, action, make("p", {}, text), act).querySelector(".main").classList.add("danger");
 }

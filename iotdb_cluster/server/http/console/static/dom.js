@@ -84,10 +84,6 @@ export function button(label, onClick, { symbol, bare = false, ...options } = {}
   );
 }
 
-/** Creates a button that acts on a second click. The second half of a double click is none. `key` keeps its focus. */
-export const confirmingButton = (label, key, onClick) =>
-  button(label, (event) => event.detail < 2 && onClick(), { data: { key } });
-
 /** Shows a brief notification at the edge of the page. An error or one with a link stays longer. */
 export function note(content, isError = false) {
   const element = make("p", { class: isError ? "note bad" : "note" }, content);

@@ -1,7 +1,8 @@
 // The Undo view: the statements that can still be reverted, each with a button.
 
 import { showCard } from "./cluster/data.js";
-import { confirmingButton, empty, fill, make } from "./dom.js";
+import { confirm } from "./dialog.js";
+import { button, empty, fill, make } from "./dom.js";
 import { bytes, formatSecond, number as formatNumber } from "./formats.js";
 import { keepAdminViewCurrent } from "./freshness.js";
 import { SYSTEM_DATABASE } from "./schema/tables.js";
@@ -22,18 +23,14 @@ export function showUndo(view) {
   none.hidden = true;
   let statements = [];
   let unitsPerMs = 1;
-  let confirming = null; // the number of the statement that waits for confirmation
   const outcomes = new Map(); // the response to the latest UNDO of each statement, as [text, whether it is an error]
   fill(view, card, none);
 
   const timeOf = (time) => formatSecond(toMs(time, unitsPerMs));
 
   async function undo(statement) {
-    const isConfirmed = confirming === statement.Number;
-    confirming = isConfirmed ? null : statement.Number;
-    if (isConfirmed) statement.State = "RUNNING";
+    statement.State = "RUNNING";
     draw();
-    if (!isConfirmed) return;
     try {
       const { message, warnings = [] } = await executeUpdate(`UNDO ${statement.Number}`, SYSTEM_DATABASE);
       outcomes.set(statement.Number, [[message, ...warnings].join(" "), false]);
@@ -43,13 +40,19 @@ export function showUndo(view) {
     polling.restart();
   }
 
+  function ask(statement) {
+    const text = [make("code", {}, statement.Statement), statement.Database ? ` in ${statement.Database}` : ""];
+    // An undo can take long, and its response appears beside the statement.
+    confirm(`Undo statement ${statement.Number}?`, "Confirm undo", text, () => void undo(statement));
+  }
+
   function actionCell(statement) {
     const { Number: number, State: state, Detail: detail } = statement;
-    const label = confirming === number ? "Confirm undo" : state === "INCOMPLETE" ? "Undo again" : "Undo";
+    const label = state === "INCOMPLETE" ? "Undo again" : "Undo";
     const [outcome, hasFailed] = outcomes.get(number) ?? [];
     return [
       state !== "AVAILABLE" && make("div", { class: STYLES[state] }, state.toLowerCase()),
-      ["AVAILABLE", "INCOMPLETE"].includes(state) && confirmingButton(label, number, () => undo(statement)),
+      ["AVAILABLE", "INCOMPLETE"].includes(state) && button(label, () => ask(statement), { data: { key: number } }),
       outcome && make("small", { class: hasFailed ? "wrong" : undefined, role: "status" }, outcome),
       detail && !outcome?.includes(detail) && small(detail),
     ];

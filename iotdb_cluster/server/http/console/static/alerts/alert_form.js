@@ -4,7 +4,7 @@ import { labeled, openForm, textInput } from "../dialog.js";
 import { button, dropDown, fill, grid, make, note } from "../dom.js";
 import { countOf, formatSecond, isNumeric } from "../formats.js";
 import { sqlName } from "../query/vocabulary.js";
-import { filterConditions, quoteName } from "../schema/tables.js";
+import { filterConditions, listTables, quoteName } from "../schema/tables.js";
 import { PLAIN_SUCCESS, executeUpdate, isAdministrator, tuples } from "../server.js";
 import { debounce } from "../ticking.js";
 import { durationText, worstText } from "./episode_list.js";
@@ -26,6 +26,20 @@ const [LIMIT_DELAY, SILENCE_DELAY] = ["5m", "15m"];
 const NUMBER = /^[+-]?(?:\d+\.?\d*|\.\d+)(?:e[+-]?\d+)?$/i;
 
 const hint = (text) => make("p", { class: "soft" }, text);
+
+function unusedName(wanted, takenNames) {
+  let name = wanted;
+  for (let number = 2; takenNames.includes(name); number++) name = `${wanted}_${number}`;
+  return name;
+}
+
+/** Returns why a limit is invalid, or an empty string. */
+function problemOf(limit, { labels, fields }) {
+  const isColumn = [...labels, ...fields.map(({ name }) => name)].includes(limit.toLowerCase());
+  return !isColumn && !NUMBER.test(limit) && /^[+-]?[.,]?\d/.test(limit)
+    ? "Write the limit as a plain number such as 62.5, with a point and without a unit."
+    : "";
+}
 
 /** Returns the clauses from ON to FOR, or null without a limit. A limit that is no number names a column. */
 function definitionOf(source, { field, kind, limit, delay }) {
@@ -64,8 +78,8 @@ class AlertForm {
   preview = make("div", { class: "preview", "aria-live": "polite" });
   sql = make("pre");
 
-  constructor(source, receivers) {
-    Object.assign(this, { source, receivers });
+  constructor(source, receivers, takenNames) {
+    Object.assign(this, { source, receivers, takenNames });
     this.draft = { delay: LIMIT_DELAY, kind: "high", receiver: receivers[0] ?? null };
     this.limit.placeholder = source.labels.length > source.tags.length ? "number or attribute" : "number";
     this.limitLabel = labeled("Limit", this.limit);
@@ -81,7 +95,7 @@ class AlertForm {
     if (!hasLimits) draft.kind = "silent";
     const isSilent = draft.kind === "silent";
     if (isSilent !== wasSilent) draft.delay = isSilent ? SILENCE_DELAY : LIMIT_DELAY;
-    if (!this.isNamed) this.name.value = `${draft.field}_${draft.kind}`;
+    if (!this.isNamed) this.name.value = unusedName(`${draft.field}_${draft.kind}`, this.takenNames);
     this.limit.disabled = this.limitLabel.hidden = isSilent;
     this.showControls(hasLimits, isSilent);
     this.refresh();
@@ -126,9 +140,12 @@ class AlertForm {
   async refresh() {
     fill(this.sql, this.statement());
     const definition = this.definition();
+    const problem = this.limit.disabled ? "" : problemOf(this.limit.value.trim(), this.source);
+    this.limit.setCustomValidity(problem);
     if (definition === this.previewed) return;
     this.previewed = definition;
     this.previewing?.abort();
+    if (problem) return fill(this.preview, make("p", { class: "wrong" }, problem));
     if (!definition) return fill(this.preview, hint("Enter a limit to see the episodes of the last 7 days."));
     const { signal } = (this.previewing = new AbortController());
     fill(this.preview, hint("Looking for episodes in the last 7 days…"));
@@ -144,7 +161,8 @@ class AlertForm {
 /** Asks for an alert on the fields and devices of a `TableSource`. Calls `done()` once it exists. */
 export async function openAlertForm(source, done) {
   const receivers = (await listReceivers()).map(({ Receiver }) => Receiver);
-  const form = new AlertForm(source, receivers);
+  const takenNames = (await listTables(source.database)).map(({ name }) => name);
+  const form = new AlertForm(source, receivers, takenNames);
   form.name.addEventListener("input", () => fill(form.sql, form.statement()));
   const devices = source.filters.length ? "each device that the chart's filters select" : "each device";
   const content = [

@@ -2,11 +2,11 @@
 
 import { linkTo } from "../address.js";
 import { showCard } from "../cluster/data.js";
-import { openForm } from "../dialog.js";
+import { confirm } from "../dialog.js";
 import { button, empty, fill, make, note } from "../dom.js";
 import { DAY } from "../explore/ranges.js";
 import { pauseAfter } from "../explore/silent.js";
-import { countOf, number, span } from "../formats.js";
+import { countOf, formatSecond, number, span } from "../formats.js";
 import { keepCurrent } from "../freshness.js";
 import { SYSTEM_DATABASE } from "../schema/tables.js";
 import { executeUpdate, isAdministrator, perMs, toTimestamp } from "../server.js";
@@ -19,8 +19,8 @@ import {
   problemOf,
 } from "./episode_list.js";
 import { listAlerts, sqlName, withSourceTags, withTags } from "./episodes.js";
-import { canMute, openMuting } from "./muting.js";
-import { listReceivers, openReceiverForm, testReceiver } from "./receivers.js";
+import { canMute, muteText, mutedUntil, mutesOf, openMuting, unmute } from "./muting.js";
+import { dropReceiver, listReceivers, openReceiverForm, testReceiver } from "./receivers.js";
 
 const EPISODES_PER_ALERT_MAX = 240;
 const RECENT_DAYS = 7;
@@ -97,13 +97,17 @@ class AlertsPage {
       total > episodes.length &&
       `Only the latest ${EPISODES_PER_ALERT_MAX} of each alert are listed. Query it for all.`;
     const mute = (episode) => button("Mute", () => openMuting(episode.alert, episode, this.restart));
+    const muting = (episode) => [
+      actions(canMute(episode) && mute(episode)),
+      mutedUntil(episode) > 0 && small(`muted until ${formatSecond(mutedUntil(episode))}`, "warn"),
+    ];
     const areRunning = alerts.every((alert) => !problemOf(alert, open.totals));
     this.cards.open.dataset.state = open.total ? "bad" : areRunning ? "good" : "warn";
     showCard(this.cards.open, {
       title: open.total ? countOf(open.total, "open episode") : "No open episodes",
       headings: [...EPISODE_HEADINGS, ""],
       items: open.episodes,
-      render: (episode) => [...episodeCells(episode), actions(canMute(episode) && mute(episode))],
+      render: (episode) => [...episodeCells(episode), muting(episode)],
       whenEmpty: areRunning ? "No device meets the condition of an alert." : "But not every alert could be checked.",
       footnote: footnote(open),
     });
@@ -122,7 +126,15 @@ class AlertsPage {
     const name = `${alert.database}.${alert.table_name}`;
     const href = alert.sourceTags && linkTo("explore", { database, table, field: field ?? undefined });
     const execute = (sql) => executeUpdate(sql, SYSTEM_DATABASE);
-    const warning = make("p", {}, "Its episodes are dropped with it, and no more messages are sent.");
+    const warning = "Its episodes are dropped with it, and no more messages are sent.";
+    const muteLine = (mute) =>
+      make(
+        "div",
+        { class: "mute" },
+        small(muteText(alert, mute), "warn"),
+        alert.may_alter && button("Unmute", () => this.run(unmute(alert, mute))),
+      );
+    const isPaused = alert.muted?.startsWith("all devices, until the restored");
     const drop = () => execute(`DROP ALERT ${sqlName(alert)}`).then(this.restart);
     return [
       [href ? make("a", { href }, name) : name, small([table, alert.condition].filter(Boolean).join(": "))],
@@ -133,16 +145,16 @@ class AlertsPage {
       ],
       [
         alert.receivers || make("span", { class: "soft" }, "nobody"),
-        alert.muted && small(`muted: ${alert.muted}`, "warn"),
+        isPaused && small("sends nothing, because it was restored", "warn"),
+        ...mutesOf(alert).map(muteLine),
+        alert.muted?.includes("(retired)") && small("has retired devices: see SHOW ALERTS"),
       ],
       openCount === undefined ? "no access" : number(openCount),
       actions(
-        alert.may_alter &&
-          alert.muted?.includes("until") &&
-          button("Unmute", () => this.run(execute(`ALTER ALERT ${sqlName(alert)} RESUME`))),
+        alert.may_alter && isPaused && button("Resume", () => this.run(execute(`ALTER ALERT ${sqlName(alert)} RESUME`))),
         alert.may_alter && button("Mute", () => openMuting(alert, null, this.restart)),
         alert.may_drop &&
-          button(`Drop ${name}`, () => openForm(`Drop ${name}?`, "Drop alert", warning, drop), {
+          button(`Drop ${name}`, () => confirm(`Drop ${name}?`, "Drop alert", warning, drop), {
             symbol: "close",
             bare: true,
             class: "quiet",
@@ -160,7 +172,15 @@ class AlertsPage {
       render: (receiver) => [
         [receiver.Receiver, small(receiver.Address)],
         [make("span", { class: STATE_STYLES[receiver.State] }, receiver.State.toLowerCase()), small(receiver.Error)],
-        actions(button("Send a test", () => this.run(testReceiver(receiver.Receiver)))),
+        actions(
+          button("Send a test", () => this.run(testReceiver(receiver.Receiver))),
+          button("Change URL", () => openReceiverForm(this.restart, receiver.Receiver)),
+          button(`Drop ${receiver.Receiver}`, () => dropReceiver(receiver.Receiver, this.restart), {
+            symbol: "close",
+            bare: true,
+            class: "quiet",
+          }),
+        ),
       ],
       whenEmpty: "A receiver is a webhook, a mailbox or a chat that gets the messages of alerts.",
       action: button("New receiver", () => openReceiverForm(this.restart), { symbol: "add" }),

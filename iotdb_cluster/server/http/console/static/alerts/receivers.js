@@ -1,6 +1,6 @@
-// Lists, creates and tests the receivers of alerts. A receiver's URL is a secret, so it is only sent to the node.
+// Lists, changes and tests the receivers of alerts. A receiver's URL is a secret, so it is only sent to the node.
 
-import { labeled, openForm, textInput } from "../dialog.js";
+import { confirm, labeled, openForm, textInput } from "../dialog.js";
 import { make, note } from "../dom.js";
 import { SYSTEM_DATABASE, quoteName, quoteString } from "../schema/tables.js";
 import { executeUpdate, nodeUrl, records } from "../server.js";
@@ -20,10 +20,20 @@ export async function testReceiver(name) {
   note(`A test message was sent to ${name}.`);
 }
 
-/** Asks for a new receiver, and calls `done(name)` once it exists. If its test fails, the URL can be corrected. */
-export function openReceiverForm(done) {
-  const name = textInput({ required: true, placeholder: "night_shift" });
-  const url = textInput({ required: true, autocomplete: "off" });
+/** Asks whether to drop a receiver. Calls `done()` once it is gone. */
+export function dropReceiver(name, done) {
+  confirm(`Drop ${name}?`, "Drop receiver", "Its URL and its grants are lost. This cannot be undone.", () =>
+    executeUpdate(`DROP RECEIVER ${quoteName(name)}`, SYSTEM_DATABASE).then(done),
+  );
+}
+
+/**
+ * Asks for a new receiver, or for the URL of an `existing` one, and calls `done(name)` once it is saved. If its test
+ * fails, the URL can be corrected.
+ */
+export function openReceiverForm(done, existing = "") {
+  const name = textInput({ required: true, placeholder: "night_shift", value: existing, readOnly: Boolean(existing) });
+  const url = textInput({ required: true, autocomplete: "off", autofocus: Boolean(existing) });
   const sendsTest = make("input", { type: "checkbox", checked: true });
   const examples = URL_EXAMPLES.map(([example, use]) => make("li", {}, make("code", {}, example), ` for ${use}`));
   const content = [
@@ -32,7 +42,8 @@ export function openReceiverForm(done) {
     make("ul", { class: "soft hints" }, examples),
     make("label", { class: "check" }, sendsTest, "Send a test message"),
   ];
-  openForm("New receiver", "Create receiver", content, async () => {
+  const [title, action] = existing ? [`Change ${existing}`, "Save URL"] : ["New receiver", "Create receiver"];
+  openForm(title, action, content, async () => {
     const target = `RECEIVER ${quoteName(name.value)} URL ${quoteString(url.value.trim())}`;
     const address = quoteString(nodeUrl().replace(/\/$/, ""));
     await executeUpdate(
@@ -40,10 +51,12 @@ export function openReceiverForm(done) {
       SYSTEM_DATABASE,
     );
     name.readOnly = true;
-    done(name.value.toLowerCase());
-    if (!sendsTest.checked) return;
-    await testReceiver(name.value).catch((error) => {
-      throw new Error(`The receiver exists, but its test failed: ${error.message}. Correct the URL, or cancel.`);
-    });
+    try {
+      if (sendsTest.checked) await testReceiver(name.value);
+    } catch (error) {
+      throw new Error(`The receiver is saved, but its test failed: ${error.message}. Correct the URL, or cancel.`);
+    } finally {
+      done(name.value.toLowerCase());
+    }
   });
 }

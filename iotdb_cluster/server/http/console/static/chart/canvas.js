@@ -4,7 +4,7 @@ import { css } from "./colors.js";
 
 export const sizeOf = (frame) => ({
   width: Math.max(200, frame.clientWidth),
-  height: Math.max(160, frame.clientHeight),
+  height: Math.max(60, frame.clientHeight),
 });
 
 export const axisStyle = () => ({

@@ -3,6 +3,7 @@
 // A picture is { from, to, step, times, lines }, with times in ms. `step` is the width of its windows, or 0 for points.
 // If it has `bars`, the [start, end] of each time's period, it is drawn as bars instead of lines.
 // A line is { series, values, counts, lows, highs }. These arrays are as long as `times`, with undefined for no value.
+// Its `integers` have the stored values that are too large for a double.
 // `lasting.js` describes the further properties of states and setpoints.
 // A series is { id, prefix, name, axis, unit, type, isNumber }. Its label is the prefix followed by the name.
 
@@ -11,6 +12,8 @@ import { hasValue } from "../formats.js";
 // The years that a time axis can label.
 export const TIME_MIN = Date.UTC(1000, 0);
 export const TIME_MAX = Date.UTC(10_000, 0);
+
+export const LINE_ARRAYS = ["values", "counts", "lows", "highs", "lasts", "integers"];
 
 export const labelOf = ({ prefix, name }) => prefix + name;
 
@@ -30,12 +33,12 @@ export function assemble(seriesList, allSamples) {
   const lines = new Map(
     seriesList.map((series) => [
       series,
-      { series, values: column(), counts: column(), lows: column(), highs: column(), lasts: column() },
+      { series, ...Object.fromEntries(LINE_ARRAYS.map((name) => [name, column()])) },
     ]),
   );
   let hasMerged = false;
   for (const { series, time, value, count = 1, low = value, high = value, last } of samples) {
-    const [{ values, counts, lows, highs, lasts }, index] = [lines.get(series), indexes.get(time)];
+    const [{ values, counts, lows, highs, lasts, integers }, index] = [lines.get(series), indexes.get(time)];
     const before = counts[index] ?? 0;
     hasMerged ||= before > 0;
     counts[index] = before + count;
@@ -45,6 +48,7 @@ export function assemble(seriesList, allSamples) {
       if (!before || high > highs[index]) highs[index] = high;
     } else {
       values[index] = before ? (values[index] * before + Number(value) * count) / counts[index] : Number(value);
+      integers[index] = !before && typeof value === "bigint" ? value : undefined;
       lasts[index] = finite(last);
       lows[index] = Math.min(lows[index] ?? Infinity, Number(low));
       highs[index] = Math.max(highs[index] ?? -Infinity, Number(high));

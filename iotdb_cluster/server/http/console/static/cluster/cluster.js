@@ -145,7 +145,7 @@ export function showCluster(view) {
   parts.tiles.className = "tiles";
   parts.moves.hidden = true;
   const verdict = new Verdict(parts.verdict);
-  let rollups = [];
+  let [rollups, queries] = [[], []];
   const groups = make("div");
   const details = make("details", { class: "card groups" }, make("summary", {}, "Groups and their leaders"), groups);
   fill(
@@ -212,6 +212,12 @@ export function showCluster(view) {
     }
   }
 
+  /** Likewise. The overview must name the stopped nodes while no query can run. */
+  async function refreshQueries(signal) {
+    queries = await runningQueries(signal);
+    showQueries(parts.queries, queries);
+  }
+
   function showDenied() {
     leave();
     const grant = `GRANT MAINTAIN ON root.** TO USER ${accountName(user())}`;
@@ -228,8 +234,6 @@ export function showCluster(view) {
 
   async function refresh(signal) {
     try {
-      const queries = await runningQueries(signal);
-      showQueries(parts.queries, queries);
       show(clusterOf(await call("console/overview", {}, signal), queries, rates), signal);
     } catch (error) {
       if (error.name === "AbortError") return;
@@ -252,10 +256,11 @@ export function showCluster(view) {
 
   const end = keepCurrent(refresh, () => (rates.curves.cpu.length ? POLL_MS : FIRST_POLL_MS));
   const endRollups = keepCurrent(refreshRollups, () => POLL_MS);
+  const endQueries = keepCurrent(refreshQueries, () => POLL_MS);
   const endShapes = keepCurrent(
     (signal) => refreshStatements(parts.shapes, signal),
     () => SHAPES_POLL_MS,
   );
-  const leave = () => (end(), endRollups(), endShapes());
+  const leave = () => (end(), endRollups(), endQueries(), endShapes());
   return { leave };
 }

@@ -72,7 +72,8 @@ export class Verdict {
     const worst = issues.some(({ bad }) => bad) ? "bad" : issues.length ? "warn" : isKnown ? "good" : "";
     const withoutIssues = isKnown ? "The cluster is healthy" : "Checking the cluster ...";
     const title = issues.length ? `${countOf(issues.length, "issue")} to review` : withoutIssues;
-    const facts = `${countOf(cluster.nodes.length, "node")}, ${countOf(cluster.replication, "replica")} of all data`;
+    const replicas = `${worst === "good" ? "" : "configured for "}${countOf(cluster.replication, "replica")}`;
+    const facts = `${countOf(cluster.nodes.length, "node")}, ${replicas} of all data`;
     const again = button("Check again", () => (this.check(), this.draw()), {
       title: "run the checks of iotdb doctor now",
       disabled: this.isChecking,

@@ -46,13 +46,14 @@ class Explorer {
   pictures = new Map(); // URL parameters -> picture, shown while a view that the user returns to is loading
   reporting = new Reporting(() => this.change({ mode: "silent" }));
   hasOutliers = false; // whether the initial range leaves out implausible times
+  chosenRange = null; // by the user, so it also applies to the next table
   steps = 0; // history entries since this view was opened, which limit how far "Back" goes
 
   constructor(view, params, updateUrl) {
     Object.assign(this, { updateUrl, selection: selectionOf(params), range: rangeOf(params) });
     for (const name of ["builder", "message", "silent"]) this[name] = make("div", { class: name });
     const back = () => this.steps > 0 && history.back();
-    const chosen = (range) => this.navigate(this.selection, range);
+    const chosen = (range) => this.navigate(this.selection, (this.chosenRange = range));
     this.chart = new Chart({ zoomed: chosen, actionOf: (series) => this.actionOf(series) });
     this.chart.parent.addEventListener("keydown", ({ key }) => key === "Backspace" && back());
     const [side, tools] = [make("aside", { class: "side card" }), make("div", { class: "tools range" })];
@@ -103,7 +104,7 @@ class Explorer {
 
   togglePath(path) {
     const { paths, table } = this.selection;
-    if (table) return this.navigate({ ...NOTHING, paths: [path] }, null);
+    if (table) return this.navigate({ ...NOTHING, paths: [path] }, this.chosenRange);
     // Removing one series of a pattern replaces the pattern with the other charted series.
     const drawn = this.picture?.lines.map(({ series }) => series.id) ?? [];
     this.change({ paths: toggled(!paths.includes(path) && drawn.includes(path) ? drawn : paths, path) });
@@ -112,7 +113,7 @@ class Explorer {
   toggleInTable(table, list, item) {
     const current = this.selection.table;
     if (!current || tableRowId(current) !== tableRowId(table))
-      return this.navigate({ ...NOTHING, table, [list]: [item] }, null);
+      return this.navigate({ ...NOTHING, table, [list]: [item] }, this.chosenRange);
     const items = toggled(this.selection[list], item);
     this.change(list === "fields" && !items.length ? NOTHING : { [list]: items });
   }
@@ -142,7 +143,7 @@ class Explorer {
     );
   }
 
-  change(part, range = this.range) {
+  change(part, range = this.range ?? this.chosenRange) {
     const selection = { ...this.selection, page: 0, ...part };
     if (selection.table || selection.paths.length) this.navigate(selection, range);
     else this.navigate(NOTHING, null);
@@ -182,6 +183,7 @@ class Explorer {
     const { signal } = this.controller;
     this.stage.classList.add("busy");
     this.stage.classList.remove("failed");
+    this.toolbar.allowSaving(false);
     this.markSidebar();
     try {
       const hasSelection = this.selection.table || this.selection.paths.length;
@@ -294,6 +296,7 @@ class Explorer {
     const hint = isEmpty && !picture.hasNonFinite && (await this.suggestLatest(bounds, signal));
     signal.throwIfAborted();
     this.show(picture);
+    this.toolbar.allowSaving(true);
     this.showControls();
     fill(
       this.message,

@@ -15,7 +15,7 @@
 // Bounds are { from, to } in ms. For `extent` and `lastSeen`, one of the two may be missing.
 
 import { readingsOf } from "../chart/lasting.js";
-import { assemble } from "../chart/picture.js";
+import { LINE_ARRAYS, assemble } from "../chart/picture.js";
 import { hasValue, isNumeric, readable } from "../formats.js";
 import { DAY, SECOND, stepOf } from "./ranges.js";
 
@@ -97,12 +97,10 @@ export async function loadNew(source, picture, { from, to }, signal) {
   const splice = (old, added) =>
     old && [...old.filter((_, index) => times[index] >= from - step && times[index] < end), ...added];
   const lines = picture.lines.map((line, index) => {
-    const parts = ["values", "lows", "highs", "counts", "lasts"].map((part) => [
-      part,
-      splice(line[part], newer.lines[index][part]),
-    ]);
+    const parts = LINE_ARRAYS.map((part) => [part, splice(line[part], newer.lines[index][part])]);
     const dropped = line.isLasting ? readingsOf(picture, line).findLast(({ time }) => time < from - step) : undefined;
     return { ...line, ...Object.fromEntries(parts), earlier: dropped ?? line.earlier, loadedTo: to };
   });
-  return { ...picture, times: splice(times, newer.times), lines, from, to };
+  const hasMerged = picture.hasMerged || newer.hasMerged;
+  return { ...picture, times: splice(times, newer.times), lines, from, to, hasMerged };
 }

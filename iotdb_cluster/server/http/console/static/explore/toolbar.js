@@ -17,13 +17,22 @@ function boundOf(input, current, occurrence) {
   return isUnchanged ? Math.floor(current / 1000) * 1000 : parseLocal(input.value, occurrence);
 }
 
-function saveCsv({ times, step, lines, bars }) {
+/** Returns what a line's values are, unless they are the stored ones. */
+function summaryOf({ step, bars, hasMerged }, series) {
+  if (bars) return "increase of ";
+  if (!series.isNumber) return step > 0 ? "last " : "";
+  return step > 0 || hasMerged ? "mean " : "";
+}
+
+function saveCsv(picture) {
+  const { times, step, lines, bars } = picture;
   const names = ["time"];
   const columns = [times.map((time) => isoTimestamp(Math.round((time - step / 2) * 1000), 1000))];
-  for (const { series, values, lows, highs } of lines) {
+  for (const { series, values, lows, highs, integers } of lines) {
     const [label, hasBand] = [labelOf(series), step > 0 && series.isNumber && !bars];
-    names.push(label, ...(hasBand ? [`lowest ${label}`, `highest ${label}`] : []));
-    columns.push(values, ...(hasBand ? [lows, highs] : []));
+    names.push(summaryOf(picture, series) + label, ...(hasBand ? [`lowest ${label}`, `highest ${label}`] : []));
+    const exact = values.map((value, index) => integers?.[index] ?? value);
+    columns.push(exact, ...(hasBand ? [lows, highs] : []));
   }
   save(fileName("chart", "csv"), csv(names, columns), "text/csv");
 }
@@ -50,17 +59,25 @@ export function makeToolbar(parent, chart, { chosen, back }) {
   const times = ["from", "to"].map((name) =>
     make("input", { type: "datetime-local", step: 1, name, "aria-label": name, required: true }),
   );
+  const problem = make("span", { class: "wrong", role: "alert" });
   const customRange = make(
     "form",
-    { class: "own", hidden: true, on: { submit: onCustomRange, change: onCustomRange } },
+    { class: "own", hidden: true, on: { submit: onCustomRange, change: onCustomRange, focusout: showProblem } },
     times[0],
     "–",
     times[1],
+    problem,
   );
   const backward = button("Back", back, { symbol: "back", bare: true });
   const live = make("span", { class: "live", title: "new points appear automatically" }, "live");
   const resolution = make("span", { class: "soft resolution" });
   const sqlLink = make("a", { class: "button", title: "open the chart's query in the editor" }, "SQL");
+  const saving = [
+    button("CSV", () => saveCsv(chart.picture), { title: "save the charted values as CSV" }),
+    button("PNG", async () => save(fileName("chart", "png"), await chart.png()), {
+      title: "save the chart as an image",
+    }),
+  ];
   let extent = null;
 
   function onSelect() {
@@ -71,16 +88,27 @@ export function makeToolbar(parent, chart, { chosen, back }) {
   }
 
   function fillIn() {
+    fill(problem);
     if (extent) [times[0].value, times[1].value] = [local(extent.from), local(extent.to)];
+  }
+
+  /** Returns the range in the fields, or null. While a year is being typed, it has fewer than four digits. */
+  function typedRange() {
+    if (times.some(({ value }) => !value || value.startsWith("0"))) return null;
+    const [from, to] = [boundOf(times[0], extent?.from, 0), boundOf(times[1], extent?.to, -1)];
+    return from < to ? clampRange({ from, to }) : null;
   }
 
   function onCustomRange(event) {
     event.preventDefault();
-    const from = boundOf(times[0], extent?.from, 0);
-    const to = boundOf(times[1], extent?.to, -1);
-    times[1].setCustomValidity(from < to ? "" : "the end must be after the start");
-    if (from < to) chosen(clampRange({ from, to }));
-    else if (from >= to) times[1].reportValidity();
+    fill(problem);
+    const range = typedRange();
+    if (range) chosen(range);
+  }
+
+  function showProblem({ relatedTarget }) {
+    const isInvalid = !customRange.contains(relatedTarget) && !typedRange();
+    fill(problem, isInvalid && "Enter two whole dates, with the end after the start.");
   }
 
   fill(
@@ -96,14 +124,15 @@ export function makeToolbar(parent, chart, { chosen, back }) {
       { class: "exports" },
       button("Copy link", share, { symbol: "link", bare: true }),
       sqlLink,
-      button("CSV", () => saveCsv(chart.picture), { title: "save the charted values as CSV" }),
-      button("PNG", async () => save(fileName("chart", "png"), await chart.png()), {
-        title: "save the chart as an image",
-      }),
+      saving,
     ),
   );
 
   return {
+    /** The chart keeps its previous picture until the chosen one has loaded, and that must not be saved instead. */
+    allowSaving(isLoaded) {
+      for (const control of saving) control.disabled = !isLoaded;
+    },
     showRange(range, canBack) {
       select.value = range.all ? "all" : (range.last ?? "own");
       customRange.hidden = select.value !== "own";

@@ -2,7 +2,8 @@
 
 import { linkTo } from "../address.js";
 import { showCard } from "../cluster/data.js";
-import { button, confirmingButton, fill, make, note } from "../dom.js";
+import { confirm } from "../dialog.js";
+import { button, fill, make } from "../dom.js";
 import { age, countOf, number } from "../formats.js";
 import { keepAdminViewCurrent } from "../freshness.js";
 import { SYSTEM_DATABASE, quoteName, quoteString } from "../schema/tables.js";
@@ -24,16 +25,17 @@ export function showMqtt(view) {
   let rules = [];
   let rejections = [];
   let unitsPerMs = 1;
-  let dropping = null; // the name of the rule that waits for confirmation
-  let discarding = null; // likewise, the topic
-  fill(view, editor, waitingCard, rejectedCard, rulesCard);
+  const outcome = make("p", { class: "card", role: "status", hidden: true }); // of the latest action
+  fill(view, editor, outcome, waitingCard, rejectedCard, rulesCard);
 
   /** Opens the form for a rule, or else for a new one. `message` is the sample, and `ignored` a topic to ignore. */
   function edit(rule, message = { topic: "", sample: "" }, ignored = "") {
     const done = (isSaved) => {
       fill(editor).hidden = true;
       if (!isSaved) return;
-      note("The rule is saved, and applies from the next message on.");
+      const isWaiting = rejections.some(({ waiting }) => waiting > 0);
+      const advice = isWaiting ? " Waiting messages keep their earlier error until you replay them." : "";
+      showOutcome(`The rule is saved, and applies from the next message on.${advice}`, false);
       reload();
     };
     const example = { topic: message.topic, sample: completed(message.sample) };
@@ -44,13 +46,15 @@ export function showMqtt(view) {
     editor.querySelector("input").focus();
   }
 
-  async function drop({ name }) {
-    const isConfirmed = dropping === name;
-    dropping = isConfirmed ? null : name;
-    if (!isConfirmed) return draw();
-    const sql = `DROP MQTT RULE IF EXISTS ${quoteName(name)}`;
-    await executeUpdate(sql, SYSTEM_DATABASE).catch((error) => note(error.message, true));
-    reload();
+  function drop({ name }) {
+    const text = "Its messages are no longer stored. Its table stays. This cannot be undone.";
+    confirm(`Drop the rule ${name}?`, "Drop rule", text, () =>
+      executeUpdate(`DROP MQTT RULE IF EXISTS ${quoteName(name)}`, SYSTEM_DATABASE).then(reload),
+    );
+  }
+
+  function showOutcome(text, isProblem) {
+    Object.assign(fill(outcome, text), { hidden: false, className: `card outcome ${isProblem ? "wrong" : ""}` });
   }
 
   /** Runs REPLAY or DISCARD for the waiting messages of a topic filter, and reports its counts. */
@@ -59,17 +63,16 @@ export function showMqtt(view) {
     try {
       const [counts] = await records(sql, 1, undefined, SYSTEM_DATABASE);
       const parts = Object.entries(counts).map(([name, count]) => `${number(count)} ${name.replace("_", " ")}`);
-      note(parts.join(", "), counts.waiting > 0 || counts.superseded_rows > 0);
+      showOutcome(`${topic}: ${parts.join(", ")}`, counts.waiting > 0 || counts.superseded_rows > 0);
     } catch (error) {
-      note(error.message, true);
+      showOutcome(error.message, true);
     }
     reload();
   }
 
-  function discard(topic) {
-    const isConfirmed = discarding === topic;
-    discarding = isConfirmed ? null : topic;
-    return isConfirmed ? resolve("DISCARD", topic) : draw();
+  function discard({ topic, waiting }) {
+    const text = `${countOf(waiting, "waiting message")} will never be stored. This cannot be undone.`;
+    confirm(`Discard the messages of ${topic}?`, "Discard messages", text, () => resolve("DISCARD", topic));
   }
 
   function messageCells(message, count) {
@@ -90,7 +93,7 @@ export function showMqtt(view) {
         " ",
         button("Replay", () => resolve("REPLAY", topic)),
         " ",
-        confirmingButton(discarding === topic ? "Confirm discard" : "Discard", topic, () => discard(topic)),
+        button("Discard", () => discard(message), { data: { key: topic } }),
         dropped > 0 && make("small", { class: "bad" }, `${countOf(dropped, "other message")} rejected`),
       ],
     ];
@@ -128,7 +131,7 @@ export function showMqtt(view) {
       [
         button("Edit", () => edit(rule, sample)),
         " ",
-        confirmingButton(dropping === rule.name ? "Confirm drop" : "Drop", rule.name, () => drop(rule)),
+        button("Drop", () => drop(rule), { data: { key: rule.name } }),
       ],
     ];
   }

@@ -6,7 +6,7 @@ import { Sidebar } from "../schema/sidebar.js";
 import { databaseRowId } from "../schema/table_nodes.js";
 import { SYSTEM_DATABASE, listDatabases, quoteString } from "../schema/tables.js";
 import { lastNode, parentPath } from "../schema/paths.js";
-import { rows } from "../server.js";
+import { rows, user } from "../server.js";
 import { timeZone } from "../zone.js";
 import { FIRST_ROWS, rowLimitOf, showResult } from "./result.js";
 import { Completion } from "./completion.js";
@@ -19,6 +19,8 @@ import { addToHistory, canBeShared, clearHistory, isSafeIfFailed, loadHistory } 
 import { allStatements, selectedStatements, statementAtCaret } from "./scope.js";
 import { databaseAfter, hasPassword, locateError } from "./statements.js";
 import { sqlName, vocabularyOf } from "./vocabulary.js";
+
+let draft = null; // { user, sql, database } of the editor when the view was left; it can have a password
 
 /** Returns the first table database if the user sees nothing in the tree, or else undefined. */
 async function defaultDatabase() {
@@ -331,8 +333,9 @@ export function showQuery(view, params, updateUrl) {
     resultPanel,
     empty("Run a query", make("p", { class: "soft" }, "Enter SQL above, or choose an example from the list.")),
   );
-  follow(params);
-  if (!params.size)
+  const hasDraft = !params.size && draft?.user === user();
+  follow(hasDraft ? new URLSearchParams({ sql: draft.sql, database: draft.database ?? "" }) : params);
+  if (!params.size && !hasDraft)
     defaultDatabase().then(
       (name) => name && !database && !editor.text && selectDatabase(name),
       (error) => note(error.message, true),
@@ -349,6 +352,7 @@ export function showQuery(view, params, updateUrl) {
       fill(resultPanel, empty("Run a query", make("p", { class: "soft" }, `Times are now in ${timeZone()}.`)));
     },
     leave() {
+      draft = editor.text && user() !== null ? { user: user(), sql: editor.text, database } : null;
       sidebar.close();
       running?.abort();
       asking?.abort();

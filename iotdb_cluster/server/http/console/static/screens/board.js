@@ -12,6 +12,9 @@ import { Tile } from "./tile.js";
 export const POLL_MS = 10_000;
 const EPISODES_SHOWN_MAX = 6;
 const COLUMNS_MAX = 4;
+const WALL_LINES_MAX = 4; // of episodes and of counts; a display cannot scroll
+
+const lacksDevices = ({ reporting }) => reporting === null || (reporting?.count ?? Infinity) < reporting?.total;
 
 function reportingLine({ subject, reporting }) {
   const line = (kind, figure, text) =>
@@ -67,6 +70,11 @@ export class Board {
     this.showEpisodes(alerts, open);
   }
 
+  /** Returns the time at which the chart that is furthest behind began its last load. */
+  currentAt() {
+    return Math.min(Date.now(), ...[...this.tiles.values()].map(({ loadedAt }) => loadedAt));
+  }
+
   close() {
     this.showCharts([]);
     this.episodes.hidden = true;
@@ -78,7 +86,9 @@ export class Board {
     const create = (chart) => new Tile(chart, this.controlsOf?.(chart), () => this.showCounts());
     this.tiles = new Map(charts.map((chart) => [chart, earlier.get(chart) ?? create(chart)]));
     for (const [chart, tile] of earlier) if (!this.tiles.has(chart)) tile.close();
-    this.charts.style.setProperty("--columns", Math.min(COLUMNS_MAX, Math.ceil(Math.sqrt(charts.length))));
+    const columns = Math.min(COLUMNS_MAX, Math.ceil(Math.sqrt(charts.length)));
+    this.charts.style.setProperty("--columns", columns);
+    this.charts.style.setProperty("--rows", Math.ceil(charts.length / columns));
     fill(
       this.charts,
       [...this.tiles.values()].map(({ element }) => element),
@@ -92,7 +102,12 @@ export class Board {
       JSON.stringify([subject, selection.table, selection.silence, selection.until]);
     const distinct = new Map([...this.tiles.values()].map((tile) => [keyOf(tile), tile]));
     this.counts.hidden = !distinct.size;
-    fill(this.counts, [...distinct.values()].map(reportingLine));
+    const all = [...distinct.values()];
+    const isCut = !this.controlsOf && all.length > WALL_LINES_MAX;
+    const shown = isCut ? all.toSorted((a, b) => lacksDevices(b) - lacksDevices(a)).slice(0, WALL_LINES_MAX) : all;
+    const lacking = all.filter((tile) => !shown.includes(tile) && lacksDevices(tile)).length;
+    const rest = `and ${number(all.length - shown.length)} more${lacking ? `, of which ${lacking} lack devices` : ""}`;
+    fill(this.counts, shown.map(reportingLine), isCut && make("p", { class: lacking ? "warn" : "soft" }, rest));
   }
 
   /** Shows the open episodes. Their absence is good news only if there are alerts, and all of them run. */
@@ -102,7 +117,7 @@ export class Board {
       .map((alert) => `The alert ${alert.table_name} ${problemOf(alert, totals)}.`);
     const title = total ? countOf(total, "open episode") : alerts.length ? "No open episodes" : "No alerts";
     const names = alerts.map(({ table_name: name }) => name).join(", ");
-    const shown = episodes.slice(0, EPISODES_SHOWN_MAX);
+    const shown = episodes.slice(0, this.controlsOf ? EPISODES_SHOWN_MAX : WALL_LINES_MAX);
     this.episodes.hidden = !this.tiles.size;
     this.episodes.dataset.state = total ? "bad" : problems.length ? "warn" : alerts.length ? "good" : "none";
     refill(

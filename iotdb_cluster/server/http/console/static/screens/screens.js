@@ -2,7 +2,7 @@
 
 import { linkTo } from "../address.js";
 import { showCard } from "../cluster/data.js";
-import { openForm } from "../dialog.js";
+import { confirm } from "../dialog.js";
 import { button, empty, fill, make, note, refill } from "../dom.js";
 import { countOf, formatSecond } from "../formats.js";
 import { keepCurrent } from "../freshness.js";
@@ -43,8 +43,8 @@ function poll(load) {
 
 function controlsOf(screen, changed) {
   const isShared = screen.sharedAt !== null;
-  const warning = make("p", {}, `Its link stops working. The charted data stays. This cannot be undone.`);
-  const drop = () => openForm(`Drop ${screen.name}?`, "Drop screen", warning, () => dropScreen(screen).then(changed));
+  const warning = "Its link stops working. The charted data stays. This cannot be undone.";
+  const drop = () => confirm(`Drop ${screen.name}?`, "Drop screen", warning, () => dropScreen(screen).then(changed));
   return make(
     "span",
     { class: "actions" },

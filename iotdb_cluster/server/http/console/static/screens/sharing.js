@@ -1,6 +1,6 @@
 // The dialogs that create, resume and revoke the link of a screen.
 
-import { openDialog, openForm, textInput } from "../dialog.js";
+import { confirm, openDialog, openForm, textInput } from "../dialog.js";
 import { button, make, note } from "../dom.js";
 import { createLink, resumeLink, revokeLink } from "./saved.js";
 
@@ -56,8 +56,8 @@ export function openResuming(screen, done) {
 
 /** Asks whether to revoke the link. Calls `done()` once it is revoked. */
 export function openRevoking(screen, done) {
-  const content = make("p", {}, "Every display that has it stops showing the screen. This cannot be undone.");
-  openForm(`Revoke the link of ${screen.name}?`, "Revoke link", content, async () => {
+  const text = "Every display that has it stops showing the screen. This cannot be undone.";
+  confirm(`Revoke the link of ${screen.name}?`, "Revoke link", text, async () => {
     await revokeLink(screen);
     note("The link was revoked.");
     done();

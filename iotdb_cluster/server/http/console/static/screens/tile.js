@@ -7,12 +7,14 @@ import { boundsOf, loadPicture, planOf, sourceOf } from "../explore/loading.js";
 import { RECENT_RANGES, rangeOf } from "../explore/ranges.js";
 import { countReporting } from "../explore/reporting.js";
 import { MODES, RANKINGS, selectionOf } from "../explore/selection.js";
-import { futureWarning, pauseAfter, showSilent } from "../explore/silent.js";
+import { futureWarning, showSilent } from "../explore/silent.js";
 import { formatSecond, number, tagText } from "../formats.js";
 import { keepCurrent } from "../freshness.js";
 import { NodeUnreachable } from "../server.js";
 
 const DEFAULT_RANGE = { last: "1d" };
+// A screen's charts wait for each other, so the duration of a load overstates its cost.
+const [PAUSE_MS_MIN, PAUSE_MS_MAX, PAUSE_FACTOR] = [10_000, 60_000, 2];
 
 function rangeText({ last, all, from, to }) {
   if (last) return `last ${RECENT_RANGES.find(([name]) => name === last)[1]}`;
@@ -27,6 +29,7 @@ function modeText(mode, { by, count, ranking, period }) {
 
 export class Tile {
   reporting = undefined; // the result of `countReporting`, or null if the chart has failed
+  loadedAt = Date.now();
   chart = new Chart({});
   details = make("span", { class: "soft" });
   message = make("div", { class: "message" });
@@ -55,7 +58,7 @@ export class Tile {
   start() {
     this.stop = keepCurrent(
       (signal) => this.refresh(signal),
-      () => pauseAfter(this.tookMs ?? 0),
+      () => Math.min(PAUSE_MS_MAX, Math.max(PAUSE_MS_MIN, PAUSE_FACTOR * (this.tookMs ?? 0))),
     );
   }
 
@@ -75,7 +78,7 @@ export class Tile {
       this.element.dataset.shows = "message";
       fill(this.message, make("p", { class: "wrong", role: "alert" }, `This chart cannot be shown: ${error.message}`));
     }
-    this.tookMs = Date.now() - startedAt;
+    Object.assign(this, { loadedAt: startedAt, tookMs: Date.now() - startedAt });
     this.changed();
   }
 

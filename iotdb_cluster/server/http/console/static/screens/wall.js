@@ -10,6 +10,7 @@ import { Board, POLL_MS } from "./board.js";
 const UNAUTHORIZED = 401;
 const FORBIDDEN = 403;
 const REFUSED_POLL_MS = 60_000; // a paused link can be resumed, and a restore can bring one back
+const LIVE_MS_MAX = 2 * POLL_MS; // by which the slowest chart may be behind
 const REVOKED = [
   "This link no longer opens a screen",
   "It was revoked or replaced, or is incomplete. Ask the screen's owner for a new link.",
@@ -54,7 +55,9 @@ export function showWall(view, token) {
       document.title = `${name} · IoTDB`;
       fill(absence, !charts.length && empty("This screen has no charts"));
       await board.refresh(charts, signal);
-      fill(updated, make("span", { class: "live" }, "live"), `${formatSecond(Date.now())}, ${timeZone()}`);
+      const currentAt = board.currentAt();
+      const label = Date.now() - currentAt < LIVE_MS_MAX ? make("span", { class: "live" }, "live") : "as of ";
+      fill(updated, label, `${formatSecond(currentAt)}, ${timeZone()}`);
     } catch (error) {
       if (!refusalOf(error)) throw error;
       showRefusal(refusalOf(error));
