@@ -68,6 +68,17 @@ def _outermost(words: Words, keywords: Collection[str]) -> list[int]:
     return positions
 
 
+def conjuncts(words: Words) -> list[Words]:
+    """Return the parts that AND joins in a condition without an outer OR."""
+    cuts = _outermost(words, ("AND",))
+    return [words[first + 1 : stop] for first, stop in zip([-1, *cuts], [*cuts, len(words)], strict=True) if words]
+
+
+def conjunction(parts: Sequence[Words]) -> list[Word]:
+    """Return the condition that holds if all parts do. It is empty if there are none."""
+    return [word for part in parts for word in (Word(" AND ", "AND"), *part)][1:]
+
+
 def comparisons(words: Words, *, is_negated: bool = False) -> Iterator[Comparison]:
     """Yield the comparisons by size that AND, OR and NOT combine in a condition, in their order."""
     if cuts := _outermost(words, ("AND", "OR")):

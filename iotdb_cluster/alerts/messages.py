@@ -30,7 +30,7 @@ from iotdb_cluster.alerts.message_facts import (
     latest_states,
 )
 from iotdb_cluster.common.findings import LocatedFinding
-from iotdb_cluster.common.time_units import HOUR_MS
+from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 from iotdb_cluster.common.wording import count_of, rounded_duration
 from iotdb_cluster.runtime.messengers import Incident, Message, ReceiverKind
 
@@ -177,6 +177,18 @@ class Composer:
         entry = self._alert(labels, f"{title}. {text}", 0 if error is None else OPEN_LIFETIME_MS, url)
         incident = self._incident("failure", alert.id, is_open=error is not None)
         return self._message(title, f"{text}\n{url}", error is not None, fields, [entry], incident)
+
+    def unjudged(self, alert: AlertFacts, count: int, reason: str) -> Message:
+        """Return the message that an alert cannot judge some devices. No later one says that it can."""
+        url = self._page("alerts")
+        title = f"The alert {alert.shown_name} cannot judge {count_of(count, 'devices')}"
+        text = f"They are not being watched: {harmless(reason, TEXT_CHARS_MAX)}."
+        identifier = digest(self.cluster, title, reason, self.now_ms // DAY_MS)
+        fields = {"id": identifier, "type": "unjudged", "alert": alert.full_name, "devices": count, "reason": reason}
+        labels = {"alertname": "DevicesNotJudged", "database": alert.database, "alert": alert.name}
+        entry = self._alert(labels, f"{title}. {text}", BRIEF_LIFETIME_MS, url)
+        incident = Incident(identifier, opens=True, closes=True)
+        return self._message(title, f"{text}\n{url}", True, fields, [entry], incident)
 
     def problems(self, problems: Mapping[str, LocatedFinding], previous_ms: int) -> Message:
         """Return the message with all current problems of the cluster. The one before it was sent at `previous_ms`."""

@@ -8,11 +8,13 @@ from itertools import islice
 from typing import NamedTuple
 
 from iotdb_cluster.alerts.message_facts import Episode
-from iotdb_cluster.common.time_units import HOUR_MS
+from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 
 LATE_BURST = 5  # messages with only late episodes that are sent at once; then one follows ...
 LATE_GAP_MS = 600_000  # ... this often, so that an import sends no flood
 FLAP_MESSAGES = 6  # a device flaps from this many messages about it ...
+UNJUDGED_DELAY_MS = 60_000  # in which a new device usually gets its attributes
+UNJUDGED_GAP_MS = HOUR_MS
 STEADY_MS = 600_000  # ... until it has not changed for this long
 SUMMARY_GAPS_MS = (120_000, 300_000, 900_000, 1_800_000, HOUR_MS)  # the last is repeated
 DEVICES_MAX = 20_000  # whose messages are counted
@@ -85,3 +87,29 @@ class Pacing:
             was_steady = event.noted_ms >= changes.noted_ms + STEADY_MS
             counted[device] = _Changes(1 if was_steady else changes.messages, event.noted_ms)
         return counted
+
+
+class UnjudgedPacing:
+    """Decides when a receiver hears of the devices that an alert cannot judge: when they are more than it knows of.
+
+    `told_count` falls only after a day, so that a machine whose condition fails each night is reported once.
+    """
+
+    def __init__(self, told_count: int, now_ms: float) -> None:
+        self.told_count = told_count
+        self._greatest = 0  # count since `_day_end_ms` was set
+        self._day_end_ms = now_ms + DAY_MS
+        self._due_ms = math.inf
+        self._gap_end_ms = -math.inf
+
+    def due_ms(self, count: int, now_ms: float) -> float:
+        """Note the present number of devices, and return when to send it. Times are on the monotonic clock."""
+        self._greatest = max(self._greatest, count)
+        if now_ms >= self._day_end_ms:
+            self.told_count = min(self.told_count, self._greatest)
+            self._greatest, self._day_end_ms = count, now_ms + DAY_MS
+        self._due_ms = min(self._due_ms, now_ms + UNJUDGED_DELAY_MS) if count > self.told_count else math.inf
+        return max(self._due_ms, self._gap_end_ms)
+
+    def record(self, count: int, now_ms: float) -> None:
+        self.told_count, self._due_ms, self._gap_end_ms = count, math.inf, now_ms + UNJUDGED_GAP_MS

@@ -8,7 +8,17 @@ from itertools import accumulate, combinations, islice
 
 from msgspec import structs
 
-from iotdb_cluster.alerts.condition_text import SILENT_FORM, Words, comparisons, silence_of, text_of, words_of
+from iotdb_cluster.alerts.condition_text import (
+    SILENT_FORM,
+    Word,
+    Words,
+    comparisons,
+    conjunction,
+    conjuncts,
+    silence_of,
+    text_of,
+    words_of,
+)
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.precision import PER_SECOND
@@ -29,6 +39,8 @@ MARGINS_MAX = 8
 NUMBERS = (ClientType.INT32, ClientType.INT64, ClientType.FLOAT, ClientType.DOUBLE)
 FLOATS = (ClientType.FLOAT, ClientType.DOUBLE)
 
+# The two words before the time, in the forms whose result changes only at a local full hour.
+_SCHEDULE_FORMS = {(field, word) for field in ("HOUR", "DOW", "DAY", "DOY", "MONTH") for word in ("(", "FROM")}
 _ONE_READING = (
     "the condition of an alert tests one reading at a time: compute aggregates and differences in a materialized "
     "view, and create the alert on that"
@@ -46,7 +58,11 @@ class AlertPlan:
 
     `evaluation` reads the table `rows`, which has the row numbers and the `used` columns. It returns the number, WHEN,
     UNTIL, the value that can become the worst, and how far that is beyond each of its limits. It is empty for a plain
-    SILENT, which every reading meets.
+    SILENT, which every reading meets. `judgement` returns the number, whether WHEN is true, whether it is null, and
+    whether each of the `limits` is null. Those are the tags and attributes that are read as numbers.
+
+    If a silence counts only at some times of the day or the week, `schedule` reads `rows`, and returns the number and
+    whether the row's time counts. `evaluation` then lacks those tests.
     """
 
     source: Table
@@ -56,6 +72,9 @@ class AlertPlan:
     worst_type: ClientType
     search: str
     evaluation: str
+    judgement: str
+    schedule: str
+    limits: tuple[str, ...]
     rows: Table
     warnings: tuple[WarningText, ...]
 
@@ -186,6 +205,23 @@ def _silent_field(binder: _Binder, argument: Words, definition: AlertDefinition,
     return fields
 
 
+def _split_schedule(source: Table, when: Words) -> tuple[list[Word], list[Word]]:
+    """Divide the condition after SILENT into the tests of the device and those of the time. Raises CallerError."""
+    time, parts = source.time.name, conjuncts(when)
+    timed = [part for part in parts if any(word.name == time for word in part)]
+    for part in timed:
+        keywords = [word.keyword for word in part]
+        for position, word in enumerate(part):
+            before, after = tuple(keywords[max(position - 2, 0) : position]), keywords[position + 1 : position + 2]
+            is_column = word.name in source.by_name and after != ["FROM"]
+            if is_column and not (word.name == time and before in _SCHEDULE_FORMS and after == [")"]):
+                raise semantic_error(
+                    "SILENT can compare only the HOUR, DOW, DAY, DOY or MONTH of the time, with constants: write a "
+                    f"test such as AND hour({time}) BETWEEN 9 AND 15, and join the tests of tags with another AND"
+                )
+    return conjunction([part for part in parts if part not in timed]), conjunction(timed)
+
+
 def plan_alert(definition: AlertDefinition, source: Table, times: ParseContext) -> AlertPlan:
     """Analyze the conditions of an alert on a table or view. Raises CallerError if they are invalid."""
     source = _with_tag_names(source)
@@ -214,14 +250,22 @@ def plan_alert(definition: AlertDefinition, source: Table, times: ParseContext) 
 
     number = TableColumn(unused_name("row number", source.by_name), ClientType.INT64, Category.FIELD, -1)
     rows = Table(INFORMATION_SCHEMA, definition.source.table, (number, *used))
-    evaluation = search = ""
+    limits = tuple(binder.numeric)
+    evaluation = search = judgement = schedule = ""
+    if silence is not None:
+        when, timed = _split_schedule(source, when)
+        if timed:
+            schedule = f"SELECT {quote_name(number.name)}, {binder.sql(timed)} IS TRUE FROM {binder.relation}"
     if when:
         tests = f"{binder.sql(when)} IS TRUE", f"{binder.sql(until)} IS TRUE" if until else "true"
         evaluation = f"SELECT {', '.join([quote_name(number.name), *tests, *worst])} FROM {binder.relation}"
     if silence is None:
         search = _search(binder, when, fields)
+        unknown = (f"{binder.sql(words)} IS NULL" for words in (when, *map(words_of, map(quote_name, limits))))
+        judgement = f"SELECT {', '.join([quote_name(number.name), tests[0], *unknown])} FROM {binder.relation}"
+    queries = search, evaluation, judgement, schedule
     return AlertPlan(
-        source, silence is not None, tuple(fields), used, worst_type, search, evaluation, rows, translation.warnings
+        source, silence is not None, tuple(fields), used, worst_type, *queries, limits, rows, translation.warnings
     )
 
 

@@ -5,6 +5,7 @@ A *span* is a time in which a device meets the condition of an alert. It begins 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
@@ -106,9 +107,10 @@ class EpisodeRules:
     def lookback(self, time: int) -> int:
         """Return the earliest start of a span that is not yet an episode at a time."""
         start = time - self.delay
-        for first, last in reversed(self.outages):
-            if first < time and last >= start:
-                start -= min(last + 1, time) - first
+        for first, last in reversed(self.outages[: bisect_left(self.outages, (time, time))]):
+            if last < start:
+                break
+            start -= min(last + 1, time) - first
         return max(start, -TIME_MAX)
 
     def _uptime(self, times: Int64Array) -> Int64Array:

@@ -15,7 +15,7 @@ from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, bounded, subtract, unite
+from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, bounded, intersect, subtract, unite
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope
 from iotdb_cluster.data.changed_devices import (
     BLOCK_DEVICES_MAX,
@@ -97,6 +97,11 @@ class ChangeTracker(msgspec.Struct):
         claimed = unite([self.claimed, *(change.times for change in detail.claimed)])
         inserts = self.detail and TrackerDetail(detail.step, pending_inserts=detail.pending_inserts)
         return msgspec.structs.replace(self, pending=pending, claimed=claimed, detail=inserts)
+
+    def has_changes_within(self, low: int, high: int) -> bool:
+        """Return whether a summary has any pending change, or a claimed one in a time range."""
+        has_devices = self.pending_devices or self.claimed_devices
+        return bool(self.pending or has_devices or intersect([self.claimed, ((low, high),)]))
 
     def insert_times(self) -> Intervals:
         """Return the pending times of new rows. Without the detail, those of deletes with two bounds count too."""

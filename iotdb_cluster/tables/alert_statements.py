@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import ClassVar, NamedTuple, TypeAlias
 
+from msgspec import UNSET, UnsetType
+
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.common.drop_behavior import DropBehavior
 from iotdb_cluster.common.errors import InvariantViolation
@@ -49,6 +51,7 @@ class CreateAlert(TableStatement, frozen=True):
     comment: str | None
     if_not_exists: bool
     replace: bool
+    wait_ms: int | UnsetType | None = UNSET  # as in `AlertRule`
 
     def authorize(self, caller: Caller) -> None:
         authorize_view(caller, self.table, self.replace)

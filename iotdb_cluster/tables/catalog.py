@@ -101,6 +101,9 @@ DeviceTests: TypeAlias = tuple[tuple[int, tuple[str, ...]], ...]
 """Selects the devices that have, for each listed position of a tag, one of its sorted values."""
 
 
+DEFAULT_WAIT_MS = 60_000  # for the rows of a window that arrive after its end
+
+
 class Exemption(msgspec.Struct, frozen=True, array_like=True):
     """A mute or a retirement of some devices of an alert, from `start` until before `end`.
 
@@ -117,7 +120,8 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True):
     """The `number` of an alert's last event that a receiver has got, and whether it knows that the alert fails.
 
     Since level 12, `lagging` has a digest and an earlier number for each recipient that has missed a message. A
-    receiver that was added to an alert `lacks_open` until it has been told of the open episodes.
+    receiver that was added to an alert `lacks_open` until it has been told of the open episodes. It knows of so many
+    `unjudged` devices.
     """
 
     receiver: str
@@ -125,6 +129,7 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True):
     knows_failure: bool = False
     lagging: tuple[tuple[str, int], ...] = ()
     lacks_open: bool = False
+    unjudged: int = 0
 
     @property
     def common_number(self) -> int:
@@ -137,7 +142,8 @@ class AlertRule(msgspec.Struct, frozen=True):
 
     `source_name` is the name that the source had when the alert was `defined_at`. `delay` is the duration after FOR.
     It `is_filled` once the rows from before that definition have been evaluated. A copy that was restored into a
-    running cluster `is_paused`, and sends nothing.
+    running cluster `is_paused`, and sends nothing. `wait_ms` is set if the definition has that property, and is None
+    for `wait=NONE`. Since level 12.
     """
 
     source_name: str
@@ -150,10 +156,17 @@ class AlertRule(msgspec.Struct, frozen=True):
     exemptions: tuple[Exemption, ...] = ()
     is_filled: bool = False
     is_paused: bool = False
+    wait_ms: int | msgspec.UnsetType | None = msgspec.UNSET
 
     @property
     def receivers(self) -> tuple[str, ...]:
         return tuple(delivery.receiver for delivery in self.deliveries)
+
+    def wait_ms_on(self, source: Table) -> int | None:
+        """Return how long after its end a window of the source counts, or None if every row counts at once."""
+        if self.is_silence or not source.has_windows:
+            return None
+        return DEFAULT_WAIT_MS if self.wait_ms is msgspec.UNSET else self.wait_ms
 
     def charted_field(self, source: Table) -> str | None:
         """Return the present name of the field that the condition tests first, or None if there is none."""
@@ -299,6 +312,11 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     def is_internal(self) -> bool:
         """Whether it holds the last readings of a view's counters or an alert's events. Users never see it."""
         return self.name.endswith(READINGS_SUFFIX)
+
+    @property
+    def has_windows(self) -> bool:
+        """Whether it is a materialized view, and no alert."""
+        return self.rollup is not None and self.alert is None
 
     @property
     def alert(self) -> AlertRule | None:

@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, TypeAlias
 
+from msgspec import UNSET
+
 from iotdb_cluster.common.postgres.quoting import quote_name, quote_string
 from iotdb_cluster.common.value_types import ClientType
+from iotdb_cluster.common.wording import duration_literal
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.alert_statements import condition_text, definition_of
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Database, Table, TableColumn
@@ -16,7 +19,8 @@ STATUS = "USING"  # definitions change atomically, so there is no other
 
 _COLUMNS = {
     "alerts": "database table_name | source_database source_table field condition is_silence:BOOLEAN receivers muted "
-    "owner state lag_seconds:DOUBLE last_error may_alter:BOOLEAN may_drop:BOOLEAN mutes",
+    "owner state lag_seconds:DOUBLE last_error may_alter:BOOLEAN may_drop:BOOLEAN mutes unjudged_devices:INT64 "
+    "unjudged_reason",
     "columns": "database table_name column_name | datatype category status comment",
     "connections": "datanode_id user_id session_id | user_name last_active_time:TIMESTAMP client_ip",
     "data_nodes": "node_id:INT32 | data_region_num:INT32 schema_region_num:INT32 rpc_address rpc_port:INT32 "
@@ -99,7 +103,9 @@ def alert_definition(alert: Table, precision: str) -> str:
     """Return the statement that creates an alert."""
     source = ".".join(map(quote_name, definition_of(alert).source))
     receivers = ", ".join(map(quote_name, alert.alert.receivers if alert.alert else ()))
-    properties = ttl_clause(alert.ttl_ms, f"time_zone='{alert.rollup and alert.rollup.zone}'")
+    wait_ms = alert.alert.wait_ms if alert.alert else UNSET
+    wait = [] if wait_ms is UNSET else [f"wait={'NONE' if wait_ms is None else duration_literal(wait_ms, 'ms')}"]
+    properties = ttl_clause(alert.ttl_ms, f"time_zone='{alert.rollup and alert.rollup.zone}'", *wait)
     clauses = f"ON {source} WHEN {condition_text(alert, precision)}", receivers and f"NOTIFY {receivers}", properties
     return f"CREATE ALERT {quote_name(alert.name)}{_comment(alert.comment)} {' '.join(filter(None, clauses))}"
 

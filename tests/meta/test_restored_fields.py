@@ -56,8 +56,8 @@ RESTORED = {
     "ReceiverOptions": "console wants_problems heartbeat_ms",
     "Uptime": "seen_ms outages",
     "AlertRule": "source_name delay until is_silence charted_column defined_at deliveries exemptions is_filled "
-    "is_paused",
-    "Delivery": "receiver number knows_failure",
+    "is_paused wait_ms",
+    "Delivery": "receiver number knows_failure lagging lacks_open unjudged",
     "Exemption": "devices start end is_retirement",
     "Links": "_by_name",
     "Link": "name database selected url user options created_ms complete_until_ms verified_ms tables gaps copies "
@@ -138,10 +138,11 @@ ROLLUP = Rollup(
         True,
         1,
         7,
-        (Delivery("shift", 9, True),),
+        (Delivery("shift", 9, True, (("4f", 3),), True, 2),),
         (Exemption(((0, ("a",)),), 1, 2, True),),
         True,
         True,
+        5_000,
     ),
 )
 SAVED_QUERY = SavedQuery("SELECT ...", "Z", "anna", (QuerySource("plant", "pumps", "plant", 1, (("flow", 1),), (1,)),))

@@ -83,7 +83,10 @@ class ModelAlert:
         episodes = []
         span: list[tuple[int, Row]] = []
         for time, row in readings:
-            is_breach = row is not None and _holds(self.when, row)
+            try:
+                is_breach = row is not None and _holds(self.when, row)
+            except ZeroDivisionError:  # a reading for which the condition fails is ignored
+                continue
             if row is not None and not is_breach and any(_is_nan(row[field]) for field in self.fields):
                 continue
             is_episode = bool(span) and time - span[0][0] >= self.delay_ms

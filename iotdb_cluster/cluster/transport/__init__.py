@@ -56,6 +56,7 @@ from iotdb_cluster.cluster.transport.rollup_messages import (
     RefreshOutcome,
     RollupStatus,
     TrackerResponse,
+    UnjudgedDevices,
 )
 from iotdb_cluster.cluster.transport.salvage_messages import OFFER_REMAINS, RemainsOffer, ShardRemains
 from iotdb_cluster.cluster.transport.schema_messages import (
@@ -151,6 +152,7 @@ __all__ = [
     "TraceResults",
     "TracedBatch",
     "TrackerResponse",
+    "UnjudgedDevices",
     "Waits",
     "encode_body",
     "failure_of",

@@ -58,6 +58,13 @@ class RefreshOutcome(PeerMessage, frozen=True, omit_defaults=True):
     is_first_failure: bool = False
 
 
+class UnjudgedDevices(PeerMessage, frozen=True):
+    """The devices whose latest values an alert cannot judge. The `reason` can quote tags and values."""
+
+    count: int
+    reason: str
+
+
 class RollupStatus(PeerMessage, frozen=True):
     """The state of a materialized view. It reflects all changes that are older than `lag_ms`."""
 
@@ -65,6 +72,7 @@ class RollupStatus(PeerMessage, frozen=True):
     state: str
     lag_ms: int
     failure: RefreshFailure | None
+    unjudged: UnjudgedDevices | None = None
 
 
 READ_TRACKER = PeerMethod("read tracker", ReadTracker, TrackerResponse, read=True)

@@ -19,9 +19,9 @@ class AlertComponents:
     """The components of alerts. They are evaluated as `jobs` of views. `free_bytes(node)` is its free disk space."""
 
     def __init__(self, refreshing: RefreshServices, jobs: RollupJobs, free_bytes: Callable[[int], int | None]) -> None:
-        self._services = AlertServices(refreshing, UptimeWatch(refreshing.node, refreshing.scheduler, free_bytes))
+        self._services = AlertServices(refreshing, jobs, UptimeWatch(refreshing.node, refreshing.scheduler, free_bytes))
         jobs.create_alert_refresher = self._create_refresher
-        self.messages = MessageJobs(self._services, jobs)
+        self.messages = MessageJobs(self._services)
         self.statements = AlertStatements(self._services)
         self.receiver_statements = ReceiverStatements(refreshing.node)
 

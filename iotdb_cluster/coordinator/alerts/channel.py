@@ -10,14 +10,14 @@ from msgspec import structs
 
 from iotdb_cluster.alerts.incidents import OpenIncidents
 from iotdb_cluster.alerts.message_facts import AlertFacts, Episode, State, digest
-from iotdb_cluster.alerts.pacing import Pacing
+from iotdb_cluster.alerts.pacing import Pacing, UnjudgedPacing
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.outlet import Outlet, Sent, Task
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.views.jobs import SOURCE_FAILS, ViewProgress
+from iotdb_cluster.coordinator.views.jobs import ViewProgress
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.messengers import ReceiverKind
 from iotdb_cluster.runtime.world import Pool
@@ -73,6 +73,7 @@ class AlertChannel:
         self._adopt(delivery)
         self._knows_failure = delivery.knows_failure
         self._lacks_open = delivery.lacks_open or reopens
+        self._unjudged = UnjudgedPacing(delivery.unjudged, self._clock.monotonic_ms())
         self._pacing = Pacing(summarizes=not outlet.kind.keeps_incidents)
         self._incidents = OpenIncidents()
         self._announcements: list[Episode] = []  # that have no event, and are still to be sent
@@ -92,11 +93,12 @@ class AlertChannel:
             self._lagging |= {names[key]: number for key, number in delivery.lagging if key in names}
 
     def tasks(
-        self, alert: Table, delivery: Delivery, progress: ViewProgress | None, *, source_fails: bool
+        self, alert: Table, delivery: Delivery, progress: ViewProgress | None, hindrance: str | None
     ) -> dict[Hashable, Task]:
-        """Return the tasks by their subjects."""
+        """Return the tasks by their subjects. `hindrance` is why the alert misses rows although it has no error."""
         self._alert, self._recorded = alert, delivery
         self._adopt(delivery)
+        now_ms = self._clock.monotonic_ms()
         has_news = self._services.event_rounds[alert.id] != self._read_round
         tasks: dict[Hashable, Task] = {}
         if self._lacks_open:
@@ -108,8 +110,14 @@ class AlertChannel:
         tasks |= {("lagging", name): Task(0, partial(self._catch_up, name)) for name in self._lagging}
         if self._as_record() != delivery:
             tasks["record"] = Task(-math.inf, self._record)
-        if progress is not None and (task := self._status_task(progress, source_fails)) is not None:
+        if progress is not None and (task := self._status_task(progress, hindrance)) is not None:
             tasks["status"] = task
+        if (
+            progress is not None
+            and (due_ms := self._unjudged.due_ms(progress.unjudged.count if progress.unjudged else 0, now_ms))
+            < math.inf
+        ):
+            tasks["unjudged"] = Task(due_ms, partial(self._send_unjudged, progress))
         return tasks
 
     def last_task(self) -> Task | None:
@@ -122,7 +130,8 @@ class AlertChannel:
         if not self._node.meta.state.features.delivery_by_recipient:
             return delivery
         lagging = tuple(sorted((digest(name), number) for name, number in self._lagging.items()))
-        return structs.replace(delivery, lagging=lagging, lacks_open=self._lacks_open and delivery.lacks_open)
+        lacks_open = self._lacks_open and delivery.lacks_open
+        return structs.replace(delivery, lagging=lagging, lacks_open=lacks_open, unjudged=self._unjudged.told_count)
 
     async def _record(self) -> None:
         if (delivery := self._as_record()) != self._recorded:
@@ -231,11 +240,11 @@ class AlertChannel:
 
     # --- failures -----------------------------------------------------------------------------------------------------
 
-    def _status_task(self, progress: ViewProgress, source_fails: bool) -> Task | None:
+    def _status_task(self, progress: ViewProgress, hindrance: str | None) -> Task | None:
         if (failure := progress.failure) is not None:
             error, due_ms = failure.message, progress.failing_since_ms + (0 if failure.is_lasting else FAILURE_MS)
-        elif source_fails:
-            error, due_ms = SOURCE_FAILS, 0
+        elif hindrance is not None:
+            error, due_ms = hindrance, 0
         else:
             has_recovered = self._knows_failure and progress.attempted_ms is not None
             return Task(-math.inf, partial(self._send_status, None)) if has_recovered else None
@@ -252,3 +261,13 @@ class AlertChannel:
         await self._outlet.announce(facts.id, lambda composer: composer.failure(facts, error, since_ms))
         self._knows_failure, self._status_since_ms = error is not None, None
         self._reminder_due_ms = self._clock.monotonic_ms() + self._reminder_gap_ms
+
+    async def _send_unjudged(self, progress: ViewProgress) -> None:
+        if (devices := progress.unjudged) is not None:
+            facts = facts_of(self._node, self._alert)
+            subject = facts.id, "unjudged"
+            await self._outlet.announce(
+                subject, lambda composer: composer.unjudged(facts, devices.count, devices.reason)
+            )
+            self._unjudged.record(devices.count, self._clock.monotonic_ms())
+            await self._record()

@@ -12,7 +12,6 @@ from iotdb_cluster.coordinator.alerts.problems import ProblemWatch
 from iotdb_cluster.coordinator.alerts.sender import Sender
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob
-from iotdb_cluster.coordinator.views.jobs import RollupJobs
 
 DROPPED_KEPT_MS = 120_000  # for which a dropped receiver still gets the ends of its incidents
 
@@ -20,11 +19,11 @@ DROPPED_KEPT_MS = 120_000  # for which a dropped receiver still gets the ends of
 class MessageJobs:
     """Provides the scheduler with one job for each receiver, so that a dead one delays no other."""
 
-    def __init__(self, services: AlertServices, jobs: RollupJobs) -> None:
+    def __init__(self, services: AlertServices) -> None:
         self._services = services
         self._node = services.refreshing.node
         self.problems = ProblemWatch(self._node, services.refreshing.scheduler)
-        self._create_sender = partial(Sender, services, jobs, self.problems)
+        self._create_sender = partial(Sender, services, self.problems)
         self._senders: dict[str, tuple[Sender, float]] = {}  # with the monotonic time at which it last existed
         services.refreshing.scheduler.sources.append(self._jobs)
 

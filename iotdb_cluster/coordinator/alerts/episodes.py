@@ -9,7 +9,7 @@ import numpy as np
 from iotdb_cluster.alerts.devices import DeviceGroup, tags_of
 from iotdb_cluster.alerts.rows import episode_rows, stored_episodes, with_hidden_columns
 from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, Spans, joined, no_spans, overlapping
-from iotdb_cluster.common.columns import BoolArray
+from iotdb_cluster.common.columns import BoolArray, RowBatch, concat_rows
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
@@ -24,6 +24,7 @@ from iotdb_cluster.tables.arrays import to_arrow
 from iotdb_cluster.tables.catalog import Table
 
 REMEMBERED_SPANS_MAX = tunable(250_000, tests=(2,))  # of about 200 bytes; beyond that, each round reads its look-back
+LOADED_EPISODES_MAX = tunable(100_000, tests=(2,))  # that start in one time range of the past
 
 
 async def read_episodes(
@@ -35,11 +36,18 @@ async def read_episodes(
     return await queries.select(f"SELECT * FROM episodes{where}", table, scope, starts, partial(stored_episodes, table))
 
 
+def _numbers(batches: list[RowBatch]) -> list[int]:
+    return [int(column.values[0]) for column in concat_rows(batches).columns]
+
+
 def _are_among(spans: Spans, others: Spans) -> BoolArray:
     """Return which spans have the device and the start of one of the others."""
-    keys = set(zip(others["device"], others["start"].tolist(), strict=True))
-    pairs = zip(spans["device"], spans["start"].tolist(), strict=True)
-    return np.fromiter(map(keys.__contains__, pairs), np.bool_, len(spans))
+    are_among = np.isin(spans["start"], others["start"])
+    if are_among.any():
+        keys = set(zip(others["device"], others["start"].tolist(), strict=True))
+        pairs = zip(spans["device"][are_among], spans["start"][are_among].tolist(), strict=True)
+        are_among[are_among] = list(map(keys.__contains__, pairs))
+    return are_among
 
 
 class EpisodeStore:
@@ -89,11 +97,29 @@ class EpisodeStore:
             return await self._run(self._recall, scope, (-TIME_MAX, high), low)
         return await self._with_stored(scope, (-TIME_MAX, high), low)
 
-    async def starting(self, scope: GroupScope, low: int, high: int) -> Spans:
-        """Return the spans that start in [low, high]."""
+    async def starting(self, scope: GroupScope, low: int, high: int) -> tuple[Spans, int]:
+        """Return the spans that start in the loadable part of [low, high], and the last time of that part."""
         if low >= self.recent:
-            return await self._run(self._recall, scope, (low, high), low)
-        return await self._with_stored(scope, (low, high), low)
+            return await self._run(self._recall, scope, (low, high), low), high
+        high = await self.loadable_until(scope, low, high)
+        return await self._with_stored(scope, (low, high), low), high
+
+    async def loadable_until(self, scope: GroupScope, low: int, high: int) -> int:
+        """Return a time up to `high` such that the episodes which start from `low` up to it fit in memory."""
+        time = quote_name(self._table.time.name)
+        query = f"SELECT count(*), min({time}), max({time}) FROM episodes"
+        while low < self.recent:
+            count, first, last = await self._queries.select(query, self._table, scope, (low, high), _numbers)
+            if count <= LOADED_EPISODES_MAX or first == last:
+                break
+            high = first + (last - first) * LOADED_EPISODES_MAX // (2 * count)
+        return high
+
+    def next_episode(self, delay: int) -> int:
+        """Return the time at which a remembered open span becomes an episode, or `OPEN` if none does."""
+        spans = self._remembered
+        starts = spans["start"][(spans["end"] == OPEN) & ~spans["is_stored"]]
+        return int(starts.min()) + delay if len(starts) else OPEN
 
     async def _with_stored(self, scope: GroupScope, starts: tuple[int, int], first_end: int) -> Spans:
         stored = await read_episodes(self._queries, self._binding.view, scope, starts, first_end)

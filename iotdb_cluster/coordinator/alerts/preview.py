@@ -2,36 +2,53 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import numpy as np
 
 from iotdb_cluster.alerts.plan import AlertPlan
 from iotdb_cluster.alerts.rows import episode_columns, episode_rows
 from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, EpisodeRules, Spans, joined, no_spans
+from iotdb_cluster.cluster.replicas import NodeContext
+from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
+from iotdb_cluster.coordinator.alerts.clock import AHEAD_MS
+from iotdb_cluster.coordinator.alerts.groups import DeviceGroups
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
 from iotdb_cluster.coordinator.alerts.readings import ReadingSource
-from iotdb_cluster.coordinator.alerts.refresher import AHEAD_MS
+from iotdb_cluster.coordinator.alerts.schedule import Schedule
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
-from iotdb_cluster.coordinator.alerts.slices import groups_of
-from iotdb_cluster.coordinator.alerts.sweep import Change, Evaluation, Sweep
+from iotdb_cluster.coordinator.alerts.sweep import SHORT_TIME_MS, Change, Evaluation, Limits, Sweep
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import columns_result
+from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
 from iotdb_cluster.coordinator.views.health import current_time
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.rpc.handler import ResultSet
+from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.table_sql.views.analysis import plan_rollup
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS
 from iotdb_cluster.tables.alert_statements import PreviewAlert
-from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.catalog import DEFAULT_WAIT_MS, Table
 from iotdb_cluster.tables.errors import semantic_error
 
 DEFAULT_MS = 7 * DAY_MS
 EPISODES_MAX = 100_000
 
 
-async def _none_later(_low: int, _high: int) -> Spans:
-    return no_spans()
+async def _none_later(_low: int, high: int) -> tuple[Spans, int]:
+    return no_spans(), high
+
+
+def _first_open_window(node: NodeContext, view: Table) -> int:
+    """Return the start of the first window of a view that an alert would not count yet. Raises CallerError."""
+    binding, precision = bind_rollup(node.meta.state, view), node.settings.timestamp_precision
+    times = ParseContext(zone_info(binding.rollup.zone), precision=precision)
+    windows = plan_rollup(binding.rollup.query, times, lambda *_: binding.source).windows
+    return windows.bounds(current_time(node) - from_ms(DEFAULT_WAIT_MS, precision))[0]
 
 
 async def preview(
@@ -44,16 +61,33 @@ async def preview(
     first = now - from_ms(DEFAULT_MS, precision) if statement.since is None else max(statement.since, -TIME_MAX)
     if first > now:
         raise semantic_error("SINCE is in the future: write a time such as now() - 30d")
-    outages = node.meta.state.uptime.outages_in(precision) if plan.is_silence else ()
-    rules = EpisodeRules(plan.is_silence, statement.definition.delay, now, OPEN + 1, outages)
     queries = AlertQueries(services, call.session, call.zone, call.text, source)
+    outages = node.meta.state.uptime.outages_in(precision) if plan.is_silence else ()
+    outages = await Schedule(queries, plan).with_pauses(outages, now)
+    hidden_from = OPEN
+    if source.has_windows and not plan.is_silence:
+        hidden_from = await node.world.workers.run(_first_open_window, node, source, pool=Pool.LONG)
+    rules = EpisodeRules(plan.is_silence, statement.definition.delay, min(now, hidden_from), OPEN + 1, outages)
     search = DeviceSearch(queries, plan)
-    evaluation = Evaluation(node.world.workers, ReadingSource(queries, plan), rules, first, last)
+    evaluation = Evaluation(
+        node.world.workers,
+        ReadingSource(queries, plan, hidden_from),
+        rules,
+        first,
+        last,
+        from_ms(SHORT_TIME_MS, precision),
+    )
     names = await search.onsets(rules, ALL_GROUPS, first, last, await search.device_count())
-    parts = []
-    for group in await node.world.workers.run(groups_of, names, len(source.tags), pool=Pool.LONG):
-        parts.append((await Sweep(evaluation, group, Change(first, last), no_spans(), _none_later).run()).new)
-        if sum(map(len, parts)) > EPISODES_MAX:
+    parts: list[Spans] = []
+    groups = await node.world.workers.run(
+        partial(DeviceGroups, names, len(source.tags), is_brief=False), pool=Pool.LONG
+    )
+    for group in groups:
+        room = EPISODES_MAX - sum(map(len, parts))
+        sweep = Sweep(evaluation, group, Change(first, last), no_spans(), _none_later, Limits(INT64_MAX, room + 1))
+        parts.append((await sweep.run()).new)
+        groups.record(group, sweep.row_count)
+        if len(parts[-1]) > room or sweep.change.high < last:
             raise semantic_error(
                 f"there would be more than {EPISODES_MAX:,} episodes: use a longer FOR, or a later SINCE"
             )

@@ -6,13 +6,16 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
 from datetime import tzinfo
+from functools import partial
 from typing import TypeVar
 
 import pyarrow as pa
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
+from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.views.job_io import FETCH_ROWS, fetch_all, run_steps
 from iotdb_cluster.coordinator.views.reader import ScopedReader
@@ -22,7 +25,9 @@ from iotdb_cluster.query.budget import MemoryAccount
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
+from iotdb_cluster.table_sql.planner import PlanExtension
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope
+from iotdb_cluster.table_sql.views.tolerance import null_on_error
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListForm
 
@@ -93,13 +98,24 @@ class AlertQueries:
         """Run a query on the rows of a table in a scope and a time range, and `convert` its result on a worker."""
         return await self._select(query, lambda now_ms: self._reader(table, scope, now_ms), times, convert)
 
-    async def evaluate(self, query: str, table: Table, rows: pa.Table, convert: Callable[[list[RowBatch]], T]) -> T:
-        """Run a query on the given rows of a system table, and `convert` its result on a worker."""
+    async def evaluate(
+        self, query: str, table: Table, rows: pa.Table, convert: Callable[[list[RowBatch]], T]
+    ) -> tuple[T, CallerError | None]:
+        """Compute expressions for the given rows of a system table, and `convert` the result on a worker.
+
+        An expression is null in the rows for which it fails. The first such error is returned too.
+        """
 
         def reader_at(now_ms: int) -> ScopedReader:
             return _GivenRows(self.node, self._session, now_ms, table, rows)
 
-        return await self._select(query, reader_at, (INT64_MIN, INT64_MAX), convert)
+        run = partial(self._select, query, reader_at, (INT64_MIN, INT64_MAX), convert)
+        try:
+            return await run(), None
+        except CallerError as error:
+            if not is_permanent(error):
+                raise
+            return await run(null_on_error), error
 
     async def _select(
         self,
@@ -107,9 +123,12 @@ class AlertQueries:
         reader_at: Callable[[int], ScopedReader],
         times: tuple[int, int],
         convert: Callable[[list[RowBatch]], T],
+        extension: PlanExtension | None = None,
     ) -> T:
         node = self.node
         with closing(MemoryAccount(node.query_budget, node.settings)) as account:
-            result = await self._services.queries.execute_in_range(self._call(query), reader_at, times)
+            result = await self._services.queries.execute_in_range(
+                self._call(query), reader_at, times, extension=extension
+            )
             batches = await fetch_all(result, account, "the rows of an alert")
             return await node.world.workers.run(convert, batches, pool=Pool.LONG)

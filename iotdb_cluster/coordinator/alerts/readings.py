@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from iotdb_cluster.alerts.devices import DeviceGroup
 from iotdb_cluster.alerts.plan import FLOATS, AlertPlan
-from iotdb_cluster.alerts.spans import Readings
+from iotdb_cluster.alerts.spans import OPEN, Readings
 from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, TextColumn, concat_rows
 from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.tunables import tunable
@@ -53,9 +53,10 @@ def no_readings() -> Readings:
 
 
 class ReadingSource:
-    """The readings of an alert's source."""
+    """The readings of an alert's source. Those from `hidden_from` on are left out."""
 
-    def __init__(self, queries: AlertQueries, plan: AlertPlan) -> None:
+    def __init__(self, queries: AlertQueries, plan: AlertPlan, hidden_from: int = OPEN) -> None:
+        self._hidden_from = hidden_from
         self._queries = queries
         self._plan = plan
         self.carries_values = len(plan.fields) > 1  # a reading can take values from earlier rows
@@ -64,13 +65,13 @@ class ReadingSource:
     async def read(self, group: DeviceGroup, is_wanted: BoolArray, low: int, high: int) -> EvaluatedRows | None:
         """Evaluate the wanted devices in [low, high]. Return None if their rows are too many, unless low is high."""
         plan = self._plan
-        steps = partial(self._rows, group=group, is_wanted=is_wanted, low=low, high=high)
+        steps = partial(self._rows, group=group, is_wanted=is_wanted, low=low, high=min(high, self._hidden_from - 1))
         if (rows := await self._queries.scan(plan.source, ALL_GROUPS, steps)) is None:
             return None
         if not len(rows.times):
             readings = no_readings()
         elif plan.evaluation:
-            readings = await self._queries.evaluate(
+            readings, _ = await self._queries.evaluate(
                 plan.evaluation, plan.rows, rows.table, partial(self._readings, rows)
             )
         else:
@@ -88,7 +89,7 @@ class ReadingSource:
         cursor = reader.scan(RowScan(devices, columns, low, high, with_positions=True))
         batches = []
         size = 0
-        while len(devices) and (batch := (yield from cursor.next())) is not None:
+        while len(devices) and low <= high and (batch := (yield from cursor.next())) is not None:
             batches.append(batch)
             size += batch.nbytes
             if size > READ_BYTES_MAX and low < high:
@@ -150,14 +151,20 @@ class ReadingSource:
     def _readings(self, rows: _Rows, batches: list[RowBatch]) -> Readings:
         result = concat_rows(batches)
         _, when, until, worst, *margins = result[np.argsort(np.asarray(result.columns[0].values))].columns
-        breaches = np.asarray(when.values)
+        breaches = np.asarray(when.values) & when.mask()
         margin = np.full(len(breaches), -np.inf) if margins else np.zeros(len(breaches))
         for column in margins:
             margin = np.fmax(margin, np.where(column.mask(), np.asarray(column.values), np.nan))
         readings = Readings(
-            rows.positions, rows.times, breaches, np.asarray(until.values) & ~breaches, margin, _cells(worst)
+            rows.positions,
+            rows.times,
+            breaches,
+            np.asarray(until.values) & until.mask() & ~breaches,
+            margin,
+            _cells(worst),
         )
-        return readings.take(breaches | ~rows.has_nan)  # a broken sensor must not end an episode
+        # Neither a broken sensor nor an error of the condition may end an episode.
+        return readings.take(breaches | (when.mask() & ~rows.has_nan))
 
 
 def _cells(column: Column) -> np.ndarray:

@@ -2,33 +2,36 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections import Counter
-from collections.abc import Sequence
 from functools import partial
-from typing import NamedTuple
 
 from iotdb_cluster.alerts.notices import Events
 from iotdb_cluster.alerts.plan import plan_alert
 from iotdb_cluster.alerts.rows import event_columns
 from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, EpisodeRules
-from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
+from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.precision import from_ms
-from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, coarsen, intersect, subtract, unite
+from iotdb_cluster.common.time_ranges import ALL_TIME, intersect, unite
 from iotdb_cluster.common.time_units import HOUR_MS
 from iotdb_cluster.common.tunables import tunable
+from iotdb_cluster.coordinator.alerts.backlog import BacklogRunner, PastWork
+from iotdb_cluster.coordinator.alerts.clock import AlertClock, Clock
 from iotdb_cluster.coordinator.alerts.episodes import EpisodeStore
 from iotdb_cluster.coordinator.alerts.exemptions import forget_obsolete_exemptions
 from iotdb_cluster.coordinator.alerts.interrupted_news import correcting_events
 from iotdb_cluster.coordinator.alerts.outbox import Outbox
+from iotdb_cluster.coordinator.alerts.permits import Permits
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, job_session
+from iotdb_cluster.coordinator.alerts.quiet import QuietPeriod
 from iotdb_cluster.coordinator.alerts.readings import ReadingSource
 from iotdb_cluster.coordinator.alerts.restored_rows import restored_rows
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.alerts.slices import SliceEvaluator
-from iotdb_cluster.coordinator.alerts.sweep import Change, Evaluation
-from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
+from iotdb_cluster.coordinator.alerts.sweep import SHORT_TIME_MS, Change, Evaluation
+from iotdb_cluster.coordinator.alerts.unjudged import UnjudgedWatch
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, RollupStopped, bind_rollup, frozen_before
 from iotdb_cluster.coordinator.views.changes import ViewChanges
@@ -39,37 +42,22 @@ from iotdb_cluster.coordinator.views.trackers import TrackerClient, ViewClaim
 from iotdb_cluster.data.change_tracking import TrackedSource
 from iotdb_cluster.data.changed_devices import DeviceChange
 from iotdb_cluster.rpc.zones import zone_info
-from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
-from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope, ViewLabels
+from iotdb_cluster.table_sql.views.scopes import ViewLabels
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.alert_statements import definition_of
 from iotdb_cluster.tables.catalog import AlertRule
 from iotdb_cluster.tables.layout import attribute_key
 
-AHEAD_MS = 300_000  # readings that are dated further ahead count only when their time has come
 RECENT_MS = tunable(900_000, tests=(20_000,))  # for which the leader remembers all spans
 JITTER_MS = 60_000  # changes of some devices that are this close to the new rows are evaluated with them
 CELL_MS = 300_000  # of the trackers' grid
-BACKLOG_MS = tunable(3_000, tests=(1,))  # of each round; then the present is evaluated
-SLICE_MS = 1_000  # the target for the evaluation of one slice
-FIRST_SLICE_LENGTH_MS = tunable(600_000, tests=(15_000,))
-SLICE_LENGTH_MS_MIN = 1_000
-SLICE_GROWTH_MAX = tunable(8, tests=(1,))
-SCOPED_RANGES_MAX = 32  # changes of some devices; beyond that, the closest share their queries
 RELOAD_MS = 30_000  # after a takeover or a failure, during which an earlier write may still arrive
 UPKEEP_MS = HOUR_MS
 PAUSE_MS_PER_DEVICE = 0.5  # each round has a cost for every device, however few its rows
+SOURCE_WAIT_MS = 1_000  # between the rounds of an alert whose view has not been refreshed yet
+SCHEDULE_RULES = " schedule"  # 0.9.0 tested only the time of the last reading, so its episodes are computed again
 EXPIRY_MARGIN_MS = 120_000  # rows that expire this soon are no longer evaluated
-
-
-class _Backlog(NamedTuple):
-    """A past time range to evaluate for the devices of some selectors, or for all if these are None."""
-
-    low: int
-    high: int
-    selectors: set[str] | None
-    is_new: bool
 
 
 class AlertRefresher:
@@ -97,19 +85,25 @@ class AlertRefresher:
         self._outbox = None if binding.readings is None else Outbox(services.refreshing, alert, binding.readings)
         tag_columns = {tag.id: alert.columns.index(own) for tag, own in zip(source.tags, alert.tags, strict=False)}
         self._labels = ViewLabels(source, alert, tag_columns)
+        self._permits = Permits(services)
+        self._clock = AlertClock(services, self._queries, self._plan, self._rule)
+        self._backlog = BacklogRunner(node, self._permits, self._search, self._labels)
+        self._quiet = QuietPeriod(node, alert, self._search, self._store)
+        self._unjudged = UnjudgedWatch(self._queries, self._plan)
         self._trackers = TrackerClient(node, binding.storage_id)
         attributes = tuple(attribute_key(column) for column in source.attributes if column in self._plan.used)
-        self._tracked = TrackedSource(binding.databases, attributes, self._length(CELL_MS), 0, binding.version)
+        version = binding.version + SCHEDULE_RULES * bool(self._plan.schedule)
+        self._tracked = TrackedSource(binding.databases, attributes, self._length(CELL_MS), 0, version)
         self._followed: object = None  # identifies the last claim whose changes have reached what is remembered
         self._reload_until_ms = math.inf
         self._corrections_due_ms = -math.inf  # of the events that an interrupted round may have left
-        self._slice_length = self._length(FIRST_SLICE_LENGTH_MS)
-        self._uploading: set[str] = set()
+        self._uploading: set[str] = set()  # see `SliceEvaluator`
         self._first_evaluated = -TIME_MAX
-        self._has_hurried = False
-        self._has_backlog = False
-        self._has_noted = False
+        self._skipped_pause = False  # the last round did; never two in a row, or late rows would double the rounds
+        self._backlog_remains = False  # the last round ran out of time, so the next evaluates the present first
+        self._wrote_events = False  # in this round
         self._upkeep_due_ms = -math.inf
+        self._device_count = 0
         self.busy_ms = 0.0
 
     def _length(self, length_ms: int) -> int:
@@ -123,28 +117,29 @@ class AlertRefresher:
         node, clock = self._node, self._node.world.clock
         self.busy_ms = 0
         await self._define_tables()
-        async with self._services.permits:
-            began_ms = clock.monotonic_ms()
-            try:
-                result = await self._round()
-                if result.is_complete and not self._rule.is_filled:
-                    await self._change(changes.RecordFill(*self._identity, self.binding.rollup.revision))
-                if began_ms >= self._corrections_due_ms and not self._has_backlog:
-                    await self._correct_events()
-                    self._corrections_due_ms = self._reload_until_ms if began_ms < self._reload_until_ms else math.inf
-                # The upkeep deletes events, so it waits until they have been checked.
-                if clock.monotonic_ms() >= self._upkeep_due_ms and self._corrections_due_ms > -math.inf:
-                    self._upkeep_due_ms = clock.monotonic_ms() + UPKEEP_MS
-                    await self._upkeep()
-                return result
-            except BaseException:
-                self._followed = None
-                raise
-            finally:
-                self.busy_ms = clock.monotonic_ms() - began_ms
-                if self._has_noted and node.meta.leads:
-                    self._services.event_rounds[self.binding.view.id] += 1
-                self._has_noted = False
+        began_ms = clock.monotonic_ms()
+        self._permits.waited_ms = 0
+        try:
+            result = await self._round()
+            if result.is_complete and not self._rule.is_filled:
+                await self._change(changes.RecordFill(*self._identity, self.binding.rollup.revision))
+            if began_ms >= self._corrections_due_ms and result.has_present and not self._backlog_remains:
+                await self._correct_events()
+                self._corrections_due_ms = self._reload_until_ms if began_ms < self._reload_until_ms else math.inf
+            # The upkeep deletes events, so it waits until they have been checked.
+            if clock.monotonic_ms() >= self._upkeep_due_ms and self._corrections_due_ms > -math.inf:
+                self._upkeep_due_ms = clock.monotonic_ms() + UPKEEP_MS
+                await self._upkeep()
+            return result
+        except BaseException:
+            self._followed = None
+            self._quiet.end()
+            raise
+        finally:
+            self.busy_ms = clock.monotonic_ms() - began_ms - self._permits.waited_ms
+            if self._wrote_events and node.meta.leads:
+                self._services.event_rounds[self.binding.view.id] += 1
+            self._wrote_events = False
 
     @property
     def _identity(self) -> tuple[str, int]:
@@ -189,7 +184,7 @@ class AlertRefresher:
     async def _note(self, events: Events) -> None:
         if self._outbox is None:
             raise InvariantViolation("an alert was evaluated without its table of events")
-        self._has_noted = True
+        self._wrote_events = True
         await self._outbox.append(events, max((delivery.number for delivery in self._rule.deliveries), default=0))
 
     async def _correct_events(self) -> None:
@@ -207,28 +202,48 @@ class AlertRefresher:
 
     # --- a round ------------------------------------------------------------------------------------------------------
 
-    async def _clock(self) -> tuple[int, Intervals]:
-        """Return the time up to which this round evaluates, and the outages that it must know."""
-        node = self._node
-        if not self._plan.is_silence:
-            return self._length(node.world.clock.wall_ms()), ()
-        await self._services.uptime.renew()
-        if not (uptime := node.meta.state.uptime).seen_ms:
-            raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the cluster does not accept rows")
-        return self._length(uptime.seen_ms), uptime.outages_in(self._precision)
-
     async def _round(self) -> RefreshResult:
         node = self._node
         slots_version = node.meta.state.members_changed
-        is_receiving = any(response.is_receiving for response in await self._trackers.read())
-        now, outages = await self._clock()
-        claim = await self._trackers.claim(self._tracked)
-        first = self._first_evaluated = self._first_time()
-        await self._confirm()
-        # Changes that were moving between groups with their slots may have been missed.
-        result = RefreshResult(slots_version == node.meta.state.members_changed and not is_receiving)
-        await self._follow(claim)
+        responses = await self._trackers.read()
+        if (clock := await self._clock.read()) is None:
+            await asyncio.sleep(SOURCE_WAIT_MS / 1000)
+            self._permits.waited_ms += SOURCE_WAIT_MS
+            return RefreshResult(is_complete=False)
+        if self._quiet.lasts(responses, self._first_time(), clock):
+            result = RefreshResult(is_complete=True, has_present=True)
+        else:
+            self._quiet.end()
+            self._unjudged.is_outdated = True
+            async with self._permits.for_present():
+                claim = await self._trackers.claim(self._tracked)
+                self._first_evaluated = self._first_time()
+                inputs = self._quiet.inputs(claim.ids)
+                await self._confirm()
+                # Changes that were moving between groups with their slots may have been missed.
+                is_moving = slots_version != node.meta.state.members_changed
+                result = RefreshResult(not (is_moving or any(response.is_receiving for response in responses)))
+                await self._follow(claim)
+            await self._evaluate(claim, clock, result)
+            if self._has_settled(claim, result):
+                await self._quiet.begin(inputs, self._rule, self._first_evaluated, clock)
+        if self._unjudged.is_due:
+            async with self._permits.for_present():
+                await self._confirm()
+                source, count = node.meta.state.tables.current(self.binding.source), self._device_count
+                await self._unjudged.update(source, self._rule, self._first_time(), clock, count)
+        result.unjudged = self._unjudged.devices
+        return result
 
+    def _has_settled(self, claim: ViewClaim, result: RefreshResult) -> bool:
+        """Return whether a round has met no change, and has left nothing for the next one."""
+        has_changes = bool(claim.new_changes.times or claim.relabeled or result.failed)
+        has_work = self._skipped_pause or self._corrections_due_ms < math.inf or not result.is_complete
+        return not (self._plan.is_silence or has_changes or has_work or self._store.recent == OPEN)
+
+    async def _evaluate(self, claim: ViewClaim, clock: Clock, result: RefreshResult) -> None:
+        """Evaluate the present and a part of the backlog, and release what is done."""
+        first, now = self._first_evaluated, clock.last_passed
         # The times after `now` stay claimed, so the trackers tell any later leader from where time has passed.
         relabeled = (DeviceChange.of(ALL_TIME, claim.relabeled),) if claim.relabeled else ()
         derived = ViewChanges(((now + 1, TIME_MAX),), relabeled)
@@ -236,43 +251,31 @@ class AlertRefresher:
         live_low = max(first, self._live_start(claimed, now))
         recent = max(min(self._store.recent, live_low), now - self._length(RECENT_MS))
         await self._store.forget_before(recent)
-        rules = EpisodeRules(self._plan.is_silence, self._rule.delay, now, recent, outages)
-        retirements = [exemption for exemption in self._rule.exemptions if exemption.is_retirement]
-        source = ReadingSource(self._queries, self._plan)
-        evaluation = Evaluation(node.world.workers, source, rules, first, now + self._length(AHEAD_MS), retirements)
-        evaluator = SliceEvaluator(
-            evaluation,
-            self._rule,
-            self._precision,
-            len(self._plan.source.tags),
-            self._search,
-            self._store,
-            self._note,
-            self._confirm,
-            self._counters,
-            self._labels,
-            partial(restored_rows, node, self.binding),
-            self._uploading,
-        )
-        device_count = await self._search.device_count()
+        evaluator = self._evaluator(clock, recent)
+        device_count = self._device_count = await self._search.device_count()
 
         async def evaluate_present() -> None:
             is_history = not self._rule.is_filled and self._store.recent == OPEN
-            change = Change(live_low, max(live_low, evaluation.last))
-            await evaluator.evaluate(change, ALL_GROUPS, device_count, is_history=is_history)
-            await self._store.remember_from(recent, change.high)
+            change = Change(live_low, max(live_low, clock.last))
+            async with self._permits.for_present():
+                await evaluator.evaluate_present(change, device_count, is_history=is_history)
+                await self._store.remember_from(recent, change.high)
             # An episode that waits for the next round must not wait long, but late rows must not double the rounds.
-            self._has_hurried = bool(self._uploading) and not self._has_hurried
-            result.pause_ms = 0 if self._has_hurried else PAUSE_MS_PER_DEVICE * device_count
+            self._skipped_pause = bool(self._uploading) and not self._skipped_pause
+            result.pause_ms = 0 if self._skipped_pause else PAUSE_MS_PER_DEVICE * device_count
             self._uploading.clear()
             result.add_refreshed(live_low, now)
+            result.has_present = True
 
         # A late row is evaluated first, so that a message has the true start, unless the backlog is long.
-        is_present_first = self._has_backlog
+        is_present_first = self._backlog_remains
         try:
             if is_present_first:
                 await evaluate_present()
-            await self._catch_up(evaluator, claim, claimed, (first, live_low - 1), device_count, result)
+            self._backlog_remains = False
+            work = PastWork(evaluator, self._rule, claim, claimed, device_count, result)
+            if not await self._backlog.run(work, first, live_low - 1):
+                self._backlog_remains, result.is_complete = True, False
             if not is_present_first:
                 await evaluate_present()
         except CallerError:
@@ -282,7 +285,33 @@ class AlertRefresher:
         # Times that a TTL only hides stay claimed, because a longer TTL shows their rows again.
         erased = ((ALL_TIME[0][0], max(self.binding.rollup.expired.earliest, -TIME_MAX) - 1), (OPEN, ALL_TIME[0][1]))
         await self._trackers.release(claim, unite([result.refreshed, erased]), derived)
-        return result
+
+    def _evaluator(self, clock: Clock, recent: int) -> SliceEvaluator:
+        node, plan = self._node, self._plan
+        evaluation = Evaluation(
+            node.world.workers,
+            ReadingSource(self._queries, plan, clock.hidden_from),
+            EpisodeRules(plan.is_silence, self._rule.delay, clock.now, recent, clock.outages),
+            self._first_evaluated,
+            clock.last,
+            self._length(SHORT_TIME_MS),
+            [exemption for exemption in self._rule.exemptions if exemption.is_retirement],
+        )
+        return SliceEvaluator(
+            evaluation,
+            self._rule,
+            clock.present,
+            self._precision,
+            len(plan.source.tags),
+            self._search,
+            self._store,
+            self._note,
+            self._confirm,
+            self._counters,
+            self._labels,
+            partial(restored_rows, node, self.binding),
+            self._uploading,
+        )
 
     async def _follow(self, claim: ViewClaim) -> None:
         """Drop or reload what is remembered, if changes of the source or of the episodes may have escaped it."""
@@ -304,83 +333,8 @@ class AlertRefresher:
         nearby = ((max(oldest, start - self._length(JITTER_MS)), start),)
         return min([start, *(low for low, _ in intersect([claimed.times, nearby]))])
 
-    # --- the backlog --------------------------------------------------------------------------------------------------
-
-    async def _catch_up(
-        self,
-        evaluator: SliceEvaluator,
-        claim: ViewClaim,
-        claimed: ViewChanges,
-        past: tuple[int, int],
-        device_count: int,
-        result: RefreshResult,
-    ) -> None:
-        """Evaluate the changes in the `past` for a limited time: those since the last round, and then the others."""
-        self._has_backlog = False
-        if past[0] > past[1] or not intersect([claimed.times, (past,)]):
-            return
-        workers, deadline = self._node.world.workers, self._node.deadline(BACKLOG_MS)
-        has_worked = False
-        for is_new, changed in ((True, claim.new_changes), (False, claimed)):
-            within = subtract((past,), unite([result.refreshed, result.failed]))
-            for backlog in await workers.run(_backlogs, changed, claimed.by_device, within, is_new, pool=Pool.LONG):
-                low = backlog.low
-                while low <= backlog.high:
-                    if has_worked and deadline.passed:
-                        self._has_backlog, result.is_complete = True, False
-                        return
-                    has_worked = True
-                    try:
-                        high = await self._evaluate_slice(evaluator, claim, backlog._replace(low=low), device_count)
-                    except CallerError as error:
-                        if not is_permanent(error) or isinstance(error, RollupStopped):
-                            raise
-                        result.add_failed(low, backlog.high, error, self._precision)
-                        break
-                    done = subtract(((low, high),), () if backlog.selectors is None else claimed.common)
-                    result.refreshed = unite([result.refreshed, done])
-                    low = high + 1
-
-    async def _evaluate_slice(
-        self, evaluator: SliceEvaluator, claim: ViewClaim, backlog: _Backlog, device_count: int
-    ) -> int:
-        """Evaluate the beginning of a backlog, and return the last time of that slice."""
-        node, scope = self._node, ALL_GROUPS
-        if backlog.selectors is not None:
-            scope = GroupScope(await node.world.workers.run(self._labels.groups, backlog.selectors, pool=Pool.LONG))
-            device_count = min(device_count, self._labels.guess_devices(backlog.selectors))
-        longest = self._search.longest_range(device_count)
-        # A shorter slice would mostly repeat the look-back of the previous one.
-        length = max(self._rule.delay, min(longest, self._slice_length))
-        high = backlog.high
-        if high - backlog.low >= length:
-            first = await self._search.first_row_time(scope, backlog.low, high)
-            high = high if first is None else min(high, first + length - 1)
-        change = Change(backlog.low, high, bool(intersect([claim.removals, ((backlog.low, high),)])))
-        timer = node.deadline(SLICE_MS)
-        try:
-            await evaluator.evaluate(
-                change, scope, device_count, is_history=not (backlog.is_new or self._rule.is_filled)
-            )
-        finally:
-            if timer.passed:
-                self._slice_length = max(self._length(SLICE_LENGTH_MS_MIN), min(length, high + 1 - backlog.low) // 2)
-            elif high < backlog.high:
-                self._slice_length = int(length * min(SLICE_GROWTH_MAX, SLICE_MS / max(timer.elapsed_ms, 1)))
-        return high
-
 
 def _rule_of(binding: RollupBinding) -> AlertRule:
     if (rule := binding.view.alert) is None:
         raise InvariantViolation(f"{binding.view.full_name} is not an alert")
     return rule
-
-
-def _backlogs(changed: ViewChanges, claimed: Sequence[DeviceChange], within: Intervals, is_new: bool) -> list[_Backlog]:
-    """Return ranges that cover some changes. Each has the devices of all `claimed` changes at its times."""
-    scoped = intersect([subtract(changed.times, changed.common), within])
-    backlogs = []
-    for low, high in coarsen(scoped, SCOPED_RANGES_MAX):
-        causes = (change for change in (*changed.by_device, *claimed) if intersect([change.times, ((low, high),)]))
-        backlogs.append(_Backlog(low, high, set[str]().union(*(change.selectors for change in causes)), is_new))
-    return backlogs + [_Backlog(low, high, None, is_new) for low, high in intersect([changed.common, within])]

@@ -8,9 +8,11 @@ from iotdb_cluster.alerts.devices import listed_names, names_of
 from iotdb_cluster.alerts.plan import FLOATS, AlertPlan
 from iotdb_cluster.alerts.spans import EpisodeRules
 from iotdb_cluster.common.columns import BoolArray, RowBatch
+from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.query.requests import Needs, Steps
 from iotdb_cluster.table_sql.execute.window_grid import RowTimeProbe
 from iotdb_cluster.table_sql.views.scopes import GroupScope
@@ -69,12 +71,26 @@ class DeviceSearch:
             return await self._falling_silent(rules, scope, low, high)
         names: set[str] = set()
         length = self.longest_range(device_count)
-        first: int | None = low if high - low < length else await self.first_row_time(scope, low, high)
+        first: int | None = low if high - low < 2 * length else await self.first_row_time(scope, low, high)
         while first is not None:
-            last = min(high, first + length)
-            names |= await self._queries.select(self._plan.search, self._source, scope, (first, last), self._names)
+            last = high if high - first < 2 * length else first + length
+            names |= await self._meeting(scope, first, last)
             first = await self.first_row_time(scope, last + 1, high) if last < high else None
         return names
+
+    async def _meeting(self, scope: GroupScope, low: int, high: int) -> set[str]:
+        """Return the devices that may meet WHEN in a time range: all of them, if it fails for some row."""
+
+        def steps(reader: TableReader) -> Steps[set[str]]:
+            devices = yield from self._devices(reader, low, high)
+            return set(listed_names(devices, np.arange(len(devices))))
+
+        try:
+            return await self._queries.select(self._plan.search, self._source, scope, (low, high), self._names)
+        except CallerError as error:
+            if not is_permanent(error):
+                raise
+            return await self._queries.scan(self._source, scope, steps)
 
     def _names(self, batches: list[RowBatch]) -> set[str]:
         tag_count = len(self._tag_names)

@@ -17,7 +17,6 @@ from iotdb_cluster.coordinator.alerts.outlet import Outlet, Task
 from iotdb_cluster.coordinator.alerts.problems import ProblemWatch
 from iotdb_cluster.coordinator.alerts.receiver_statements import record_error
 from iotdb_cluster.coordinator.alerts.services import AlertServices
-from iotdb_cluster.coordinator.views.jobs import RollupJobs
 from iotdb_cluster.meta import commands
 from iotdb_cluster.runtime.messengers import DeliveryError, FailureKind, ReceiverKind
 from iotdb_cluster.tables.catalog import Table
@@ -41,13 +40,11 @@ class _Retry(NamedTuple):
 class Sender:
     """The state of one receiver on this leader, for as long as its URL stays the same."""
 
-    def __init__(
-        self, services: AlertServices, jobs: RollupJobs, watch: ProblemWatch, receiver: Receiver, *, replaces_url: bool
-    ) -> None:
+    def __init__(self, services: AlertServices, watch: ProblemWatch, receiver: Receiver, *, replaces_url: bool) -> None:
         self._services = services
         self._node = services.refreshing.node
         self._clock = self._node.world.clock
-        self._jobs = jobs
+        self._jobs = services.jobs
         self._watch = watch
         self._replaces_url = replaces_url
         self.outlet = Outlet(self._node, receiver)
@@ -90,8 +87,8 @@ class Sender:
                     self._closing.pop(alert.id, None)
                 self._channels[alert.id] = channel
                 progress = self._jobs.progress.get(alert.id)
-                source_fails = progress is not None and self._jobs.has_failing_source(progress)
-                own = channel.tasks(alert, delivery, progress, source_fails=source_fails)
+                hindrance = progress and self._jobs.hindrance(progress)
+                own = channel.tasks(alert, delivery, progress, hindrance)
                 tasks |= {(alert.id, subject): task for subject, task in own.items()}
         self._former_alerts += earlier
         closing, self._closing = self._closing | earlier, {}

@@ -8,22 +8,28 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from iotdb_cluster.coordinator.alerts.uptime import UptimeWatch
+from iotdb_cluster.coordinator.views.jobs import RollupJobs
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.runtime.world import Pool
 
-ROUNDS_RUNNING_MAX = 2
+PRESENT_RUNNING_MAX = 2
 
 
 @dataclass(frozen=True, slots=True)
 class AlertServices:
-    """The components of a node that alerts use. They have their own `permits`, so that no view delays them.
+    """The components of a node that alerts use.
 
+    They have their own permits, so that no view delays them. Only the present takes those of `present`, so no backlog
+    delays it. Rows that have just arrived late take `late_rows`, and all other work on the past takes `fills`.
     `event_rounds` counts, by alert id, the rounds on this node that have written events.
     """
 
     refreshing: RefreshServices
+    jobs: RollupJobs
     uptime: UptimeWatch
-    permits: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(ROUNDS_RUNNING_MAX))
+    present: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(PRESENT_RUNNING_MAX))
+    late_rows: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
+    fills: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
     event_rounds: Counter[int] = field(default_factory=Counter)
 
     async def load(self, name: str) -> None:

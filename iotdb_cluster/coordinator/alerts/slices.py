@@ -16,23 +16,17 @@ from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.episodes import EpisodeStore
+from iotdb_cluster.coordinator.alerts.groups import DeviceGroups
 from iotdb_cluster.coordinator.alerts.restored_rows import RestoredRows, are_restored
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
-from iotdb_cluster.coordinator.alerts.sweep import Change, Evaluation, Sweep, SweepResult
+from iotdb_cluster.coordinator.alerts.sweep import Change, Evaluation, Limits, Sweep, SweepResult
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.table_sql.views.scopes import GroupScope, ViewLabels
+from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope, ViewLabels
 from iotdb_cluster.tables.catalog import AlertRule
 
-GROUP_DEVICES_MAX = tunable(10_000, tests=(2,))  # that are evaluated together
+SPANS_MAX = tunable(50_000, tests=(2,))  # that a sweep of the past collects before its last read
 NEWS_MS = 7 * DAY_MS  # episodes that ended earlier are history, and cause no message
 TIMELY_MS = 120_000  # an episode that is found later than this is late
-
-
-def groups_of(names: set[str], tag_count: int) -> list[DeviceGroup]:
-    """Divide devices into groups. Neighboring names are usually stored together."""
-    ordered = sorted(names)
-    firsts = range(0, len(ordered), GROUP_DEVICES_MAX)
-    return [DeviceGroup(ordered[first : first + GROUP_DEVICES_MAX], tag_count) for first in firsts]
 
 
 @dataclass(eq=False, repr=False)
@@ -45,6 +39,7 @@ class SliceEvaluator:
 
     _evaluation: Evaluation
     _rule: AlertRule
+    _present: int  # later than the rules' time if the source is a materialized view
     _precision: str
     _tag_count: int
     _search: DeviceSearch
@@ -56,8 +51,18 @@ class SliceEvaluator:
     _restored: Callable[[], list[RestoredRows]]
     uploading: set[str] = field(default_factory=set)
 
-    async def evaluate(self, change: Change, scope: GroupScope, device_count: int, *, is_history: bool) -> None:
-        """Evaluate a change of the devices in a scope. If it `is_history`, its rows preceded the alert."""
+    async def evaluate_present(self, change: Change, device_count: int, *, is_history: bool) -> None:
+        """Evaluate all devices up to the last time. If the change `is_history`, its rows preceded the alert."""
+        await self._evaluate(change, ALL_GROUPS, device_count, is_history, is_past=False)
+
+    async def evaluate_past(self, change: Change, scope: GroupScope, device_count: int, *, is_history: bool) -> int:
+        """Evaluate as much of a change's beginning as is a bounded piece of work, and return its last time."""
+        high = await self._store.loadable_until(scope, change.low, change.high)
+        return await self._evaluate(change._replace(high=high), scope, device_count, is_history, is_past=True)
+
+    async def _evaluate(
+        self, change: Change, scope: GroupScope, device_count: int, is_history: bool, *, is_past: bool
+    ) -> int:
         evaluation, rules = self._evaluation, self._evaluation.rules
         change = change._replace(knows_short_spans=change.low >= self._store.recent)
         first = change.low if change.knows_short_spans else max(rules.lookback(change.low), evaluation.first)
@@ -65,21 +70,32 @@ class SliceEvaluator:
         names = await self._search.onsets(rules, scope, first, change.high, device_count)
         names |= await self._search.carrying_values(scope, change.high + 1, evaluation.last)
 
-        def candidates() -> list[tuple[DeviceGroup, Spans]]:
-            return [(group, group.own(known)) for group in groups_of(names.union(known["device"]), self._tag_count)]
+        def candidates() -> DeviceGroups:
+            is_brief = change.knows_short_spans
+            return DeviceGroups(names.union(known["device"]), self._tag_count, is_brief=is_brief)
 
-        for group, own in await evaluation.workers.run(candidates, pool=Pool.LONG):
-            result = await self._sweep(group, change, scope, own)
+        groups = await evaluation.workers.run(candidates, pool=Pool.LONG)
+        for group in groups:
+            own = await self._own(group, known)
+            limits = Limits(groups.device_rows_max * len(group), SPANS_MAX) if is_past else None
+            sweep = self._sweep(group, change, scope, own[own["start"] <= change.high], limits)
+            result = await sweep.run()
+            groups.record(group, sweep.row_count)
+            change = sweep.change  # the earlier groups have done more, which is harmless
             if len(result.lowered):
                 await self._reread(group, result.lowered, change, scope, is_history)
                 result = _without(result, group, result.lowered)
             await self._commit(group, result, change, scope, is_history)
+        return change.high
 
-    async def _sweep(self, group: DeviceGroup, change: Change, scope: GroupScope, known: Spans) -> SweepResult:
-        async def later(low: int, high: int) -> Spans:
-            return await self._own(group, await self._store.starting(scope, low, high))
+    def _sweep(
+        self, group: DeviceGroup, change: Change, scope: GroupScope, known: Spans, limits: Limits | None = None
+    ) -> Sweep:
+        async def later(low: int, high: int) -> tuple[Spans, int]:
+            spans, high = await self._store.starting(scope, low, high)
+            return await self._own(group, spans), high
 
-        return await Sweep(self._evaluation, group, change, known, later).run()
+        return Sweep(self._evaluation, group, change, known, later, limits)
 
     async def _own(self, group: DeviceGroup, spans: Spans) -> Spans:
         return await self._evaluation.workers.run(group.own, spans, pool=Pool.LONG)
@@ -92,7 +108,7 @@ class SliceEvaluator:
         wider = change._replace(low=low, knows_short_spans=low >= self._store.recent)
         subgroup = DeviceGroup(group.names[lowered["position"]], self._tag_count)
         known = await self._own(subgroup, await self._store.overlapping(scope, low, change.high))
-        await self._commit(subgroup, await self._sweep(subgroup, wider, scope, known), change, scope, is_history)
+        await self._commit(subgroup, await self._sweep(subgroup, wider, scope, known).run(), change, scope, is_history)
 
     async def _commit(
         self, group: DeviceGroup, result: SweepResult, change: Change, scope: GroupScope, is_history: bool
@@ -142,7 +158,9 @@ class SliceEvaluator:
             is_presumed[is_presumed] = [name in self.uploading for name in episodes["device"][is_presumed]]
         for mute in rule.exemptions if len(episodes) else ():
             # Whether an open episode lies within the mute shows only when one of the two ends.
-            is_covered = np.where(is_open, mute.end > now, (due >= mute.start) & (episodes["end"] <= mute.end))
+            is_covered = np.where(
+                is_open, mute.end > self._present, (due >= mute.start) & (episodes["end"] <= mute.end)
+            )
             if not mute.is_retirement and is_covered.any() and (is_muted := group.matching(mute.devices)) is not None:
                 is_news &= ~(is_covered & is_muted[episodes["position"]])
         is_news &= ~is_presumed & bool(rule.deliveries)

@@ -103,6 +103,8 @@ class AlertStatements:
             return None
         old = old if statement.replace else None
         self._check_ttl(source, definition.delay)
+        if statement.wait_ms is not UNSET:
+            self._check_wait(plan)
 
         # Without any receiver, no episode was news, so the new definition's first round reports the open ones.
         has_told = old is not None and old.alert is not None and bool(old.alert.deliveries)
@@ -115,6 +117,7 @@ class AlertStatements:
             plan.fields[0].id if plan.fields else None,
             context.now,
             tuple(Delivery(name, lacks_open=lacks_open) for name in statement.receivers),
+            wait_ms=statement.wait_ms,
         )
         owner = None if session.user == state.auth.administrator else session.user
         used = tuple((column.name, column.id) for column in dict.fromkeys((*plan.fields, *plan.used)))
@@ -159,6 +162,12 @@ class AlertStatements:
                 f"the alert could miss episodes, because the TTL of '{source.full_name}' is at most twice the duration "
                 "after FOR: raise the TTL, or shorten the duration"
             )
+
+    def _check_wait(self, plan: AlertPlan) -> None:
+        if plan.is_silence or not plan.source.has_windows:
+            raise semantic_error("the property 'wait' applies only to the values of a materialized view: remove it")
+        if not self._node.meta.state.features.window_waits:
+            raise semantic_error("the property 'wait' needs this release on all nodes: finish the upgrade first")
 
     def _receiver_warning(self, names: tuple[str, ...], old: Table | None) -> WarningText | None:
         if old is not None and old.alert and old.alert.receivers and not names:

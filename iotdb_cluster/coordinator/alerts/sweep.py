@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -10,38 +10,53 @@ import numpy as np
 
 from iotdb_cluster.alerts.devices import DeviceGroup
 from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, EpisodeRules, Readings, Spans, joined, no_spans
-from iotdb_cluster.common.columns import BoolArray
+from iotdb_cluster.common.columns import BoolArray, Int64Array
+from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.readings import READ_BYTES_MAX, EvaluatedRows, ReadingSource
 from iotdb_cluster.runtime.world import Pool, Workers
 from iotdb_cluster.tables.catalog import Exemption
 
 SHRINKING = 4  # divides the length of a read that has too many rows
 GROWTH = 8  # of the time ranges that are read after the changed one
+SHORT_TIME_MS = tunable(600_000, tests=(10_000,))  # of an `Evaluation`
 ROOM_BYTES_PER_ROW = 128  # a read that leaves this much is small; after `SHRINKING` such reads, the next is longer
 
 
 @dataclass(frozen=True, slots=True)
 class Evaluation:
-    """What all devices are evaluated with in one round. Only the readings in [first, last] count."""
+    """What all devices are evaluated with in one round. Only the readings in [first, last] count.
+
+    Most spans that are open at the end of a change end within the `short_time` after it.
+    """
 
     workers: Workers
     source: ReadingSource
     rules: EpisodeRules
     first: int
     last: int
+    short_time: int
     retirements: Sequence[Exemption] = ()
 
 
 class Change(NamedTuple):
     """A time range in which readings may have changed. With `has_removals`, some may be gone.
 
-    If it `knows_short_spans`, the known spans at `low` include those that are no episodes.
+    If it `knows_short_spans`, the known spans at `low` include those that are no episodes. A fill goes on up to
+    `filled_until`, so a known span that ends by then can be removed before the readings after it are evaluated.
     """
 
     low: int
     high: int
     has_removals: bool = False
     knows_short_spans: bool = False
+    filled_until: int = -TIME_MAX
+
+
+class Limits(NamedTuple):
+    """The numbers of readings and of ended spans at which a sweep ends its change with the current read."""
+
+    rows: int
+    spans: int
 
 
 class SweepResult(NamedTuple):
@@ -55,7 +70,9 @@ class SweepResult(NamedTuple):
 class Sweep:
     """Evaluates a group of devices from the start of a change, until each one's state is what it was before.
 
-    `known` are their spans that overlap the change, and `later(low, high)` returns those that start in a later range.
+    `known` are their spans that overlap the change. `later(low, high)` returns those that start in the beginning of a
+    later range, and the last time of that beginning. The `limits` can shorten the sweep's `change`, and `row_count` is
+    the number of readings in that.
     """
 
     def __init__(
@@ -64,12 +81,15 @@ class Sweep:
         group: DeviceGroup,
         change: Change,
         known: Spans,
-        later: Callable[[int, int], Awaitable[Spans]],
+        later: Callable[[int, int], Awaitable[tuple[Spans, int]]],
+        limits: Limits | None = None,
     ) -> None:
         self._evaluation = evaluation
         self._rules = evaluation.rules
         self._group = group
-        self._change = change
+        self.change = change
+        self._limits = limits
+        self.row_count = 0
         self._known = known
         self._later = later
         self._state = no_spans()  # the open spans
@@ -82,33 +102,54 @@ class Sweep:
         await self._evaluation.workers.run(function, *arguments, pool=Pool.LONG)
 
     async def run(self) -> SweepResult:
-        change, rules, last = self._change, self._rules, self._evaluation.last
+        change, rules = self.change, self._rules
         await self._work(self._find_retired)
         covering = self._known[self._known["start"] < change.low]
         covering = covering[np.argsort(covering["start"], kind="stable")]
         covering = covering[np.unique(covering["position"], return_index=True)[1]]
         if rules.is_silence or not change.knows_short_spans:
-            is_unknown = ~self._flags(covering)
-            await self._read(is_unknown, max(rules.lookback(change.low), self._evaluation.first), change.low - 1)
-            self._ended.clear()
+            first = max(rules.lookback(change.low), self._evaluation.first)
+            async for _ in self._reads(~self._flags(covering), first, change.low - 1):
+                self._ended.clear()
         self._state = joined([self._state, _resumed(covering, change.low)])
 
+        await self._read_change()
+        replaced_until = await self._follow()
+        if rules.is_silence and self.change.high < self._evaluation.last:
+            replaced_until[:] = self.change.high
+        return await self._evaluation.workers.run(self._result, covering, replaced_until, pool=Pool.LONG)
+
+    async def _read_change(self) -> None:
+        async for last, row_count in self._reads(np.ones(len(self._group), np.bool_), *self.change[:2]):
+            self.row_count += row_count
+            if self._limits is None or last == self.change.high:
+                continue
+            if self.row_count >= self._limits.rows or sum(map(len, self._ended)) >= self._limits.spans:
+                self.change = self.change._replace(high=last)
+                self._known = self._known[self._known["start"] <= last]
+                return
+
+    async def _follow(self) -> Int64Array:
+        """Read on after the change, and return for each device the last start of a span that the sweep decides."""
+        rules, last = self._rules, self._evaluation.last
         is_unsettled = np.ones(len(self._group), np.bool_)
         replaced_until = np.full(len(self._group), TIME_MAX)
-        await self._read(is_unsettled, change.low, change.high)
-        reached, length = change.high, max(rules.delay, change.high + 1 - change.low)
-        while reached < last:
-            is_settled = is_unsettled & self._settle(reached)
-            replaced_until[is_settled] = change.high if rules.is_silence else reached
-            if not (is_unsettled := is_unsettled & ~is_settled).any():
-                break
-            low, reached, length = reached + 1, min(last, reached + length), GROWTH * length
+        reached = self.change.high
+        length = max(rules.delay, min(self._evaluation.short_time, reached + 1 - self.change.low))
+        if reached < last:
+            self._settle(reached, is_unsettled, replaced_until)
+        while reached < last and is_unsettled.any():
+            low, high, length = reached + 1, min(last, reached + length), GROWTH * length
             if not rules.is_silence:
-                self._known = joined([self._known, await self._later(low, reached)])
-            await self._read(is_unsettled, low, reached)
-        if rules.is_silence and change.high < last:
-            replaced_until[:] = change.high
-        return await self._evaluation.workers.run(self._result, covering, replaced_until, pool=Pool.LONG)
+                later, high = await self._later(low, high)
+                self._known = joined([self._known, later[is_unsettled[later["position"]]]])
+            carried_change = self._carries_change.copy()
+            async for reached, _ in self._reads(is_unsettled, low, high):
+                if reached < last:
+                    self._settle_before_spans(is_unsettled & ~carried_change, low, is_unsettled, replaced_until)
+                    self._settle(reached, is_unsettled, replaced_until)
+                low, carried_change = reached + 1, self._carries_change.copy()
+        return replaced_until
 
     def _flags(self, spans: Spans) -> BoolArray:
         """Return which devices have any of these spans."""
@@ -121,8 +162,8 @@ class Sweep:
             if (devices := self._group.matching(retirement.devices)) is not None:
                 self._retired.append((devices, retirement))
 
-    async def _read(self, is_wanted: BoolArray, low: int, high: int) -> None:
-        """Advance some devices through a time range, in parts that fit in memory."""
+    async def _reads(self, is_wanted: BoolArray, low: int, high: int) -> AsyncIterator[tuple[int, int]]:
+        """Advance some devices through a time range in parts that fit in memory. Yield each one's end and size."""
         length = high + 1 - low
         small_reads = 0
         while low <= high and is_wanted.any():
@@ -132,6 +173,7 @@ class Sweep:
                 small_reads = 0
                 continue
             await self._work(self._advance, rows, is_wanted, low, last)
+            yield last, len(rows.readings.times)
             low = last + 1
             small_reads += len(rows.readings.times) * ROOM_BYTES_PER_ROW <= READ_BYTES_MAX
             if small_reads >= SHRINKING:
@@ -141,7 +183,7 @@ class Sweep:
         spans = self._rules.advance(self._state, self._without_retired(rows.readings, is_wanted, low, high))
         self._state = spans[spans["end"] == OPEN]
         self._ended.append(spans[spans["end"] != OPEN])
-        change = self._change
+        change = self.change
         if self._evaluation.source.carries_values and high >= change.low:
             is_changed = (rows.value_times <= change.high) & (change.has_removals | (rows.value_times >= change.low))
             self._carries_change[rows.last_positions] = is_changed.any(axis=0)
@@ -155,8 +197,28 @@ class Sweep:
                 readings = readings.take(~is_hidden).with_resets(positions, np.full(len(positions), retirement.start))
         return readings
 
-    def _settle(self, reached: int) -> BoolArray:
-        """Return the devices whose spans after a time are the known ones, and give their open spans the known ends."""
+    def _settle_before_spans(
+        self, may_settle: BoolArray, low: int, is_unsettled: BoolArray, replaced_until: Int64Array
+    ) -> None:
+        """Settle the devices whose open span began from `low` on, if no known span covers the time before it.
+
+        A device that meets the condition most of the time would otherwise seldom be found between two spans.
+        """
+        if self._rules.is_silence:
+            return
+        begun = self._state[(self._state["start"] >= low) & may_settle[self._state["position"]]]
+        before = np.full(len(self._group), TIME_MAX)
+        before[begun["position"]] = begun["start"] - 1
+        times = before[self._known["position"]]
+        covering = self._known[(self._known["start"] <= times) & (self._known["end"] > times)]
+        covering = covering[covering["end"] > self.change.filled_until]
+        is_settled = self._flags(begun) & ~self._flags(covering)
+        self._state = self._state[~is_settled[self._state["position"]]]
+        replaced_until[is_settled] = before[is_settled]
+        is_unsettled &= ~is_settled
+
+    def _settle(self, reached: int, is_unsettled: BoolArray, replaced_until: Int64Array) -> None:
+        """Settle the devices whose spans after a time are the known ones, and give their open spans the known ends."""
         rules, state = self._rules, self._state
         covering = self._known[(self._known["start"] <= reached) & (self._known["end"] > reached)]
         by_device = no_spans(len(self._group))
@@ -164,7 +226,7 @@ class Sweep:
         known, is_known = by_device[state["position"]], self._flags(covering)[state["position"]]
         if rules.is_silence:
             joins = is_known & (known["start"] == state["start"])
-            is_settled = ~self._flags(state[~joins & (state["start"] <= self._change.high)])
+            is_settled = ~self._flags(state[~joins & (state["start"] <= self.change.high)])
         else:
             keeps_worst = (known["worst_time"] > reached) & (known["margin"] > state["margin"])
             are_episodes = np.maximum(state["start"], known["start"]) + rules.delay <= reached + 1
@@ -172,16 +234,16 @@ class Sweep:
             joins &= ~self._carries_change[state["position"]]
             for name in ("worst", "worst_time", "margin"):
                 state[name] = np.where(joins & keeps_worst, known[name], state[name])
-            is_settled = self._flags(state[joins]) | ~(
-                self._flags(state) | self._flags(covering) | self._carries_change
-            )
+            lasting = covering[covering["end"] > self.change.filled_until]
+            is_settled = self._flags(state[joins]) | ~(self._flags(state) | self._flags(lasting) | self._carries_change)
         state["end"] = np.where(joins, known["end"], OPEN)
         state["last_time"] = np.where(joins, np.maximum(known["last_time"], state["last_time"]), state["last_time"])
         self._ended.append(state[joins])
         self._state = state[~is_settled[state["position"]]]
-        return is_settled
+        replaced_until[is_unsettled & is_settled] = reached
+        is_unsettled &= ~is_settled
 
-    def _result(self, covering: Spans, replaced_until: np.ndarray) -> SweepResult:
+    def _result(self, covering: Spans, replaced_until: Int64Array) -> SweepResult:
         old = self._known[self._known["start"] <= replaced_until[self._known["position"]]]
         new = joined([*self._ended, self._state])
         new = new[new["start"] <= replaced_until[new["position"]]]
@@ -190,7 +252,7 @@ class Sweep:
         new = new[new["is_stored"] | self._rules.are_recent(new)]
         earlier_margins = np.full(len(self._group), -np.inf)
         earlier_margins[covering["position"]] = covering["margin"]
-        is_lowered = (new["start"] < self._change.low) & (new["margin"] < earlier_margins[new["position"]])
+        is_lowered = (new["start"] < self.change.low) & (new["margin"] < earlier_margins[new["position"]])
         return SweepResult(old, new, new[is_lowered & (not self._rules.is_silence)])
 
 

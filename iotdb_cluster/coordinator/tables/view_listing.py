@@ -7,7 +7,7 @@ import msgspec
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagTest
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import RefreshFailure, RollupStatus
+from iotdb_cluster.cluster.transport import RefreshFailure, RollupStatus, UnjudgedDevices
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.wording import count_of, format_utc
@@ -70,6 +70,13 @@ def _mutes_json(node: NodeContext, rule: AlertRule) -> str:
     return msgspec.json.encode([{"tags": item.devices, "until": item.end // per_ms} for item in mutes]).decode()
 
 
+def _unjudged_text(access: TableAccess, alert: Table, rollup: Rollup, unjudged: UnjudgedDevices) -> str | None:
+    """Return why an alert cannot judge some devices, unless that could show rows to a user who may not read them."""
+    if access.acts_as(rollup.owner):
+        return unjudged.reason
+    return "the alert's owner and the administrator can see the reason" if access.sees_all_devices(alert) else None
+
+
 def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
     """Return a row for each alert on which the user has some privilege. Mutes can name any customer's devices."""
     rows = list[Row]()
@@ -77,7 +84,7 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
         if (rule := alert.alert) is None:
             continue
         source = node.meta.state.tables.source_of(alert)
-        receivers = ", ".join(rule.receivers)
+        receivers, unjudged = ", ".join(rule.receivers), status.unjudged
         if receivers and not access.sees_all_devices(alert):  # a name can reveal another customer
             receivers = count_of(len(rule.receivers), "receiver")
         rows.append(
@@ -98,6 +105,8 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
                 access.permits(TablePrivilege.ALTER, scope_of(alert)),
                 access.permits(TablePrivilege.DROP, scope_of(alert)),
                 _mutes_json(node, rule) if access.sees_all_devices(alert) else None,
+                (unjudged.count if unjudged else 0) if access.sees_all_devices(alert) else None,
+                unjudged and _unjudged_text(access, alert, rollup, unjudged),
             )
         )
     return rows

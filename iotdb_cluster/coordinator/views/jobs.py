@@ -21,6 +21,7 @@ from iotdb_cluster.cluster.transport import (
     RefreshFailure,
     RefreshOutcome,
     RollupStatus,
+    UnjudgedDevices,
 )
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
@@ -63,6 +64,10 @@ CURRENT_LAG_MS_MAX = 60_000
 ROUND_MS_MIN = 200  # between the starts of refreshes that leave work
 VIEWS_NAMED_MAX = 5  # in a warning
 AWAIT_MS = 2_000  # longest wait within one `AWAIT_REFRESH` call
+LATE_MS = 300_000  # after which an alert that has not evaluated the newest rows counts as failing
+LATE = (
+    "it has not evaluated the newest rows for five minutes: check the load of the cluster, and any view that it reads"
+)
 SOURCE_FAILS = "its source cannot be refreshed: see that materialized view"
 
 
@@ -110,6 +115,8 @@ class ViewProgress:
     failure: RefreshFailure | None = None
     is_first_failure: bool = False  # the refresh before the failed one did not fail
     failing_since_ms: float = 0  # on the monotonic clock
+    timely_ms: float = math.inf  # when an alert last evaluated the newest rows, on the monotonic clock
+    unjudged: UnjudgedDevices | None = None
     filled_revision: int | None = None  # of the last query that was computed in full, from a filled source
     refresher: Refresher | None = None
     counters: Counter[str] = field(default_factory=Counter)
@@ -148,6 +155,8 @@ class RollupJobs:
             if progress.failure is None and needs_assessment(self._node, view):  # it must not pass as current meanwhile
                 progress.completed = 0
                 progress.due_ms = 0
+            if progress.timely_ms == math.inf or not self._services.scheduler.is_active:
+                progress.timely_ms = self._clock.monotonic_ms()
             run = partial(self._catch_up, progress)
             jobs.append(RecurringJob(("view", view.id), self._delay_ms(progress), run, title=_task_name(view)))
         previous, self.progress = self.progress, current if self._node.meta.leads else {}
@@ -208,6 +217,10 @@ class RollupJobs:
             progress.due_ms = self._clock.monotonic_ms() + max(LAG_TARGET_MS, tasks.pause_ms(name))
             return RefreshFailure(f"internal error: {error!r}", is_lasting=True, may_quote_rows=True)
         progress.was_stopped = False
+        if result.has_present:
+            progress.unjudged = result.unjudged
+            if upstream is None or self._clock.wall_ms() - (upstream.attempted_ms or current_ms) < LATE_MS:
+                progress.timely_ms = self._clock.monotonic_ms()
         if result.is_complete:
             progress.attempted_ms = current_ms
             if self._clock.wall_ms() - current_ms < CURRENT_LAG_MS_MAX and progress.view.rollup:
@@ -253,6 +266,12 @@ class RollupJobs:
     def _upstream(self, progress: ViewProgress) -> ViewProgress | None:
         """Return the progress of a view's source, if that is a materialized view too."""
         return self.progress.get(progress.view.rollup.source_id) if progress.view.rollup else None
+
+    def refreshed_windows(self, view_id: int) -> tuple[RollupWindows, int] | None:
+        """Return the windows of a view, and the Unix time before which it has attempted all changes, if known."""
+        progress = self.progress.get(view_id)
+        windows = progress and progress.refresher and progress.refresher.windows
+        return None if not (progress and windows) or progress.attempted_ms is None else (windows, progress.attempted_ms)
 
     async def _refresher(self, progress: ViewProgress) -> Refresher:
         await self._node.meta.barrier(self._node.write_deadline())
@@ -331,12 +350,7 @@ class RollupJobs:
         advice = "see last_error in information_schema.materialized_views"
         if count:
             yield Finding.problem(f"{count} of {len(views)} materialized views cannot be refreshed", advice)
-        if names := [
-            item.view.full_name for item in self.progress.values() if item.view.alert and self._is_failing(item)
-        ]:
-            yield Finding.problem(
-                f"alerts cannot run ({', '.join(names[:VIEWS_NAMED_MAX])})", "see last_error in SHOW ALERTS"
-            )
+        yield from self._alert_findings()
         defects = [(item.view.full_name, defect) for item in views if (defect := self._defect(item))]
         for state, problem in ((STUCK, "are stuck and ignore new rows"), (INCOMPLETE, "have gaps in their history")):
             if names := [name for name, defect in defects if defect.state == state and not defect.is_suspect]:
@@ -347,6 +361,15 @@ class RollupJobs:
             what = f"materialized views may have wrong values from release 0.6.0 ({', '.join(names)})"
             yield Finding.problem(what, "recompute or accept them; see docs/upgrade-notes.md, Wrong values of 0.6.0")
         yield from self._nesting.findings()
+
+    def _alert_findings(self) -> Iterator[Finding]:
+        alerts = [item for item in self.progress.values() if item.view.alert]
+        if names := [item.view.full_name for item in alerts if self._is_failing(item) or self.hindrance(item)]:
+            what = f"alerts cannot run ({', '.join(names[:VIEWS_NAMED_MAX])})"
+            yield Finding.problem(what, "see last_error in SHOW ALERTS")
+        if names := [item.view.full_name for item in alerts if item.unjudged]:
+            what = f"alerts cannot judge some devices ({', '.join(names[:VIEWS_NAMED_MAX])})"
+            yield Finding.advice(what, "see unjudged_reason in SHOW ALERTS")
 
     def _stays_suspect(self, progress: ViewProgress) -> bool:
         """Return whether a view has suspect windows that are frozen, or that it cannot refresh."""
@@ -376,8 +399,12 @@ class RollupJobs:
             return False
         return bool(progress.failure and progress.failure.is_lasting) or self._is_failing(self._upstream(progress))
 
-    def has_failing_source(self, progress: ViewProgress) -> bool:
-        return self._is_failing(self._upstream(progress))
+    def hindrance(self, progress: ViewProgress) -> str | None:
+        """Return why a view or an alert misses new rows, apart from an error of its own."""
+        if self._is_failing(self._upstream(progress)):
+            return SOURCE_FAILS
+        is_late = progress.view.alert and self._clock.monotonic_ms() - progress.timely_ms >= LATE_MS
+        return LATE if is_late and self._services.scheduler.is_active else None
 
     def status(self, progress: ViewProgress) -> RollupStatus:
         lag_ms = max(0, self._clock.wall_ms() - progress.current_ms)
@@ -395,9 +422,9 @@ class RollupJobs:
             state = "CURRENT"
         else:
             state = "REFRESHING"
-        if failure is None and self.has_failing_source(progress):
-            failure = RefreshFailure(SOURCE_FAILS, is_lasting=True)
-        return RollupStatus(progress.view.id, state, lag_ms, failure)
+        if failure is None and (hindrance := self.hindrance(progress)):
+            failure = RefreshFailure(hindrance, is_lasting=True)
+        return RollupStatus(progress.view.id, state, lag_ms, failure, progress.unjudged)
 
 
 def _task_name(view: Table) -> str:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from iotdb_cluster.cluster.replicas import NodeContext, confirm_databases
-from iotdb_cluster.cluster.transport import Deadline
+from iotdb_cluster.cluster.transport import Deadline, UnjudgedDevices
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
@@ -29,7 +29,8 @@ class RefreshResult:
 
     `window_error` is the error of the first window that could not be computed for all of its groups.
     `current_busy_ms` is the time that it had worked when the current windows were done, or None if none had changed.
-    `pause_ms` is the pause that an alert asks for before its next round.
+    `pause_ms` is the pause that an alert asks for before its next round. If it `has_present`, the alert has evaluated
+    the newest rows, whatever its backlog.
     """
 
     is_complete: bool
@@ -38,6 +39,8 @@ class RefreshResult:
     window_error: CallerError | None = None
     current_busy_ms: float | None = None
     pause_ms: float = 0
+    has_present: bool = False
+    unjudged: UnjudgedDevices | None = None
 
     def add_refreshed(self, low: int, high: int) -> None:
         if low <= high:

@@ -286,12 +286,24 @@ def late_constant(build: Callable[..., SqlValue], *arguments: object) -> SqlValu
     return constant(derive(attrgetter("known"), result), assume(attrgetter("type"), result))
 
 
+class Failure(Sql):
+    """A call that fails the query. It stays a node of its own, so that a plan can replace it."""
+
+    __slots__ = ()
+
+    def _set(self, template: str, operands: Sequence[Sql]) -> Sql:
+        super()._set(template, operands)
+        self._is_operand = True
+        return self
+
+
 def failure(message: str, shown: str = "", sqlstate: str = "") -> Sql:
     """Return SQL that fails the query with `message` and the start of the expression `shown`.
 
     The status is 701, unless there is a `sqlstate`, which only the PostgreSQL dialect may pass.
     """
-    return Sql("{}({}{})", _ERROR, Literal(f"iotdb{sqlstate}: {message}"), f" || left({shown}, 100)" if shown else "")
+    text = Literal(f"iotdb{sqlstate}: {message}")
+    return Failure("{}({}{})", _ERROR, text, f" || left({shown}, 100)" if shown else "")
 
 
 def check_comparable(*kinds: Type) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from urllib.parse import urlsplit
 
 from lark.lexer import Token
+from msgspec import UNSET
 
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.drop_behavior import DropBehavior
@@ -33,6 +34,8 @@ from iotdb_cluster.tables.statements import (
 
 CONDITION_CHARS_MAX = 4_000
 DURATION_DAYS_MAX = 366  # of FOR
+WAIT_DAYS_MAX = 3  # so that an episode is still news when its window counts
+_WAIT = "wait"
 NOTIFIED_MAX = 16  # receivers of one alert
 URL_CHARS_MAX = 2_000
 HEARTBEAT_MS_MIN = 10_000
@@ -46,6 +49,16 @@ def _duration(text: str) -> int:
     if (duration := duration_of(text, precision).total) > from_ms(DURATION_DAYS_MAX * DAY_MS, precision):
         raise semantic_error(f"the duration after FOR may be at most {DURATION_DAYS_MAX}d")
     return duration
+
+
+def _wait_ms(text: str) -> int | None:
+    if text == "none":
+        return None
+    if not is_duration(text) or (wait_ms := duration_of(text, "ms").total) > WAIT_DAYS_MAX * DAY_MS:
+        raise semantic_error(
+            f"the property '{_WAIT}' must be NONE, or a duration such as 10m of up to {WAIT_DAYS_MAX}d"
+        )
+    return wait_ms
 
 
 def _condition_text(text: Token) -> str:
@@ -106,8 +119,9 @@ class AlertRules:
         receivers: tuple[str, ...],
         properties: Properties,
     ) -> st.CreateAlert:
-        ttl_ms, zone = view_properties(properties)
-        return st.CreateAlert(table, definition, receivers, ttl_ms, zone, comment, if_not_exists, replace)
+        ttl_ms, zone = view_properties(properties, _WAIT)
+        wait_ms = _wait_ms(properties[_WAIT].strip("'")) if _WAIT in properties else UNSET
+        return st.CreateAlert(table, definition, receivers, ttl_ms, zone, comment, if_not_exists, replace, wait_ms)
 
     def preview_alert(self, definition: st.AlertDefinition, since: int | str | None = None) -> st.PreviewAlert:
         return st.PreviewAlert(definition, date_time(since, SOURCE.get().context) if isinstance(since, str) else since)

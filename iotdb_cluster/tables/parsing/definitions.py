@@ -93,9 +93,9 @@ def _tree_source(text: str, restrict: bool) -> TreeSource:
     return TreeSource(join_path(split_path(join_path(["root", *nodes]))), restrict)
 
 
-def view_properties(properties: Properties) -> tuple[int | None, str | None]:
+def view_properties(properties: Properties, *other_names: str) -> tuple[int | None, str | None]:
     """Return the TTL and the time zone of a materialized view or an alert."""
-    _check_properties(properties, ("ttl", _ZONE))
+    _check_properties(properties, ("ttl", _ZONE, *other_names))
     return _ttl(properties, changes.DEFAULT_TTL), properties.get(_ZONE)
 
 

@@ -64,6 +64,14 @@ def alert_forms(delay_ms: int) -> list[ModelAlert]:
         ModelAlert(
             f"mode <> 'ok'{lasting}", ["mode"], delay_ms, lambda row: row["mode"] != "ok", value=lambda row: row["mode"]
         ),
+        ModelAlert(
+            f"100 / load > 20{lasting}",
+            ["load"],
+            delay_ms,
+            lambda row: 100 // row["load"] > 20,
+            value=lambda row: 100 // row["load"],
+            margin=lambda row: 100 // row["load"],
+        ),
         ModelAlert(f"SILENT(temp) FOR {silence_ms}ms", ["temp"], silence_ms),
         ModelAlert(f"SILENT() FOR {silence_ms}ms", [], silence_ms),
         ModelAlert(
@@ -281,7 +289,7 @@ def run_history(seed: int) -> None:
             if step == STEPS // 2 and history.has_ttl:
                 history.expire()
             history.step() if step >= created else history.insert()
-            trial.wait(history.random.choice([0, 0, TICK]))
+            trial.wait(history.random.choice([0, 0, 0, TICK, TICK, 9 * TICK]))  # in the longest, rounds are skipped
             if step >= created and history.random.random() < 0.7:
                 history.check()
         history.check()

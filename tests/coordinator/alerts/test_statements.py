@@ -134,7 +134,7 @@ def test_listings_describe_alerts_and_receivers(shared: AlertTrial) -> None:
         "root",
         "CURRENT",
     )
-    assert row[-2:] == (True, True)
+    assert row[13:] == (True, True, "[]", 0, None)
     assert sql("DROP ALERT IF EXISTS wram") == sql("ALTER ALERT IF EXISTS wram RENAME TO hot") == []
     assert sql("SHOW MATERIALIZED VIEWS") == []
     assert ("warm", "ALERT") in sql("SELECT table_name, table_type FROM information_schema.tables")
@@ -238,14 +238,6 @@ def test_alerts_work_on_views_and_on_a_table_without_tags(trial: AlertTrial) -> 
     sql("REFRESH MATERIALIZED VIEW daily")
     assert sql("SELECT n FROM daily") == [(1,)]
     trial.poll(lambda: {"plant.c", "plant.d", "plant.e"} <= {body["alert"] for body in trial.messenger.bodies(HOOK)})
-
-
-def test_a_failing_old_row_does_not_stop_the_present(trial: AlertTrial) -> None:
-    trial.sql("INSERT INTO rooms (time, unit, load) VALUES (now() - 1d, 'a', 0), (now(), 'b', 1)")
-    assert "division by zero" in trial.sql.warnings("CREATE ALERT warm ON rooms WHEN 100 / load > 50 NOTIFY hook")[0]
-    trial.until_told(("b", "open"))
-    trial.sql("DELETE FROM rooms WHERE unit = 'a'")
-    assert episodes(trial.sql) == [("b", 100)]
 
 
 @pytest.mark.parametrize("precision", ["us", "ns"])

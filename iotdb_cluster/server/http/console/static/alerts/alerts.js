@@ -142,6 +142,7 @@ class AlertsPage {
         make("span", { class: STATE_STYLES[state] }, state.toLowerCase()),
         lag >= LATE_SECONDS_MIN && small(`${span(Number(lag))} behind`),
         small(alert.last_error),
+        alert.unjudged_reason && small(`not watched: ${alert.unjudged_reason}`, "warn"),
       ],
       [
         alert.receivers || make("span", { class: "soft" }, "nobody"),

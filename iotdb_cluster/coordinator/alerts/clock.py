@@ -1,0 +1,72 @@
+"""Decides up to which time a round of an alert evaluates. Importing this module loads Arrow."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from iotdb_cluster.alerts.plan import AlertPlan
+from iotdb_cluster.alerts.spans import OPEN
+from iotdb_cluster.common.errors import CallerError, Status
+from iotdb_cluster.common.precision import from_ms
+from iotdb_cluster.common.time_ranges import Intervals
+from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+from iotdb_cluster.coordinator.alerts.schedule import Schedule
+from iotdb_cluster.coordinator.alerts.services import AlertServices
+from iotdb_cluster.tables.catalog import AlertRule
+
+AHEAD_MS = 300_000  # readings that are dated further ahead count only when their time has come
+
+
+class Clock(NamedTuple):
+    """A round evaluates up to `now`, which lags behind the `present` while the last windows of a view are incomplete.
+
+    It ignores the readings after `last`, those from `hidden_from` on, and silence during `outages`.
+    """
+
+    now: int
+    present: int
+    last: int
+    hidden_from: int = OPEN
+    outages: Intervals = ()
+
+    @property
+    def last_passed(self) -> int:
+        """The last time whose changes a round can release."""
+        return min(self.now, self.hidden_from - 1)
+
+    @property
+    def last_read(self) -> int:
+        return min(self.last, self.hidden_from - 1)
+
+
+class AlertClock:
+    """The clock of one alert."""
+
+    def __init__(self, services: AlertServices, queries: AlertQueries, plan: AlertPlan, rule: AlertRule) -> None:
+        self._services = services
+        self._node = services.refreshing.node
+        self._plan = plan
+        self._wait_ms = rule.wait_ms_on(plan.source)
+        self._schedule = Schedule(queries, plan)
+        self._windows_end: int | None = None  # stays while the source is stopped
+
+    async def read(self) -> Clock | None:
+        """Return the clock of a round, or None while it is unknown which windows of the source are complete."""
+        node, precision = self._node, self._node.settings.timestamp_precision
+        ahead = from_ms(AHEAD_MS, precision)
+        if self._plan.is_silence:
+            await self._services.uptime.renew()
+            if not (uptime := node.meta.state.uptime).seen_ms:
+                raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the cluster does not accept rows")
+            now = from_ms(uptime.seen_ms, precision)
+            outages = await self._schedule.with_pauses(uptime.outages_in(precision), now)
+            return Clock(now, now, now + ahead, outages=outages)
+        now = from_ms(node.world.clock.wall_ms(), precision)
+        if self._wait_ms is None:
+            return Clock(now, now, now + ahead)
+        if (refreshed := self._services.jobs.refreshed_windows(self._plan.source.id)) is not None:
+            windows, refreshed_ms = refreshed
+            self._windows_end = windows.bounds(from_ms(refreshed_ms - self._wait_ms, precision))[0]
+        if (end := self._windows_end) is None:
+            return None
+        return Clock(end, max(now, end), max(now, end) + ahead, hidden_from=end)

@@ -1,0 +1,124 @@
+"""The work of an alert is bounded, follows the changes, and leaves room for the other alerts."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from iotdb_cluster.common.errors import CallerError
+from iotdb_cluster.coordinator.alerts import episodes, preview, readings, slices
+from iotdb_cluster.coordinator.alerts.services import AlertServices
+from iotdb_cluster.coordinator.views.trackers import TrackerClient
+from tests.coordinator.alerts.harness import DAY, HOOK, HOUR, MINUTE, SECOND, AlertTrial
+
+
+@pytest.fixture
+def trial() -> Iterator[AlertTrial]:
+    with AlertTrial() as trial:
+        yield trial
+
+
+def recorded(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> list[tuple[tuple, Any]]:
+    """Return the list to which each call of an asynchronous method adds its arguments and its result."""
+    calls, method = [], getattr(owner, name)
+
+    async def record(*arguments: Any, **options: Any) -> Any:
+        calls.append((arguments, result := await method(*arguments, **options)))
+        return result
+
+    monkeypatch.setattr(owner, name, record)
+    return calls
+
+
+def services_of(trial: AlertTrial) -> AlertServices:
+    return trial.nodes[trial.leader].coordinator.alerts._services
+
+
+def write_minutes(trial: AlertTrial, unit: str, temps: list[int]) -> None:
+    """Write one temperature per minute, up to an hour ago."""
+    trial.write(unit, *((HOUR + age * MINUTE, temp) for age, temp in enumerate(reversed(temps))))
+
+
+@pytest.mark.parametrize("condition", ["temp > 0 FOR 1h", "SILENT(temp) FOR 2h"])
+def test_a_fill_reads_each_row_about_once(trial: AlertTrial, monkeypatch: pytest.MonkeyPatch, condition: str) -> None:
+    rng, minutes, units = random.Random(4), 2 * DAY // MINUTE, 3
+    for unit in range(units):
+        period = rng.randrange(30, 60)
+        write_minutes(trial, f"u{unit}", [int(minute % period < 0.8 * period) for minute in range(minutes)])
+    reads = recorded(monkeypatch, readings.ReadingSource, "read")
+    trial.sql(f"CREATE ALERT running ON rooms WHEN {condition}")
+    trial.sql("REFRESH ALERT running")
+    assert trial.sql("SELECT count(end_time) FROM running") == [(0,)]
+    assert sum(len(rows.readings.times) for _, rows in reads) <= 1.2 * minutes * units
+
+
+def test_many_episodes_are_stored_and_replaced_in_batches(trial: AlertTrial, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(readings, "READ_BYTES_MAX", 2_000)
+    monkeypatch.setattr(slices, "SPANS_MAX", 50)
+    monkeypatch.setattr(episodes, "LOADED_EPISODES_MAX", 100)
+    monkeypatch.setattr(preview, "EPISODES_MAX", 100)
+    write_minutes(trial, "a", [1] * 300 + [0, 1] * 300 + [0])
+    batches = recorded(monkeypatch, episodes.EpisodeStore, "replace")
+    for condition, count in (("temp > 0", 301), ("temp < 1", 301), ("temp > 5", 0)):
+        trial.sql(f"CREATE OR REPLACE ALERT flaps ON rooms WHEN {condition}")
+        trial.sql("REFRESH ALERT flaps")
+        assert trial.sql("SELECT count(*) FROM flaps") == [(count,)]
+    assert max(len(spans) for (_, _, _, old, new, _), _ in batches for spans in (old, new)) <= 150
+
+    reads = recorded(monkeypatch, readings.ReadingSource, "read")
+    with pytest.raises(CallerError, match="more than 100 episodes"):
+        trial.sql("PREVIEW ALERT ON rooms WHEN temp > 0")
+    assert sum(len(rows.readings.times) for _, rows in reads if rows) < 700
+
+
+def test_a_fill_delays_neither_the_present_nor_late_rows(trial: AlertTrial) -> None:
+    trial.write("old", (DAY, 9), (DAY - MINUTE, 0))
+    trial.sql("CREATE ALERT warm ON rooms WHEN temp > 5 NOTIFY hook")
+    services = services_of(trial)
+    trial.run(services.fills.acquire())
+    trial.sql("CREATE ALERT hot ON rooms WHEN temp > 8 NOTIFY hook")
+    trial.write("new", (0, 9))
+    trial.until_told(("new", "open"), ("new", "open"))
+    trial.write("late", (3 * HOUR, 6), (2 * HOUR, 0))
+    trial.until_told(("new", "open"), ("new", "open"), ("late", "ended"))
+    assert trial.sql("SELECT unit FROM hot") == [("new",)]
+    services.fills.release()
+    trial.sql("REFRESH ALERT hot")
+    assert trial.sql("SELECT unit FROM hot ORDER BY time") == [("old",), ("new",)]
+
+
+@pytest.mark.slow
+def test_an_unchanged_table_costs_no_rounds(trial: AlertTrial, monkeypatch: pytest.MonkeyPatch) -> None:
+    trial.write("waiting", (0, 9))
+    trial.write("ahead", (-12 * MINUTE, 9), (-16 * MINUTE, 9))
+    trial.sql("CREATE ALERT warm ON rooms WHEN temp > 5 FOR 4m NOTIFY hook")
+    start = trial.now
+    trial.wait(MINUTE)
+    claims = recorded(monkeypatch, TrackerClient, "claim")
+    trial.wait(2 * MINUTE)
+    assert (claims, trial.sql("SELECT state FROM information_schema.alerts")) == ([], [("CURRENT",)])
+    trial.until_told(("waiting", "open"), within_ms=MINUTE + 10 * SECOND)
+    trial.wait(start + 11 * MINUTE - 10 * SECOND - trial.now)
+    trial.until_told(("waiting", "open"), ("ahead", "open"), within_ms=20 * SECOND)
+    assert len(claims) <= 4
+    trial.write("waiting", (0, 1))
+    trial.until_told(("waiting", "open"), ("ahead", "open"), ("waiting", "ended"))
+
+
+@pytest.mark.slow
+def test_a_late_alert_is_reported(trial: AlertTrial) -> None:
+    trial.sql("CREATE ALERT warm ON rooms WHEN temp > 5 NOTIFY hook")
+    services = services_of(trial)
+    for _ in range(2):
+        trial.run(services.present.acquire())
+    trial.write("a", (0, 9))
+    trial.poll(lambda: trial.messenger.bodies(HOOK, "failure"), 6 * MINUTE)
+    assert "five minutes" in trial.messenger.bodies(HOOK, "failure")[0]["error"]
+    assert [(item.wrong, item.what) for item in services.jobs.warnings()] == [(True, "alerts cannot run (plant.warm)")]
+    services.present.release()
+    trial.until_told(("a", "open"))
+    trial.poll(lambda: trial.messenger.bodies(HOOK, "failure")[-1]["error"] is None, MINUTE)
+    assert list(services.jobs.warnings()) == []
