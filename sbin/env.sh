@@ -28,21 +28,24 @@ exec 9<"$(dirname "$venv")"
 if command -v flock >/dev/null; then flock 9; fi  # another script may be installing
 is_current && exit 0
 
+is_supported() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null; }
+
 python=${PYTHON:-}
 if [ -z "$python" ]; then
-  for name in python3.14 python3 python3.13 python3.12 python3.11; do
-    if command -v "$name" >/dev/null && "$name" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
+  for name in python3.14 python3 python3.15; do # some dependencies have no wheels for 3.15 yet
+    if is_supported "$name"; then
       python=$name
       break
     fi
   done
 fi
-[ -n "$python" ] || die "Python 3.11 or later is needed and was not found: apt install python3"
-"$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' || die "$python is older than Python 3.11"
+[ -n "$python" ] || die "Python 3.14 or later is needed and was not found: see docs/deployment.md, Python"
+is_supported "$python" || die "$python is older than Python 3.14: see docs/deployment.md, Python"
 "$python" -c 'import venv, ensurepip' 2>/dev/null ||
-  die "$python lacks venv or pip: apt install python3-venv python3-pip"
+  die "$python lacks venv or pip: apt install python3.14-venv"
 
-if [ -e "$unfinished" ] || { [ -e "$venv" ] && ! "$venv/bin/python" -m pip --version &>/dev/null; }; then
+is_usable() { is_supported "$venv/bin/python" && "$venv/bin/python" -m pip --version &>/dev/null; }
+if [ -e "$unfinished" ] || { [ -e "$venv" ] && ! is_usable; }; then
   rm -rf "$venv"
 fi
 touch "$unfinished"
@@ -55,7 +58,7 @@ say "installing the pinned packages of requirements/$lock.lock (once; about half
   --requirement "$root/requirements/$lock.lock" || die "could not install them: see above"
 if [ "$lock" = dev ]; then
   say "installing the stock client for the tests"
-  # Its own pins allow neither Python 3.12 nor numpy 2: install it without them; the lock file has its dependencies.
+  # Its own pins allow neither this Python nor numpy 2: install it without them; the lock file has its dependencies.
   "$venv/bin/python" -m pip install --quiet --disable-pip-version-check --no-input --no-deps \
     --requirement "$root/requirements/clients.txt" || die "could not install it: see above"
   cp "$root/requirements/clients.txt" "$venv/.installed-clients"
