@@ -7,7 +7,7 @@ import statistics
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from bench.harness.launcher import Server
 from bench.harness.load import LoadOptions, create, payloads, write
@@ -18,8 +18,8 @@ CLIENTS, DEVICES, SENSORS = 10, 50, 10
 # Calls per round, over all connections. There are enough tablets for every round to include flushes.
 CALLS = {"record": 2_000, "records": 300, "tablet": 1_500}
 WRITES = {"insertRecord": "record", "insertRecords 100 x 10": "records", "insertTablet 1,000 x 10": "tablet"}
-Clusters: TypeAlias = dict[str, Server]  # by commit
-Step: TypeAlias = Callable[[str, int], Awaitable[float]]  # (commit, turn) -> ms of CPU
+type Clusters = dict[str, Server]  # by commit
+type Step = Callable[[str, int], Awaitable[float]]  # (commit, turn) -> ms of CPU
 
 
 def options(mode: str, calls: int, seed: int = 1, clients: int = CLIENTS) -> LoadOptions:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import msgspec
 
@@ -54,7 +54,7 @@ class Measurement(msgspec.Struct, omit_defaults=True):
     figures: Figures
 
 
-Results: TypeAlias = dict[str, Measurement]  # by the name of the part
+type Results = dict[str, Measurement]  # by the name of the part
 
 
 def read_results(file: Path) -> Results:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from statistics import geometric_mean
-from typing import Any, TypeAlias
+from typing import Any
 
-Figures: TypeAlias = dict[str, Any]
-Row: TypeAlias = Sequence[str | float | None]
+type Figures = dict[str, Any]
+type Row = Sequence[str | float | None]
 
 FLEET_QUERIES = {
     "device_now": "One device's newest row",

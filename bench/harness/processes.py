@@ -196,7 +196,7 @@ class Processes:
             self.loopback.configure(nodes, replication, offset or free_offset())
         self.started_s = 0.0
 
-    def __enter__(self) -> "Processes":
+    def __enter__(self) -> Processes:
         began = time.monotonic()
         self.loopback.start()
         self.started_s = time.monotonic() - began

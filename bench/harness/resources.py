@@ -31,7 +31,7 @@ def resident_bytes(pid: int) -> int:
     """Return the resident memory of a process, or 0 if it has exited."""
     try:
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * 4096
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0
 
 

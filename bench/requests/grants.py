@@ -186,7 +186,7 @@ async def run_device(
                     assert await reader.readexactly(4) == PUBACK
                     sent += 1
                     await (connected if sent == 1 else killed).wait()
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             await asyncio.sleep(RECONNECT_S)
 
 

@@ -12,13 +12,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Seque
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from bench.harness.resources import cpu_ms, memory_mb
 from bench.rush.clients import DATABASE, FAILURES, WebClient, basic_login, publish_queue
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 
-T = TypeVar("T")
 Load = Callable[[int], Coroutine[Any, Any, None]]  # the endless requests of the client with this number
 
 FIELDS = 5
@@ -81,7 +80,7 @@ class Traffic:
         self._failed = 0
         self._queue_end_ms = int(time.time() * 1_000)
 
-    async def _retry(self, attempt: Callable[[], Awaitable[T]]) -> T:
+    async def _retry[T](self, attempt: Callable[[], Awaitable[T]]) -> T:
         for _ in range(ATTEMPTS_MAX - 1):
             try:
                 return await attempt()

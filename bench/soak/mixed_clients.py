@@ -20,7 +20,7 @@ from iotdb_cluster.cli.client.connection import LoginOptions
 from iotdb_cluster.cli.local_cluster.loopback import LoopbackNode
 from iotdb_cluster.dialects import CURRENT_DIALECT
 
-Client = Generator[float, None, None]
+Client = Generator[float]
 
 DATABASE = "soak"
 TIMEOUT_S = 90

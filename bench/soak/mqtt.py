@@ -85,7 +85,7 @@ class MqttSoak:
                     while number < self._rounds:
                         await self._publish(device, number, reader, writer)
                         number += 1
-            except (OSError, asyncio.IncompleteReadError):
+            except OSError, asyncio.IncompleteReadError:
                 self._reconnects += 1
                 self._node_of[device] = (self._node_of[device] + 1) % NODES
                 await asyncio.sleep(RECONNECT_S)

@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from typing import TypeVar
 
 import numpy as np
 
@@ -16,8 +15,6 @@ from bench.harness.launcher import FAILURES, Server
 from bench.harness.measuring import WrongResult
 from bench.harness.thrift import DOUBLE, FIELD, STRING, TAG, THRIFT, ResultSet, Session
 from bench.stream.fleet import Fleet, Rows
-
-T = TypeVar("T")
 
 DATABASE = "grid"
 TIMEOUT_S = 1_800
@@ -38,7 +35,7 @@ class TableSession:
             self._session.close()
         self._session = None
 
-    def request(self, send: Callable[[Session], T]) -> T:
+    def request[T](self, send: Callable[[Session], T]) -> T:
         deadline = math.inf
         while True:
             try:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
 import msgspec
+from msgspec import Struct
 
 from bench.harness.http import AUTHORIZATION, HttpClient, metrics
 from bench.harness.launcher import FAILURES
@@ -118,7 +119,7 @@ class Installation:
         retry(lambda: self.write(line(0, meter_name(0), f"kw={kw}", self.written_ms)))
         self.latest_values[meter_name(0)] = kw
 
-    def nodetool(self, request: nodetool.Request[nodetool.ResponseT]) -> nodetool.ResponseT:
+    def nodetool[ResponseT: Struct](self, request: nodetool.Request[ResponseT]) -> ResponseT:
         try:
             response = NodetoolClient("127.0.0.1", self.processes.member(1).nodetool_port).send(request, TIMEOUT_S)
         except AdminUnreachable as error:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.sql.names import unquote
 from iotdb_cluster.tables.errors import semantic_error
@@ -22,7 +22,7 @@ class Word(NamedTuple):
     name: str = ""
 
 
-Words: TypeAlias = Sequence[Word]
+type Words = Sequence[Word]
 
 
 class Comparison(NamedTuple):

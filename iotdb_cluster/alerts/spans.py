@@ -9,7 +9,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -45,7 +45,7 @@ SPAN = np.dtype(
         ("is_stored", np.bool_),
     ]
 )
-Spans: TypeAlias = NDArray[Any]
+type Spans = NDArray[Any]
 """An array of `SPAN`."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -21,11 +21,11 @@ class PathGrant(NamedTuple):
     privilege: GroupedPrivilege
 
 
-Grant: TypeAlias = PathGrant | TagGrant
+type Grant = PathGrant | TagGrant
 """A privilege that can have a grant option. A table privilege for all devices has an empty condition."""
-Holder: TypeAlias = tuple[bool, str]
+type Holder = tuple[bool, str]
 """Whether the holder of a grant is a role, and its name."""
-Sources: TypeAlias = Mapping[str, bool]
+type Sources = Mapping[str, bool]
 """The grantors of one grant, and whether each has given the grant option."""
 
 

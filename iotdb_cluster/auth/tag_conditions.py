@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.postgres.quoting import quote_string
 from iotdb_cluster.common.sql_names import sql_name
@@ -33,7 +33,7 @@ class TagTest(NamedTuple):
         return f"{name} = {values[0]}" if len(values) == 1 else f"{name} IN ({', '.join(values)})"
 
 
-TagCondition: TypeAlias = tuple[TagTest, ...]
+type TagCondition = tuple[TagTest, ...]
 """Tests of different tags, all of which must hold."""
 
 

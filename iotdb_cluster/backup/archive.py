@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 import zstandard
@@ -23,7 +23,6 @@ from iotdb_cluster.storage import FileInfo, ShardId
 from iotdb_cluster.storage.disk.filenames import MANIFEST, parse_shard_name
 from iotdb_cluster.storage.disk.manifest import Manifest, ManifestState
 
-T = TypeVar("T")
 _SCHEMA_FILE = re.compile(r"schema-(\d+)-\d+\.ckpt")
 
 
@@ -147,7 +146,7 @@ def pack(value: object) -> bytes:
     return zstandard.ZstdCompressor(level=1, write_checksum=True).compress(msgspec.msgpack.encode(value))
 
 
-def unpack(packed: bytes, kind: type[T]) -> T:
+def unpack[T](packed: bytes, kind: type[T]) -> T:
     """Reverse `pack`."""
     return msgspec.msgpack.decode(zstandard.decompress(packed), type=kind)
 

@@ -11,7 +11,6 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -58,7 +57,6 @@ from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 OPEN_MS = 600_000  # includes flushing the group
 BARRIER_MS = 30_000
 READ_MS = 120_000
@@ -317,7 +315,7 @@ class Capturer:
     async def _serve_without_overwrites(self, request: SectionsRequest, _: Deadline) -> tuple[ShardId, ...]:
         return await self._describe(request.copy, lambda offer: offer.without_overwrites(request.indexes))
 
-    async def _describe(self, copy_id: int, read: Callable[[OfferedGroup], T]) -> T:
+    async def _describe[T](self, copy_id: int, read: Callable[[OfferedGroup], T]) -> T:
         """Run `read` on a worker. Raises CallerError unless the copy stays pinned until its end."""
         self._shared.renew(copy_id)
         description = await blocking(self._node.world, read, self._offers[copy_id])

@@ -7,7 +7,6 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import TypeVar
 
 from msgspec import UNSET, Struct, structs, to_builtins
 
@@ -63,7 +62,6 @@ from iotdb_cluster.meta import MetaState
 
 logger = logging.getLogger(__name__)
 
-_JobRequestT = TypeVar("_JobRequestT", bound=nodetool.JobRequest)
 DAMAGED_REPOSITORIES_MAX = 16
 FUTURE_MS_MAX = 60_000  # by which the operator's clock may be ahead of the cluster's
 
@@ -129,8 +127,8 @@ class BackupCommands:
             remedy = "take a backup, and run `iotdb nodetool verify` again"
             yield Finding.problem(f"the backup repository {location} is damaged", remedy)
 
-    async def _start(
-        self, work: Callable[[_JobRequestT, Job], Awaitable[Struct]], request: _JobRequestT
+    async def _start[JobRequestT: nodetool.JobRequest](
+        self, work: Callable[[JobRequestT, Job], Awaitable[Struct]], request: JobRequestT
     ) -> nodetool.JobProgress:
         _normalize_location(request)
         if isinstance(request, nodetool.Restore) and request.before_ms:

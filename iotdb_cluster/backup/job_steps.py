@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable
 from functools import partial
-from typing import TypeVar
 
 from iotdb_cluster.backup.capture import BARRIER_MS
 from iotdb_cluster.backup.jobs import SilentRepository
@@ -16,7 +15,6 @@ from iotdb_cluster.common.errors import CallerError, Status, SystemFault
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.outside_calls import NoResponse
 
-T = TypeVar("T")
 BRIEF_RETRIES = RetryPolicy(5)  # outside of a job, an outage can neither be shown nor be cancelled
 
 
@@ -52,7 +50,7 @@ def snapshots_in_use(state: MetaState) -> list[str]:
     return full + [restore.subject.snapshot for restore in state.partial_restores.pending]
 
 
-async def reporting_faults(work: Awaitable[T]) -> T:
+async def reporting_faults[T](work: Awaitable[T]) -> T:
     """Await `work`, and convert a failure of the backup's storage to an error for the operator."""
     try:
         return await work

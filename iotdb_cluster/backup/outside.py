@@ -5,13 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from iotdb_cluster.backup.mounts import backup_files
 from iotdb_cluster.runtime.outside_calls import call_outside, clean_up_outside
 from iotdb_cluster.runtime.world import File, FileSystem
-
-T = TypeVar("T")
 
 SLOWEST_BYTES_PER_S = 2_000  # a transfer at this rate is not taken to hang
 _END: Any = object()
@@ -34,7 +32,7 @@ class _Outside:
         result = call_outside(self._place, partial(method, *args, **options), extra_s=extra_s)
         return self._steps(result) if isinstance(result, Iterator) else result
 
-    def _steps(self, items: Iterator[T]) -> Iterator[T]:
+    def _steps[T](self, items: Iterator[T]) -> Iterator[T]:
         while (item := call_outside(self._place, next, items, _END)) is not _END:
             yield item
 
@@ -68,6 +66,6 @@ def outside_files(files: FileSystem, directory: str) -> FileSystem:
     return cast(FileSystem, _OutsideFiles(backup_files(files), directory))
 
 
-def outside_store(open_store: Callable[[], T], location: str, transfer_bytes: Callable[..., int]) -> T:
+def outside_store[T](open_store: Callable[[], T], location: str, transfer_bytes: Callable[..., int]) -> T:
     """Open an object store. `transfer_bytes(method, *arguments)` returns how much a call may have to transfer."""
     return cast(T, _Outside(call_outside(location, open_store), location, transfer_bytes))

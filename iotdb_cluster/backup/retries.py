@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -13,13 +12,12 @@ from iotdb_cluster.common.errors import CallerError, CorruptData, NoRoom
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 RETRY_MS = 2_000
 ROOM_WAIT_MS_MAX = 300_000  # a job must end, because a script waits for it and it blocks the node's other jobs
 _WAITING = "waiting for disk space; `iotdb doctor` names the node"
 
 
-async def retry_copy(
+async def retry_copy[T](
     node: NodeContext,
     job: Job,
     name: str,

@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 
 import click
 import msgspec
+from msgspec import Struct
 
 from iotdb_cluster.cli.client.admin_client import AdminTlsRefused, AdminUnreachable, NodetoolClient
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
@@ -45,7 +46,7 @@ class _Store(msgspec.Struct):
     file_bytes: int
 
 
-def _send(client: NodetoolClient, request: nodetool.Request[nodetool.ResponseT]) -> nodetool.ResponseT:
+def _send[ResponseT: Struct](client: NodetoolClient, request: nodetool.Request[ResponseT]) -> ResponseT:
     """Return the response to a request, or raise `CommandFailed`."""
     try:
         response = client.send(request, TIMEOUT_S)

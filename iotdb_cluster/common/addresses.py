@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import ipaddress
-from typing import TypeAlias
 
-HostPort: TypeAlias = tuple[str, int]
+type HostPort = tuple[str, int]
 
 
 def normalize_host(text: str) -> str:

@@ -11,7 +11,7 @@ import struct
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
@@ -262,7 +262,7 @@ class RowBlock(_Block):
         return Tablet(self.devices, shape, records["time"], columns, self.named)
 
 
-Block: TypeAlias = Tablet | RowBlock
+type Block = Tablet | RowBlock
 
 
 def device_numbers(block: Block) -> tuple[list[str], Int64Array]:

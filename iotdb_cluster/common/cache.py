@@ -18,12 +18,9 @@ from collections.abc import Callable, Hashable, Iterator, Sequence, Sized
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from random import Random
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from iotdb_cluster.common.errors import check
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
 SHRINK_ENTRIES_MAX = 4_096  # evictions of one `shrink`, which runs on the event loop
 SPARED_SHARE = 0.8  # of the entries that a `scanned` cache would evict
@@ -91,7 +88,7 @@ def register(name: str, cache: Clearable) -> CacheStatistics:
         return _counters[name]
 
 
-class Cache(Generic[K, V]):
+class Cache[K: Hashable, V]:
     """A thread-safe LRU cache with a limit on its entries, its bytes or both. Values must not be None.
 
     If it `grows`, `bytes_max` is its limit on a node of 1 GiB, and a larger node raises it.
@@ -221,7 +218,7 @@ class Cache(Generic[K, V]):
             self.bytes = 0
 
 
-class Memo(dict[K, V]):
+class Memo[K: Hashable, V](dict[K, V]):
     """A dict that computes missing values, so `map(memo.__getitem__, keys)` runs Python code once per key."""
 
     def __init__(self, compute: Callable[[K], V]) -> None:
@@ -238,7 +235,7 @@ def _argument_items(arguments: Sequence[object]) -> int:
     return max((len(items) // (ITEM_CHARS if isinstance(items, str | bytes) else 1) for items in sized), default=0)
 
 
-def cached(name: str | None, entries_max: int) -> Callable[[Callable[..., V]], functools._lru_cache_wrapper[V]]:
+def cached[V](name: str | None, entries_max: int) -> Callable[[Callable[..., V]], functools._lru_cache_wrapper[V]]:
     """Decorate a module-level function with a `functools.lru_cache`, whose hits run no Python code.
 
     The cache is emptied once long arguments have added `ARGUMENT_ITEMS_MAX` items. It is registered if it has a name.

@@ -6,7 +6,7 @@ Times are in ms, and a missing one means no bound. The JSON member `kind` has th
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeAlias, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -19,15 +19,15 @@ LINES_MAX = 100
 KEYS_MAX = 1_000
 PATH_CHARS_MAX = 4_096
 
-Aggregate: TypeAlias = Literal["avg", "min", "max"]
-Period: TypeAlias = Literal["hour", "day", "month"]
-_Limit: TypeAlias = Annotated[int, Meta(ge=1, le=LISTED_MAX)]
-_Index: TypeAlias = Annotated[int, Meta(ge=0, le=2**53)]
-_StepMs: TypeAlias = Annotated[int, Meta(ge=1, le=2**53)]
-_Path: TypeAlias = Annotated[str, Meta(max_length=PATH_CHARS_MAX)]
-_Paths: TypeAlias = Annotated[list[_Path], Meta(min_length=1, max_length=LINES_MAX)]
-_Keys: TypeAlias = Annotated[list[str], Meta(max_length=KEYS_MAX)]
-_Values: TypeAlias = Annotated[list[str | None], Meta(max_length=KEYS_MAX)]
+Aggregate = Literal["avg", "min", "max"]
+Period = Literal["hour", "day", "month"]
+_Limit = Annotated[int, Meta(ge=1, le=LISTED_MAX)]
+_Index = Annotated[int, Meta(ge=0, le=2**53)]
+_StepMs = Annotated[int, Meta(ge=1, le=2**53)]
+_Path = Annotated[str, Meta(max_length=PATH_CHARS_MAX)]
+_Paths = Annotated[list[_Path], Meta(min_length=1, max_length=LINES_MAX)]
+_Keys = Annotated[list[str], Meta(max_length=KEYS_MAX)]
+_Values = Annotated[list[str | None], Meta(max_length=KEYS_MAX)]
 
 
 class _Part(msgspec.Struct, frozen=True, forbid_unknown_fields=True, rename="camel"):
@@ -223,7 +223,7 @@ class SeriesLastSeen(_Request, frozen=True):
 
 
 # The result of a `RowRequest` is sent as it is. That of a `SummaryRequest` has more than a screen's link may see.
-RowRequest: TypeAlias = (
+RowRequest = (
     Extent
     | GroupCount
     | TopDevices
@@ -242,13 +242,12 @@ RowRequest: TypeAlias = (
     | SeriesPoints
     | SeriesNewest
 )
-SummaryRequest: TypeAlias = Columns | Groups | Lasting | Alerts | SeriesPage | SeriesLasting | SeriesLastSeen
-ChartRequest: TypeAlias = RowRequest | SummaryRequest
-EpisodeRequest: TypeAlias = Alerts | Episodes | OpenEpisodeCount
-RequestT = TypeVar("RequestT", bound=ChartRequest, covariant=True)
+SummaryRequest = Columns | Groups | Lasting | Alerts | SeriesPage | SeriesLasting | SeriesLastSeen
+ChartRequest = RowRequest | SummaryRequest
+EpisodeRequest = Alerts | Episodes | OpenEpisodeCount
 
 
-class ChartCall(_Part, Generic[RequestT], frozen=True):
+class ChartCall[RequestT: ChartRequest](_Part, frozen=True):
     """A request about charts, which are given as URL parameters. Only an `EpisodeRequest` can concern several."""
 
     charts: Annotated[list[str], Meta(min_length=1, max_length=CHARTS_PER_SCREEN_MAX)]

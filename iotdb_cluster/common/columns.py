@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
 from operator import itemgetter
-from typing import Any, TypeAlias, TypeVar, overload
+from typing import Any, overload
 
 import numpy as np
 import numpy.typing as npt
@@ -21,12 +21,11 @@ from iotdb_cluster.common.cache import cached
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType, DataType
 
-Array: TypeAlias = npt.NDArray[Any]
-Int64Array: TypeAlias = npt.NDArray[np.int64]
-Int32Array: TypeAlias = npt.NDArray[np.int32]
-Float64Array: TypeAlias = npt.NDArray[np.float64]
-BoolArray: TypeAlias = npt.NDArray[np.bool_]
-T = TypeVar("T")
+type Array = npt.NDArray[Any]
+type Int64Array = npt.NDArray[np.int64]
+type Int32Array = npt.NDArray[np.int32]
+type Float64Array = npt.NDArray[np.float64]
+type BoolArray = npt.NDArray[np.bool_]
 
 _PADDED_GATHER_BYTES_MIN = 32_768
 LONG_STRING_BYTES = 64  # bytes; longer strings are copied one by one, as an index per byte takes 8 times their memory
@@ -320,7 +319,7 @@ def _reencode(column: TextColumn, before: bytes, after: bytes, changing: BoolArr
     return TextColumn(offsets + growth * shifts[offsets], after)
 
 
-Values: TypeAlias = Array | TextColumn
+type Values = Array | TextColumn
 
 
 def native(values: Values) -> Values:
@@ -445,12 +444,12 @@ def concat_columns(parts: Sequence[Column]) -> Column:
     return Column(parts[0].type, concat_values([part.values for part in parts]), valid)
 
 
-def pick(items: Sequence[T], indexes: Array) -> Sequence[T]:
+def pick[T](items: Sequence[T], indexes: Array) -> Sequence[T]:
     """Return the items at these indexes."""
     return itemgetter(*indexes.tolist())(items) if len(indexes) > 1 else [items[index] for index in indexes.tolist()]
 
 
-def factorize(keys: Sequence[T]) -> tuple[list[T], Int64Array]:
+def factorize[T](keys: Sequence[T]) -> tuple[list[T], Int64Array]:
     """Return the distinct keys in order of first occurrence, and for each key its index among them."""
     distinct = list(dict.fromkeys(keys))
     if len(distinct) == len(keys):

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, unite
 
-TagPath: TypeAlias = tuple[str | None, ...]  # the values of the first tags
+type TagPath = tuple[str | None, ...]  # the values of the first tags
 
 
 def shifted_cutoff(cutoff: int, duration: int) -> int:

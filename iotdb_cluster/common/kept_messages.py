@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum, IntEnum, auto
-from typing import TypeAlias
 
 import msgspec
 
 from iotdb_cluster.common.errors import CallerError, CreationDenied
 
-KeptValue: TypeAlias = bool | int | float | str
+type KeptValue = bool | int | float | str
 
 
 class PayloadFormat(IntEnum):

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import msgspec
 
-UnstoredLines: TypeAlias = dict[int, int | None]  # by line number, how many values are not stored; None for all
+type UnstoredLines = dict[int, int | None]  # by line number, how many values are not stored; None for all
 
 
 class Fate(IntEnum):

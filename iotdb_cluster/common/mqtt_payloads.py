@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -19,7 +19,7 @@ ROWS_MAX = 10_000
 REPETITION_MAX = 64  # the values that the rows of a list inherit may take this many times the payload's size
 BARE_KEY = "value"
 NUMBER = re.compile(r"[-+]?(?:[0-9]++\.?[0-9]*+|\.[0-9]++)(?:[eE][-+]?[0-9]++)?")
-Record: TypeAlias = dict[str, Any]
+type Record = dict[str, Any]
 
 _CONTROL = re.compile(r"[\x00-\x08\x0e-\x1a]")
 # The closing quote is optional, so that an unfinished string is scanned only once.
@@ -90,7 +90,7 @@ def _limited(rows: list[Any]) -> list[Any]:
 def _decode(payload: bytes) -> Any:
     try:
         document = _decode_json(payload)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return _decode_leniently(payload)
     if type(document) not in _CONTAINERS:
         return document

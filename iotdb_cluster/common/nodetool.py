@@ -7,7 +7,7 @@ The names and the order of fields are a released format. A new field needs a def
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import Annotated, Any, ClassVar, Generic, NewType, Self, TypeAlias, TypeVar, get_args
+from typing import Annotated, Any, ClassVar, NewType, Self, get_args
 
 from msgspec import UNSET, Meta, Struct, UnsetType, field
 
@@ -15,16 +15,15 @@ from iotdb_cluster.common.findings import Finding, LocatedFinding, OutlierFindin
 from iotdb_cluster.common.retention import Retention
 from iotdb_cluster.common.warning_text import WarningText
 
-ResponseT = TypeVar("ResponseT", bound=Struct)
 Relayed = NewType("Relayed", dict[str, object])  # another node's response, which may have fields of a newer release
-Response: TypeAlias = Struct | Relayed
-Command: TypeAlias = tuple[type["Request[Any]"], Callable[[Any], Awaitable[Response]]]  # see `Request.served_by`
-_Number: TypeAlias = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
-_Count: TypeAlias = Annotated[int, Meta(ge=1, le=(1 << 63) - 1)]
-_Duration: TypeAlias = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
+type Response = Struct | Relayed
+type Command = tuple[type["Request[Any]"], Callable[[Any], Awaitable[Response]]]  # see `Request.served_by`
+type _Number = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
+type _Count = Annotated[int, Meta(ge=1, le=(1 << 63) - 1)]
+type _Duration = Annotated[int, Meta(ge=0, le=(1 << 63) - 1)]
 
 
-class Request(Struct, Generic[ResponseT], tag_field="command"):
+class Request[ResponseT: Struct](Struct, tag_field="command"):
     """The base class of requests. The tag names the command, and the type argument is the class of its response.
 
     Every argument has a default, and the same type in all commands that have it.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 import crc32c
 import msgspec
@@ -20,8 +20,7 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.sparse_columns import SparseColumn
 from iotdb_cluster.common.value_types import DataType
 
-Buffer: TypeAlias = bytes | bytearray | memoryview
-T = TypeVar("T")
+type Buffer = bytes | bytearray | memoryview
 
 VERSION = 1
 _SPARSE = 2  # since cluster level 8
@@ -113,7 +112,7 @@ def split(data: bytes | memoryview) -> tuple[memoryview, list[memoryview]]:
     return text, buffers
 
 
-def convert_json(value: Any, kind: type[T]) -> T:
+def convert_json[T](value: Any, kind: type[T]) -> T:
     """Convert a decoded JSON value to the given type. Raises CorruptData if it does not fit."""
     try:
         return msgspec.convert(value, kind)

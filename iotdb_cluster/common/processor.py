@@ -55,7 +55,7 @@ def _cpuid_lacks(flag: str) -> bool:
         import ctypes
 
         get_leaf = ctypes.CDLL(None)["__x86_get_cpuid_feature_leaf"]
-    except (ImportError, OSError, AttributeError):  # it needs glibc 2.33
+    except ImportError, OSError, AttributeError:  # it needs glibc 2.33
         return False
     get_leaf.restype = ctypes.POINTER(ctypes.c_uint)
     registers = get_leaf(leaf)

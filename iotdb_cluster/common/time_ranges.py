@@ -5,11 +5,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import pairwise
-from typing import TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 
-Intervals: TypeAlias = tuple[tuple[int, int], ...]
+type Intervals = tuple[tuple[int, int], ...]
 """Inclusive intervals of time: ascending, disjoint, and with a gap between neighbours."""
 
 ALL_TIME: Intervals = ((INT64_MIN, INT64_MAX),)

@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
 
-_Number = TypeVar("_Number", int, float)
-
-
-def tunable(default: _Number, *, tests: tuple[float, ...] = (), **presets: float) -> _Number:  # noqa: ARG001
+def tunable[Number: (int, float)](default: Number, *, tests: tuple[float, ...] = (), **presets: float) -> Number:  # noqa: ARG001
     """Return `default`, the value of a module constant that selects a path or a batch size but changes no result.
 
     `presets` gives its value in each named set of thresholds that some tests lower together. Seeded tests draw from

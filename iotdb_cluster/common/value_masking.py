@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Container, Iterator, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.lexical_rules import COMMENTS, LINE_COMMENT, UNNESTED_COMMENT, opening, unambiguous
 from iotdb_cluster.common.password_masking import MASK
 
 # Returns, for the names in a statement, those that are tags or times of its tables. All are in lower case.
-PublicColumns: TypeAlias = Callable[[Sequence[str]], Container[str]]
+type PublicColumns = Callable[[Sequence[str]], Container[str]]
 
 _SINGLE_QUOTED, _DOUBLE_QUOTED, _BACKQUOTED = map(unambiguous, "'\"`")
 _DURATION = r"(?>\d++(?:mo|ms|us|ns|[ywdhms]))++\b"

@@ -72,7 +72,7 @@ def region_of_file(path: Path) -> str | None:
     """
     try:
         zone = ZoneInfo.from_file(BytesIO(path.read_bytes()))
-    except (OSError, ValueError, struct.error):
+    except OSError, ValueError, struct.error:
         return None
     linked = os.path.realpath(path).partition("zoneinfo/")[2].removeprefix("posix/").removeprefix("right/")
     readings = [_reading_of(zone, time_s) for time_s in _COMPARED_TIMES_S]

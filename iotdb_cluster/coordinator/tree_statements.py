@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from datetime import tzinfo
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import structs
 
@@ -51,7 +51,7 @@ from iotdb_cluster.tables.errors import with_collisions
 
 BATCH_ROWS_MAX = 1_000  # INSERTs of a batch that are written in one call
 
-_UndoableHandler: TypeAlias = Callable[[Any, UndoableStatement, Deadline], Awaitable[Completion | None]]
+type _UndoableHandler = Callable[[Any, UndoableStatement, Deadline], Awaitable[Completion | None]]
 
 
 class TreeStatements:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Annotated, Any, ClassVar, Final, Generic, Self, TypeAlias, TypeVar, get_args
+from typing import Annotated, Any, ClassVar, Final, Self, get_args
 
 import msgspec
 
@@ -12,9 +12,8 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.packing import convert_json
 from iotdb_cluster.data.outcomes import DONE
 
-Outcome_co = TypeVar("Outcome_co", covariant=True)
-Count: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
-Time: TypeAlias = Annotated[int, msgspec.Meta(ge=INT64_MIN, le=INT64_MAX)]
+type Count = Annotated[int, msgspec.Meta(ge=0, le=INT64_MAX)]
+type Time = Annotated[int, msgspec.Meta(ge=INT64_MIN, le=INT64_MAX)]
 
 
 class EntryKind(IntEnum):
@@ -87,7 +86,7 @@ class EntryScope(IntEnum):
 BODY_TYPES: Final[dict[EntryKind, type[EntryBody[object]]]] = {}  # every class that declares a `kind`
 
 
-class EntryBody(msgspec.Struct, Generic[Outcome_co], frozen=True):
+class EntryBody[Outcome](msgspec.Struct, frozen=True):
     """The declaration of a kind of entry, whose fields are encoded as a JSON object.
 
     The type argument is the outcome that the entry's handler returns, and its proposer receives.
@@ -107,12 +106,10 @@ class EntryBody(msgspec.Struct, Generic[Outcome_co], frozen=True):
             BODY_TYPES[cls.kind] = cls
 
     @classmethod
-    def read_outcome(cls, value: object) -> Outcome_co:
+    def read_outcome(cls, value: object) -> Outcome:
         """Convert the JSON value with which a group responded to such an entry. Raises CorruptData."""
         try:
-            outcome: Outcome_co = msgspec.convert(
-                None if value == DONE.value else value, cls.outcome_type, str_keys=True
-            )
+            outcome: Outcome = msgspec.convert(None if value == DONE.value else value, cls.outcome_type, str_keys=True)
         except msgspec.ValidationError as error:
             raise CorruptData(f"the outcome of a {cls.kind.name} entry cannot be read: {error}") from None
         return outcome
@@ -126,5 +123,5 @@ class EntryBody(msgspec.Struct, Generic[Outcome_co], frozen=True):
         return convert_json(value, cls)
 
 
-class ListBody(EntryBody[Outcome_co], frozen=True, array_like=True, forbid_unknown_fields=True):
+class ListBody[Outcome](EntryBody[Outcome], frozen=True, array_like=True, forbid_unknown_fields=True):
     """The base class of entry bodies that are encoded as a JSON array of their fields."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TypeAlias
 
 import msgspec
 
@@ -57,4 +56,4 @@ class DevicesChanged(msgspec.Struct, frozen=True):
     deleted: Sequence[PathPattern]
 
 
-DataChange: TypeAlias = RowsWritten | RowsDeleted | RangeDeleted | PointsExpired | AttributesSet | DevicesChanged
+type DataChange = RowsWritten | RowsDeleted | RangeDeleted | PointsExpired | AttributesSet | DevicesChanged

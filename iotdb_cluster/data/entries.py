@@ -44,7 +44,7 @@ from iotdb_cluster.common.shard_keys import BUCKETS_MAX, FIRST_DEVICES_MAX
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
 from iotdb_cluster.data import change_tracking, cleanup_entries, receipt_entries, undo_entries  # noqa: F401 - entries
 from iotdb_cluster.data.blocks import decode_blocks, encode_blocks
-from iotdb_cluster.data.bodies import BODY_TYPES, Count, EntryBody, EntryKind, EntryScope, ListBody, Outcome_co, Time
+from iotdb_cluster.data.bodies import BODY_TYPES, Count, EntryBody, EntryKind, EntryScope, ListBody, Time
 from iotdb_cluster.data.correction_entries import (
     RowChange,
     encode_change,
@@ -101,7 +101,7 @@ class EntryHeader(NamedTuple):
 # --- bodies -----------------------------------------------------------------------------------------------------------
 
 
-class _SeriesBody(EntryBody[Outcome_co], frozen=True):
+class _SeriesBody[Outcome](EntryBody[Outcome], frozen=True):
     """The base class of entries with a list of series. `database` is the path of the header's database."""
 
     database: str

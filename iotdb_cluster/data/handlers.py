@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -67,8 +67,7 @@ from iotdb_cluster.storage import ShardId, Store
 from iotdb_cluster.storage.disk.restore_stage import RestoreStage
 from iotdb_cluster.storage.tombstones import ALL_SERIES
 
-Outcome = TypeVar("Outcome")
-_CreationBody: TypeAlias = entries.EnsureSeries | entries.EnsureSets | entries.CreateSeriesEntry
+type _CreationBody = entries.EnsureSeries | entries.EnsureSets | entries.CreateSeriesEntry
 
 
 @dataclass(slots=True)
@@ -132,8 +131,8 @@ class ErasedRange(NamedTuple):
     high: int = INT64_MAX
 
 
-_EntryFunction: TypeAlias = Callable[[EntryContext, Any], Outcome]
-_Erasure: TypeAlias = Callable[[entries.EntryHeader, Any, ShardId], ErasedRange | None]
+type _EntryFunction[Outcome] = Callable[[EntryContext, Any], Outcome]
+type _Erasure = Callable[[entries.EntryHeader, Any, ShardId], ErasedRange | None]
 
 
 class EntryHandler(NamedTuple):
@@ -150,7 +149,7 @@ class EntryHandler(NamedTuple):
 HANDLERS: Final[dict[EntryKind, EntryHandler]] = {}
 
 
-def _applies(
+def _applies[Outcome](
     body: type[EntryBody[Outcome]], check: _EntryFunction[object] | None = None, erases: _Erasure | None = None
 ) -> Callable[[_EntryFunction[Outcome]], _EntryFunction[Outcome]]:
     """Return a decorator that registers a function as the handler of a kind of entry."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Annotated, Any, ClassVar, Final, NamedTuple, TypeAlias, assert_never
+from typing import Annotated, Any, ClassVar, Final, NamedTuple, assert_never
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -46,7 +46,7 @@ CELL_MS: Final = 60_000  # inserts are recorded as whole cells of this width
 TRACKER_SELECTION_BYTES_MAX = 2 * MIB
 GROUP_SELECTION_BYTES_MAX = 8 * MIB
 DELETED_DEVICES_BYTES_MAX: Final = 128 * KIB  # per tracker; beyond that, the oldest deletes are forgotten
-TrackerKey: TypeAlias = tuple[int, int]  # the ids of a link and a table
+type TrackerKey = tuple[int, int]  # the ids of a link and a table
 
 
 class ClaimId(NamedTuple):

@@ -6,7 +6,7 @@ In these entries, the epoch of a `SlotRun` is the one under which the target wil
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Annotated, Any, ClassVar, NamedTuple, TypeAlias
+from typing import Annotated, Any, ClassVar, NamedTuple
 
 import msgspec
 
@@ -14,8 +14,8 @@ from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import INT64_MAX, SLOTS
 from iotdb_cluster.data.bodies import Count, EntryBody, EntryKind, EntryScope, ListBody
 
-Slot: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=SLOTS - 1)]
-MoveId: TypeAlias = Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)]
+type Slot = Annotated[int, msgspec.Meta(ge=0, le=SLOTS - 1)]
+type MoveId = Annotated[int, msgspec.Meta(ge=1, le=INT64_MAX)]
 
 
 class SlotRun(NamedTuple):
@@ -26,7 +26,7 @@ class SlotRun(NamedTuple):
     epoch: Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)]
 
 
-SlotRuns: TypeAlias = tuple[SlotRun, ...]
+type SlotRuns = tuple[SlotRun, ...]
 
 
 def runs_of(epochs: Iterable[tuple[int, int]]) -> SlotRuns:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
-SeriesFailure: TypeAlias = tuple[int, str]  # status code and message
+type SeriesFailure = tuple[int, str]  # status code and message
 
 
 class EnsuredSeries(msgspec.Struct, frozen=True):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeAlias
 
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.data.entries import EnsureSets
@@ -14,7 +13,7 @@ from iotdb_cluster.data.schema_outcomes import (
 from iotdb_cluster.data.state import DatabaseState
 from iotdb_cluster.schema import MeasurementSet, SchemaTree, devices_reached, split_device, split_path
 
-SetRequest: TypeAlias = tuple[Sequence[str], Sequence[str]]  # measurements or aliases, and the devices to look them up
+type SetRequest = tuple[Sequence[str], Sequence[str]]  # measurements or aliases, and the devices to look them up
 
 
 _NO_SERIES = SetSchema()

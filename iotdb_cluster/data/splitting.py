@@ -9,7 +9,7 @@ import operator
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from itertools import accumulate, chain
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
@@ -32,7 +32,7 @@ from iotdb_cluster.common.sparse_columns import SparseColumn, compact, take_rows
 from iotdb_cluster.data.blocks import ROW_NUMBER_BYTES, block_overhead, encoded_bytes
 from iotdb_cluster.data.entries import HEADER_BYTES
 
-RowSelection: TypeAlias = Int64Array | None
+type RowSelection = Int64Array | None
 _OVERHEAD = HEADER_BYTES + 6
 
 
@@ -58,7 +58,7 @@ class BlockPiece:
         return BlockPiece(take_rows(self.block, rows), self.origin, self.rows_in_call(numbers))
 
 
-Batch: TypeAlias = list[BlockPiece]  # the rows of one write request, in order
+type Batch = list[BlockPiece]  # the rows of one write request, in order
 
 
 def batch_of(blocks: Iterable[Block]) -> Batch:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import zlib
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -23,7 +23,7 @@ class AttributeChanges(msgspec.Struct, frozen=True, omit_defaults=True):
     reverts: int = 0  # the record whose undo this is
 
 
-StatementStep: TypeAlias = AttributeChanges | DeleteIntent
+type StatementStep = AttributeChanges | DeleteIntent
 
 
 class OpenStatement(msgspec.Struct, array_like=True):

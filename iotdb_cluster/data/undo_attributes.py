@@ -6,15 +6,14 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import takewhile
-from typing import TypeAlias
 
 from iotdb_cluster.common.cache import Memo
 
 WATCHED_ATTRIBUTES_MAX = 100_000  # values of a table; for further ones, an undo only compares the value
 PLAIN = 0  # the writer of a change that has no record
 
-_Writers: TypeAlias = tuple[int, ...]  # the record of each step that has set a value, or `PLAIN`, oldest first
-WritersByKey: TypeAlias = dict[str, dict[str, _Writers]]
+type _Writers = tuple[int, ...]  # the record of each step that has set a value, or `PLAIN`, oldest first
+type WritersByKey = dict[str, dict[str, _Writers]]
 
 
 def _followed_by(writers: _Writers, writer: int) -> _Writers:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.data.entries import DeleteIntent
@@ -43,7 +43,7 @@ class SeriesBefore(NamedTuple):
     patterns: Sequence[PathPattern]
 
 
-OldState: TypeAlias = RangeBefore | RowsBefore | SeriesBefore | AttributeChanges | None  # None for an empty shard
+type OldState = RangeBefore | RowsBefore | SeriesBefore | AttributeChanges | None  # None for an empty shard
 
 
 class QueuedCopy(NamedTuple):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -33,7 +33,7 @@ WATCHED_DEVICES_MAX = 100_000  # in a group; with more, the watches of the oldes
 SEPARATE_WATCHES_MAX = 16  # a write within more is tested against their union, which may note further cells
 _DEVICE_END = np.dtype([("hash", "<u4"), ("time", "<i8")])
 
-_ShardKey: TypeAlias = tuple[int, int]
+type _ShardKey = tuple[int, int]
 
 
 class WatchedStep(msgspec.Struct, frozen=True, array_like=True):

@@ -7,7 +7,6 @@ compare them, so the functions of a released message version must not change. Th
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeAlias
 
 import mmh3
 import numpy as np
@@ -20,7 +19,7 @@ from iotdb_cluster.links.slices import Grid
 from iotdb_cluster.storage.codecs.string_hashes import HASHED_BYTES_MAX, string_hashes
 from iotdb_cluster.storage.statistics.states import run_starts
 
-UInt64Array: TypeAlias = npt.NDArray[np.uint64]
+type UInt64Array = npt.NDArray[np.uint64]
 
 _MIXED_AT_ONCE = 16_384  # these stay in the CPU's cache
 _ROUNDS = ((np.uint64(30), np.uint64(0xBF58476D1CE4E5B9)), (np.uint64(27), np.uint64(0x94D049BB133111EB)))

@@ -7,7 +7,7 @@ and new fields are appended with defaults. Times are in the center's precision, 
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 import msgspec
 
@@ -280,11 +280,9 @@ class Bundled(_Message, frozen=True, tag=10):
     responses: tuple[Response, ...]
 
 
-TableRequest: TypeAlias = Compare | Repair | Announce
-Request: TypeAlias = Hello | Declare | Append | TableRequest | Bundle
-Response: TypeAlias = (
-    Refusal | Welcome | Declarations | Appended | Checksums | Oversized | Repaired | Decision | Bundled
-)
+type TableRequest = Compare | Repair | Announce
+type Request = Hello | Declare | Append | TableRequest | Bundle
+type Response = Refusal | Welcome | Declarations | Appended | Checksums | Oversized | Repaired | Decision | Bundled
 
 _REQUESTS: Final[msgspec.msgpack.Decoder[Request]] = msgspec.msgpack.Decoder(Request)
 _RESPONSES: Final[msgspec.msgpack.Decoder[Response]] = msgspec.msgpack.Decoder(Response)

@@ -7,7 +7,7 @@ therefore check every size before it allocates memory, which the formats of trus
 from __future__ import annotations
 
 import math
-from typing import Annotated, TypeAlias
+from typing import Annotated
 
 import msgspec
 import numpy as np
@@ -46,7 +46,7 @@ _CLASSIC_MODES = (b"\x00", b"\x10")  # the first byte of a chunk of pcodec: with
 
 
 # A list, or the header, chunk metadata and only page of pcodec's wrapped format.
-_Packed: TypeAlias = bytes | Annotated[list[Int64], msgspec.Meta(max_length=LISTED_MAX)]
+type _Packed = bytes | Annotated[list[Int64], msgspec.Meta(max_length=LISTED_MAX)]
 
 
 class Integers(msgspec.Struct, array_like=True):

@@ -9,7 +9,7 @@ import struct
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import blake2b
 from itertools import pairwise, repeat
-from typing import Annotated, NamedTuple, TypeAlias
+from typing import Annotated, NamedTuple
 
 import msgspec
 import numpy as np
@@ -43,7 +43,7 @@ SORTED_DEVICE_BYTES_MAX = 2_000  # with more rows per device, sorting their numb
 _SIZE = struct.Struct(">I")  # precedes a page, and bounds the memory of its rows
 _FLOATS = (DataType.FLOAT, DataType.DOUBLE)
 
-_Declaration: TypeAlias = tuple[str, Category, ClientType]
+type _Declaration = tuple[str, Category, ClientType]
 
 
 class UnknownDevices(Exception):
@@ -70,7 +70,7 @@ class _Stack(msgspec.Struct, array_like=True):
     values: Bits | Decimals | Strings
 
 
-_Stacks: TypeAlias = Annotated[list[_Stack], msgspec.Meta(max_length=TABLE_COLUMNS_MAX)]
+type _Stacks = Annotated[list[_Stack], msgspec.Meta(max_length=TABLE_COLUMNS_MAX)]
 
 
 class _Page(msgspec.Struct, array_like=True):

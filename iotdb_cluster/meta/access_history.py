@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Set
 from contextlib import contextmanager
 from hashlib import blake2b
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 import msgspec
 
@@ -32,7 +32,7 @@ FORMER_CHARS_MAX = 16 * MIB
 FORMER_CHARS_PER_SUBJECT_MAX = MIB
 _DESCRIBED_CHANGES = ("RenameTable", "RenameColumn", "DefineView", "DefineRollup")
 
-Subject: TypeAlias = tuple[str, str | int]
+type Subject = tuple[str, str | int]
 """What facts are about: a user or role by its name, a table by its id, or all screens."""
 SCREENS: Subject = ("screens", "")
 
@@ -94,7 +94,7 @@ class ScreenLink(_Fact, frozen=True, tag="link"):
     charts: tuple[str, ...]
 
 
-Fact: TypeAlias = Account | Membership | TableRead | PathRead | TableName | TagName | ViewQuery | ScreenLink
+type Fact = Account | Membership | TableRead | PathRead | TableName | TagName | ViewQuery | ScreenLink
 _DECODER = msgspec.json.Decoder(Fact)
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache
-from typing import Any, NoReturn, TypeVar, get_args, get_origin
+from typing import Any, NoReturn, get_args, get_origin
 
 import msgspec
 from msgspec.structs import FieldInfo
@@ -27,8 +27,6 @@ from iotdb_cluster.meta.commands import Bootstrap, BootstrapPlaced, Command, Lea
 from iotdb_cluster.meta.records import NodeAddress
 from iotdb_cluster.meta.saved_queries import without_unset_fields
 from iotdb_cluster.partition.domains import Domain
-
-T = TypeVar("T")
 
 COMMAND_VERSION = 1
 _CLASSES: dict[str, type[Command]] = {kind.__struct_config__.tag: kind for kind in get_args(Command)}
@@ -121,7 +119,7 @@ def _typed_value(head: Mapping[str, Any], name: str, kind: Any) -> object:
         raise CallerError(Status.INTERNAL_SERVER_ERROR, f"a meta command's field {name}: {error}") from None
 
 
-def checked(values: Mapping[str, Any], name: str, kind: type[T]) -> T:
+def checked[T](values: Mapping[str, Any], name: str, kind: type[T]) -> T:
     """Return a member of a command's JSON object. Raises CallerError if it is missing or has another type."""
     value = values.get(name)
     if type(value) is not kind:
@@ -136,7 +134,7 @@ def address_of(items: Sequence[Any]) -> NodeAddress:
     return NodeAddress(*items)
 
 
-def _privileges(kind: Callable[[Any], T], items: Sequence[Any]) -> list[T]:
+def _privileges[T](kind: Callable[[Any], T], items: Sequence[Any]) -> list[T]:
     try:
         return list(map(kind, items))
     except ValueError as error:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -1012,7 +1012,7 @@ class RecordUptime(_Command, tag="record_uptime"):
 
 # --- undo, since level 11 ---------------------------------------------------------------------------------------------
 
-UndoableDrop: TypeAlias = ChangeTables | DropDatabases | DropUser | DropRole
+UndoableDrop = ChangeTables | DropDatabases | DropUser | DropRole
 
 
 class DropUndoably(_Command, tag="drop_undoably"):
@@ -1108,22 +1108,18 @@ class EndErasure(_Command, tag="end_erasure"):
     begun: int
 
 
-UndoCommand: TypeAlias = DropUndoably | RecordChangedRows | BeginUndo | AdvanceUndo | EndUndo | NoteMergingRestore
-NodeCommand: TypeAlias = (
-    IdentifyCluster | RegisterNode | JoinNode | LeaveNode | LeaveNodes | RemoveNode | FinishRollback
-)
-ChangeCommand: TypeAlias = SetReplication | Rebalance | PauseChange | ResumeChange | FinishChange
-GroupCommand: TypeAlias = (
-    CreateGroup | ShiftGroup | RecordConfiguration | RemoveGroup | ForceGroup | BeginMove | EndMove
-)
-MembershipCommand: TypeAlias = NodeCommand | ChangeCommand | GroupCommand
-DatabaseCommand: TypeAlias = CreateDatabase | DropDatabases | FinishDrop | SetTtl | SetPathTtl | UnsetPathTtl
-GraceCommand: TypeAlias = AdvanceGrace | EndGrace | RecordErasure | RestoreErasure
-ContinuousCommand: TypeAlias = CreateContinuousQuery | DropContinuousQuery | EndWindow
-TemplateCommand: TypeAlias = CreateTemplate | ExtendTemplate | DropTemplate | AssignTemplate
-DefinitionCommand: TypeAlias = ChangeTables | ContinuousCommand | TemplateCommand | CreateMqttRule | DropMqttRule
-CopyCommand: TypeAlias = RecordViewSources | RecordTableHistory | RecordKeptRows | OverwriteCopy
-LinkCommand: TypeAlias = (
+UndoCommand = DropUndoably | RecordChangedRows | BeginUndo | AdvanceUndo | EndUndo | NoteMergingRestore
+NodeCommand = IdentifyCluster | RegisterNode | JoinNode | LeaveNode | LeaveNodes | RemoveNode | FinishRollback
+ChangeCommand = SetReplication | Rebalance | PauseChange | ResumeChange | FinishChange
+GroupCommand = CreateGroup | ShiftGroup | RecordConfiguration | RemoveGroup | ForceGroup | BeginMove | EndMove
+MembershipCommand = NodeCommand | ChangeCommand | GroupCommand
+DatabaseCommand = CreateDatabase | DropDatabases | FinishDrop | SetTtl | SetPathTtl | UnsetPathTtl
+GraceCommand = AdvanceGrace | EndGrace | RecordErasure | RestoreErasure
+ContinuousCommand = CreateContinuousQuery | DropContinuousQuery | EndWindow
+TemplateCommand = CreateTemplate | ExtendTemplate | DropTemplate | AssignTemplate
+DefinitionCommand = ChangeTables | ContinuousCommand | TemplateCommand | CreateMqttRule | DropMqttRule
+CopyCommand = RecordViewSources | RecordTableHistory | RecordKeptRows | OverwriteCopy
+LinkCommand = (
     CreateLink
     | CopyCommand
     | DropLink
@@ -1138,7 +1134,7 @@ LinkCommand: TypeAlias = (
     | RecordLinkGap
     | AcceptLinkGaps
 )
-SiteCommand: TypeAlias = (
+SiteCommand = (
     CreateSite
     | DropSite
     | DecideDeletes
@@ -1152,7 +1148,7 @@ SiteCommand: TypeAlias = (
     | RecordSiteContact
     | RecordTableVersions
 )
-SenderCommand: TypeAlias = (
+SenderCommand = (
     RecordViewSources
     | RecordTableHistory
     | RecordKeptRows
@@ -1162,7 +1158,7 @@ SenderCommand: TypeAlias = (
     | RecordLinkProgress
     | MarkLinkIncomplete
 )
-ReceiverCommand: TypeAlias = (
+ReceiverCommand = (
     AcceptConnection
     | RecordSiteSource
     | EndSiteBreaks
@@ -1171,7 +1167,7 @@ ReceiverCommand: TypeAlias = (
     | RecordSiteContact
     | RecordTableVersions
 )
-ReceiverChange: TypeAlias = (
+ReceiverChange = (
     CreateReceiver
     | SetReceiverUrl
     | SetReceiverOptions
@@ -1181,22 +1177,18 @@ ReceiverChange: TypeAlias = (
     | RecordToldProblems
 )
 # These are frequent, and in no cache.
-ProgressCommand: TypeAlias = ChangeMqttRecords | SenderCommand | ReceiverCommand | RecordChangedRows | RecordUptime
-BackupCommand: TypeAlias = BeginSnapshot | RecordBackup | SetBackupSchedule | EndBackupSchedule | RecordScheduledRun
-FullRestoreCommand: TypeAlias = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
-PartialRestoreCommand: TypeAlias = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
-ScreenCommand: TypeAlias = CreateScreen | DropScreen | SetScreenToken | ResumeScreens
-CredentialCommand: TypeAlias = AlterPassword | CreateSecrets | DropSecrets | DropPasswords
-UserCommand: TypeAlias = CreateUser | CreateUsers | DropUser | GrantUserPrivileges | RevokeUserPrivileges
-RoleCommand: TypeAlias = (
-    CreateRole | DropRole | GrantRoleToUser | RevokeRoleFromUser | GrantRolePrivileges | RevokeRolePrivileges
-)
-PrivilegeCommand: TypeAlias = (
-    GrantGrouped | RevokeGrouped | ChangeTablePrivileges | ChangeTagGrants | ChangeReceiverGrant
-)
-GrantCommand: TypeAlias = PrivilegeCommand | DropUser | DropRole | RevokeRoleFromUser
-AccountCommand: TypeAlias = UserCommand | RoleCommand | PrivilegeCommand
-Command: TypeAlias = (
+ProgressCommand = ChangeMqttRecords | SenderCommand | ReceiverCommand | RecordChangedRows | RecordUptime
+BackupCommand = BeginSnapshot | RecordBackup | SetBackupSchedule | EndBackupSchedule | RecordScheduledRun
+FullRestoreCommand = BeginRestore | RestoreItems | RestoreTableStorage | FinishRestore
+PartialRestoreCommand = BeginPartialRestore | StageTable | PublishTables | PublishTree | AbortPartialRestore
+ScreenCommand = CreateScreen | DropScreen | SetScreenToken | ResumeScreens
+CredentialCommand = AlterPassword | CreateSecrets | DropSecrets | DropPasswords
+UserCommand = CreateUser | CreateUsers | DropUser | GrantUserPrivileges | RevokeUserPrivileges
+RoleCommand = CreateRole | DropRole | GrantRoleToUser | RevokeRoleFromUser | GrantRolePrivileges | RevokeRolePrivileges
+PrivilegeCommand = GrantGrouped | RevokeGrouped | ChangeTablePrivileges | ChangeTagGrants | ChangeReceiverGrant
+GrantCommand = PrivilegeCommand | DropUser | DropRole | RevokeRoleFromUser
+AccountCommand = UserCommand | RoleCommand | PrivilegeCommand
+Command = (
     Bootstrap
     | BootstrapPlaced
     | MembershipCommand

@@ -8,14 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import reduce
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
 from iotdb_cluster.common.cutoffs import Cutoffs, TagPath
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
-
-T = TypeVar("T")
 
 JUMPS_MAX = 2_000  # of one database or view; beyond that, the oldest statements get the state after the first jump
 
@@ -67,12 +65,12 @@ class FreezingHistory(msgspec.Struct, omit_defaults=True):
         self.created = {view_id: moment for view_id, moment in self.created.items() if moment.log_index > index}
 
 
-def _add(jumps: list[tuple[int, T]], jump: tuple[int, T], last_undo: int, merge: Callable[[T], T]) -> None:
+def _add[T](jumps: list[tuple[int, T]], jump: tuple[int, T], last_undo: int, merge: Callable[[T], T]) -> None:
     if jumps and jumps[-1][0] > last_undo:  # no statement lies between the two
         jumps[-1] = jumps[-1][0], merge(jumps[-1][1])
     else:
         jumps[:] = [*jumps, jump][-JUMPS_MAX:]
 
 
-def _after(jumps: dict[int, list[tuple[int, T]]], index: float) -> dict[int, list[tuple[int, T]]]:
+def _after[T](jumps: dict[int, list[tuple[int, T]]], index: float) -> dict[int, list[tuple[int, T]]]:
     return {key: kept for key, own in jumps.items() if (kept := [jump for jump in own if jump[0] > index])}

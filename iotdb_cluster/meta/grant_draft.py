@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from copy import copy
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.auth import AuthState, GroupedPrivilege
 from iotdb_cluster.auth.grantors import Grant, Holder, PassedGrant, PathGrant, Sources, grant_order, with_source
@@ -19,7 +19,7 @@ from iotdb_cluster.auth.tag_grants import TagGrant
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.schema.paths import split_path
 
-AnyPrivilege: TypeAlias = GroupedPrivilege | TablePrivilege
+type AnyPrivilege = GroupedPrivilege | TablePrivilege
 ALL_PRIVILEGES: frozenset[AnyPrivilege] = frozenset((*GroupedPrivilege, *TablePrivilege))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from enum import StrEnum
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import SLOT_SALT
@@ -23,7 +23,7 @@ from iotdb_cluster.partition.table import PartitionTable
 PATHS_SHOWN_MAX = 20
 FIRST_FULL_RESTART_BELOW = 5  # release 0.4.0 wrote `full_restart` as 1, and meant clusters below this level
 # Given slots, returns the paths of the databases whose schema is in them.
-SchemasIn: TypeAlias = Callable[[set[int]], list[str]]
+type SchemasIn = Callable[[set[int]], list[str]]
 
 
 class RegistrationRefusal(StrEnum):

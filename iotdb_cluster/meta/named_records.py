@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 import msgspec
 
@@ -11,10 +11,8 @@ from iotdb_cluster.common.link_records import Link, Site
 from iotdb_cluster.common.receiver_records import Receiver
 from iotdb_cluster.tables.errors import semantic_error
 
-Record = TypeVar("Record", Link, Site, Receiver)
 
-
-class NamedRecords(Generic[Record]):
+class NamedRecords[Record: (Link, Site, Receiver)]:
     """Records by name. `noun` is what messages and the SHOW statement call one of them."""
 
     noun: ClassVar[str]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -26,7 +26,7 @@ from iotdb_cluster.meta.templates import TemplateRegistry
 from iotdb_cluster.meta.ttls import TtlRules
 from iotdb_cluster.meta.uptime import Uptime
 
-Items: TypeAlias = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON value
+type Items = Mapping[str, Mapping[str, Any]]  # section -> name -> JSON value
 
 # Sections in the order of installation: an item refers only to earlier sections.
 ACCOUNTS = ("administrator", "role", "user", "screen")

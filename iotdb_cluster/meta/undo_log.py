@@ -6,7 +6,7 @@ import math
 import re
 from collections import Counter
 from collections.abc import Hashable, Iterator, Mapping
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 from msgspec import structs
@@ -34,8 +34,6 @@ from iotdb_cluster.meta.undo_records import (
 )
 from iotdb_cluster.tables.catalog import TableColumn
 from iotdb_cluster.tables.errors import semantic_error
-
-SubjectT = TypeVar("SubjectT", bound=UndoSubject)
 
 UNDO_RECORDS_MAX = 2_000
 DROPPED_TABLES_MAX = 2 * TABLES_MAX  # in all records
@@ -87,7 +85,7 @@ class UndoLog:
             raise semantic_error(f"statement {number} can no longer be undone{reason}. Restore a backup instead")
         raise semantic_error(f"there is no statement {number}: SHOW UNDO lists the numbers")
 
-    def with_subject(self, kind: type[SubjectT]) -> Iterator[tuple[UndoRecord, SubjectT]]:
+    def with_subject[SubjectT: UndoSubject](self, kind: type[SubjectT]) -> Iterator[tuple[UndoRecord, SubjectT]]:
         """Yield the records with a kind of subject. They may be changed meanwhile."""
         return ((record, record.subject) for record in self.all() if isinstance(record.subject, kind))
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import StrEnum
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 
@@ -11,7 +11,7 @@ from iotdb_cluster.common.screens import Screen
 from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.tables.catalog import Database, Table, TableColumn
 
-Grantee: TypeAlias = tuple[bool, str]  # whether it is a role, and its name
+type Grantee = tuple[bool, str]  # whether it is a role, and its name
 
 
 class UndoOrigin(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -142,7 +142,7 @@ class Reverted(_Subject, frozen=True, tag="reverted"):
     note: str = ""
 
 
-UndoSubject: TypeAlias = ChangedRows | DroppedTables | DroppedColumn | DroppedDatabases | DroppedAccount | Reverted
+type UndoSubject = ChangedRows | DroppedTables | DroppedColumn | DroppedDatabases | DroppedAccount | Reverted
 
 
 class Interim(msgspec.Struct, frozen=True, array_like=True):

@@ -9,7 +9,7 @@ import asyncio
 import json
 import logging
 from collections.abc import Awaitable, Callable, Mapping
-from typing import NamedTuple, TypeAlias, TypedDict, cast
+from typing import NamedTuple, TypedDict, cast
 
 import msgspec
 
@@ -22,7 +22,7 @@ from iotdb_cluster.runtime.world import ListeningServer, Network, World
 logger = logging.getLogger(__name__)
 
 REQUEST_BYTES_MAX = 64 * 1024
-Arguments: TypeAlias = Mapping[str, object]  # the keys of a request that some command has, in the order received
+type Arguments = Mapping[str, object]  # the keys of a request that some command has, in the order received
 _ARGUMENT_TYPES = {
     field.name: field.type for kind in nodetool.Request.kinds() for field in msgspec.structs.fields(kind)
 }
@@ -41,7 +41,7 @@ class Sender(NamedTuple):
     login: tuple[str, str] | None
 
 
-_Handler: TypeAlias = Callable[[Arguments, Sender], Awaitable[nodetool.Response]]
+type _Handler = Callable[[Arguments, Sender], Awaitable[nodetool.Response]]
 
 
 def read_request(line: bytes | bytearray) -> Arguments:

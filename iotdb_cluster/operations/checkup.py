@@ -189,7 +189,7 @@ class Checkup:
                     file.sync()
                     durations_ms.append(now_ms() - began_ms)
             files.remove(path)
-        except (OSError, SystemFault):  # such as a full disk, which the other figures show
+        except OSError, SystemFault:  # such as a full disk, which the other figures show
             return durations_ms
         return durations_ms
 

@@ -6,7 +6,6 @@ import asyncio
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from operator import attrgetter
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -22,7 +21,6 @@ from iotdb_cluster.meta import NodeRecord
 from iotdb_cluster.rpc.client_records import NAME_CHARS_MAX
 from iotdb_cluster.runtime.world import Pool
 
-ClientT = TypeVar("ClientT", ConnectedClient, RefusedClient)
 LISTED_CLIENTS_MAX = 200  # of each kind and node; a search finds the others
 COLLECT_TIMEOUT_MS = 3_000
 LOCKED_OUT_ATTEMPTS = 3  # fewer are probably typing errors
@@ -106,7 +104,7 @@ class ClientListing:
             yield Finding(is_locked_out, f"{attempts} refused ({interface}, {reason}); {last}", remedy)
 
 
-def _matching(clients: Iterable[ClientT], text: str) -> list[ClientT]:
+def _matching[ClientT: (ConnectedClient, RefusedClient)](clients: Iterable[ClientT], text: str) -> list[ClientT]:
     text = text.casefold()
     return [
         each for each in clients if text in f"{each.interface} {each.user} {each.client_id} {each.address}".casefold()

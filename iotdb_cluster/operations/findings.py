@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from statistics import median_high, median_low
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import UNSET
 
@@ -23,7 +23,7 @@ SYNC_MS_GOOD, SYNC_MS_MAX = 10, 50
 FREE_MEMORY_FRACTION_MIN = 0.05
 NAMES_SHOWN_MAX = 8
 QUORUM_DOMAINS_MIN = 3  # replicas, and hosts or zones, that it takes to survive the loss of any one
-_Reports: TypeAlias = Sequence[tuple[nodetool.MemberCheckup, nodetool.CheckupReport]]  # of the members that responded
+type _Reports = Sequence[tuple[nodetool.MemberCheckup, nodetool.CheckupReport]]  # of the members that responded
 
 
 def findings(checkup: nodetool.ClusterCheckup, groups: nodetool.Groups) -> list[LocatedFinding]:

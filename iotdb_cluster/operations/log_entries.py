@@ -34,10 +34,10 @@ def entry_text(payload: bytes) -> str:
             text = f"{label} of storage group {header.database_id}"
         request = header.request
         return text + (f", request {request.node}/{request.start}/{request.sequence}" if request.node else "")
-    except (CorruptData, ValueError):
+    except CorruptData, ValueError:
         pass
     try:
         head, _ = unpack(payload)
-    except (CorruptData, ValueError):
+    except CorruptData, ValueError:
         return "unknown kind"
     return f"meta command {head['kind']}" if isinstance(head, dict) and "kind" in head else "meta command"

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from iotdb_cluster.backup.commands import BackupCommands
 from iotdb_cluster.backup.schedule import timing
@@ -29,7 +28,7 @@ from iotdb_cluster.operations.readiness import Readiness
 from iotdb_cluster.runtime.job_activity import JobActivity
 from iotdb_cluster.tables.line_protocol.counters import ADJUSTMENTS, REMEDIES
 
-Sample: TypeAlias = tuple[Sequence[str], "float | Durations"]
+type Sample = tuple[Sequence[str], "float | Durations"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -95,7 +95,7 @@ class Readiness:
         try:
             async with deadline.timeout():
                 await self._node.send_to_leader(group, READ_SCHEMA, request, deadline)
-        except (CallerError, TimeoutError):
+        except CallerError, TimeoutError:
             return False
         return True
 

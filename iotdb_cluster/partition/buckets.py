@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import count, filterfalse, islice, repeat
 from operator import methodcaller
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import NamedTuple, Protocol
 
 import mmh3
 import numpy as np
@@ -19,7 +19,7 @@ CACHED_LISTS_MAX = 256
 FILTER_SLOTS_PER_DEVICE = 16
 FEW_DEVICES = 16  # up to this many, a loop is faster than numpy
 
-Buckets: TypeAlias = npt.NDArray[np.uint8]
+type Buckets = npt.NDArray[np.uint8]
 
 
 class BucketLayout(NamedTuple):

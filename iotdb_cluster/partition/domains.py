@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
-DomainScope: TypeAlias = Literal["zone", "host"]
+type DomainScope = Literal["zone", "host"]
 SCOPES: tuple[DomainScope, ...] = ("zone", "host")  # in order of priority
 VOTERS_MIN = 3  # the smallest group that survives the loss of a member
 

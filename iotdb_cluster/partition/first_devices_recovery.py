@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import count, filterfalse
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -35,7 +35,7 @@ class _Constraint(NamedTuple):
         return np.where(positions < self.layout.capacity, positions // self.layout.fill == self.bucket, self.by_hash)
 
 
-_Constraints: TypeAlias = tuple[_Constraint, ...]
+type _Constraints = tuple[_Constraint, ...]
 _FREE = -1
 
 

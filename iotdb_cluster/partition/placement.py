@@ -17,7 +17,6 @@ the result.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import TypeAlias
 
 import numpy as np
 from numpy.typing import NDArray
@@ -29,8 +28,8 @@ from iotdb_cluster.partition.view import ClusterView, GroupView
 
 _META_GROUP = 0
 
-Placement: TypeAlias = dict[int, tuple[int, ...]]  # by header: the members, in ring order from the header
-_Matrix: TypeAlias = NDArray[np.int64]
+type Placement = dict[int, tuple[int, ...]]  # by header: the members, in ring order from the header
+type _Matrix = NDArray[np.int64]
 
 _SETTLED, _JOINING, _ABSENT = 0, 1, 2  # the cost of a replica on a node, by how much is left to copy
 _WITH_DATA = 4  # cost factor for a group that owns slots

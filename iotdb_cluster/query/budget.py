@@ -15,14 +15,12 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from contextvars import ContextVar
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from iotdb_cluster.common.columns import Array, Column, RowBatch, TextColumn
 from iotdb_cluster.common.errors import CallerError, OverBudget, Status
 from iotdb_cluster.common.limits import KIB, MIB, QUERY_MEMORY_BYTES, SMALL_QUERY_BYTES, SMALL_QUERY_DIVISOR
 from iotdb_cluster.runtime.cancellation import Abandoned, counter_lock, is_inline
-
-T = TypeVar("T")
 
 QUERY_KEY, NODE_KEY, PROCESS_KEY = "query_memory_mb", "node_query_memory_mb", "node_memory_mb"
 TENTATIVE_BYTES = 16 * MIB  # on a busy node, a query needs a grant to reserve more
@@ -104,7 +102,7 @@ class MemoryAccount:
                 self._node.add(size - self._engine_bytes)
                 self._engine_bytes = size
 
-    def run(self, work: Callable[..., T], *args: Any) -> T:
+    def run[T](self, work: Callable[..., T], *args: Any) -> T:
         """Call `work` on this thread and charge its reservations to this account."""
         node = self._node
         with node.lock:

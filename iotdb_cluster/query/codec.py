@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, Final, TypeAlias, assert_never
+from typing import Any, Final, assert_never
 
 import msgspec
 import numpy as np
@@ -45,7 +45,7 @@ from iotdb_cluster.storage import DeviceRows
 from iotdb_cluster.storage.rows.name_lists import decode_names
 from iotdb_cluster.storage.statistics.states import Partials, States
 
-Buffers: TypeAlias = list[memoryview]
+type Buffers = list[memoryview]
 _TIME_BITS = 0b110  # first_time and last_time in the mask of `_state_columns`
 _STATE_FIELDS = ("count", "first_time", "last_time", "sum_hi", "sum_lo", "low", "high", "first", "last")
 _COUNTERS_DECODER = msgspec.json.Decoder(dict[str, int])

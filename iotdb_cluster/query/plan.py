@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -22,8 +22,6 @@ from iotdb_cluster.query.operators.states import StateReader
 from iotdb_cluster.query.requests import Request, Steps
 
 PARTS_JOINED_MAX = tunable(64, tests=(2,))  # a fetch concatenates this many batches at a time
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -190,7 +188,7 @@ def in_memory_plan(header: PlanHeader, rows: RowBatch | None) -> QueryPlan:
     return QueryPlan(header, Memory(header.physical_types, rows))
 
 
-def drive(steps: Steps[T], respond: Callable[[Request], Any]) -> T:
+def drive[T](steps: Steps[T], respond: Callable[[Request], Any]) -> T:
     """Run query steps to completion, serving each request synchronously with `respond`, and return their result."""
     try:
         request = next(steps)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -24,8 +24,7 @@ from iotdb_cluster.schema import NO_FILTER, SeriesFilter
 from iotdb_cluster.schema.series import HIDDEN_TYPE
 from iotdb_cluster.storage.statistics.states import Needs as Needs
 
-T = TypeVar("T")
-Pairs: TypeAlias = tuple[tuple[str, str], ...]
+type Pairs = tuple[tuple[str, str], ...]
 EVERY_DEVICE = "**"  # in place of a path: all devices of a database, as if they were one
 _TYPE_NAMES = {data_type: data_type.name for data_type in DataType}
 
@@ -415,8 +414,8 @@ class Latest(_PointRequestBase, frozen=True):
         return self.low, self.high
 
 
-SingleRead: TypeAlias = ReadPages | RunFragment | Aggregate | Latest  # leaves no cursor open
-PointRequest: TypeAlias = SingleRead | OpenScan
+type SingleRead = ReadPages | RunFragment | Aggregate | Latest  # leaves no cursor open
+PointRequest = SingleRead | OpenScan
 
 
 @dataclass(frozen=True, slots=True)
@@ -578,7 +577,7 @@ class Concurrent:
     requests: list[Request]
 
 
-Request: TypeAlias = (
+type Request = (
     Concurrent
     | MatchSeries
     | MatchSets
@@ -611,5 +610,5 @@ Request: TypeAlias = (
     | ListPartitionSizes
 )
 
-Steps: TypeAlias = Generator[Request, Any, T]
+type Steps[T] = Generator[Request, Any, T]
 """A computation that yields requests, is sent their responses, and returns a T."""

@@ -248,7 +248,7 @@ class RaftCore:
         previous = progress.next - 1
         try:
             previous_term = log.term(previous)
-        except (Compacted, Unavailable):
+        except Compacted, Unavailable:
             return self._send_snapshot(to, progress)
         entries = None
         if previous < log.last_index and not (progress.state is ProgressState.REPLICATE and progress.inflights.full):

@@ -104,13 +104,13 @@ class RaftLog:
     def term_or_zero(self, index: int) -> int:
         try:
             return self.term(index)
-        except (Compacted, Unavailable):
+        except Compacted, Unavailable:
             return 0
 
     def matches(self, term: int, index: int) -> bool:
         try:
             return self.term(index) == term
-        except (Compacted, Unavailable):
+        except Compacted, Unavailable:
             return False
 
     def is_up_to_date(self, term: int, index: int) -> bool:
@@ -197,7 +197,7 @@ class RaftLog:
         while index > 0:
             try:
                 local_term = self.term(index)
-            except (Compacted, Unavailable):
+            except Compacted, Unavailable:
                 return index, 0
             if local_term <= term:
                 return index, local_term

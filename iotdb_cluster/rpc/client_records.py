@@ -6,7 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import product
-from typing import Literal, TypeAlias, get_args
+from typing import Literal, get_args
 
 from iotdb_cluster.common.addresses import client_host
 from iotdb_cluster.common.errors import CallerError, Status
@@ -14,9 +14,9 @@ from iotdb_cluster.common.findings import REPORTED_MS
 from iotdb_cluster.common.nodetool import ConnectedClient, RefusedClient
 from iotdb_cluster.common.password_masking import without_secrets
 
-ClientInterface: TypeAlias = Literal["Session API", "HTTP", "MQTT", "PostgreSQL"]
-RefusalReason: TypeAlias = Literal["password", "tls_required", "tls_handshake", "limit", "other"]
-_RefusalKey: TypeAlias = tuple[str, str, str, str]  # interface, user, client identifier and reason
+ClientInterface = Literal["Session API", "HTTP", "MQTT", "PostgreSQL"]
+RefusalReason = Literal["password", "tls_required", "tls_handshake", "limit", "other"]
+type _RefusalKey = tuple[str, str, str, str]  # interface, user, client identifier and reason
 
 REFUSALS_MAX = 1_000
 HOST_REFUSALS_MAX = 100  # a device that draws a new identifier for each attempt must not displace all others

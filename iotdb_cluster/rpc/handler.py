@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from typing import Any, Literal, Protocol, TypeAlias
+from typing import Any, Literal, Protocol
 
 from iotdb_cluster.common.addresses import HostPort
 from iotdb_cluster.common.blocks import Block, Tablet
@@ -33,8 +33,8 @@ from iotdb_cluster.rpc.mqtt_clients import MqttClientStore
 from iotdb_cluster.rpc.prepared import NamedStatements, prepared_error
 from iotdb_cluster.runtime.origins import Origin
 
-StatementKind: TypeAlias = Literal["any", "query", "update"]
-MetadataKind: TypeAlias = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
+type StatementKind = Literal["any", "query", "update"]
+type MetadataKind = Literal["METADATA_IN_JSON", "COLUMN", "ALL_COLUMNS"]
 TABLET_TABLES_MAX = 100  # that a session remembers
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Sequence
 from itertools import product
-from typing import Literal, NamedTuple, TypeAlias, get_args
+from typing import Literal, NamedTuple, get_args
 
 from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.findings import PROBLEM_MS, REPORTED_MS, Finding
@@ -15,7 +15,7 @@ from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.dialects.write_outcomes import most_severe, outcome_of
 from iotdb_cluster.rpc.handler import Session
 
-WriteInterface: TypeAlias = Literal["Session API", "SQL", "REST", "Line protocol", "MQTT", "PostgreSQL"]
+WriteInterface = Literal["Session API", "SQL", "REST", "Line protocol", "MQTT", "PostgreSQL"]
 MESSAGE_CHARS_MAX = 300
 _INSERT = re.compile(r"\s*insert\b", re.IGNORECASE)
 _REMEDIES = {

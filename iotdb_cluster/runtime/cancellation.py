@@ -11,11 +11,9 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.common.limits import INLINE_WAIT_MS_MAX
-
-T = TypeVar("T")
 
 
 class Abandoned(Exception):
@@ -74,7 +72,7 @@ class InlineAwareLock:
         self._lock.release()
 
 
-def interruptible(items: Iterable[T]) -> Iterator[T]:
+def interruptible[T](items: Iterable[T]) -> Iterator[T]:
     """Yield the items, with an interruption point before each."""
     for item in items:
         interruption_point()
@@ -92,7 +90,7 @@ class Work:
     def __init__(self) -> None:
         self.abandoned = False
 
-    def run(self, call: Callable[..., T], *args: Any) -> T:
+    def run[T](self, call: Callable[..., T], *args: Any) -> T:
         """Run `call` on the current thread, with its interruption points controlled by this `Work` object."""
         before, _thread.work = _thread.work, self
         try:
@@ -192,7 +190,7 @@ class SharedWork(Work):
         self._slots: WorkSlots | None = None
         self._until = 0.0
 
-    def run(self, call: Callable[..., T], *args: Any) -> T:
+    def run[T](self, call: Callable[..., T], *args: Any) -> T:
         self._enter(self._first)
         try:
             return super().run(call, *args)

@@ -51,7 +51,7 @@ def parse_certificates(pem: bytes) -> list[Certificate]:
             raise ValueError("a certificate is incomplete")
         try:
             certificates.append(_parse(base64.b64decode(body[1])))
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             raise ValueError("a certificate is malformed") from None
     return certificates
 

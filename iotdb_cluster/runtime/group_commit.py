@@ -13,9 +13,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 # The round in progress may be waiting for a lost leader. The next one waits for it twice as long as the previous round
 # took, within these limits.
@@ -38,7 +35,7 @@ class Round:
         self.started_ms = 0.0
 
 
-class GroupCommit(Generic[T]):
+class GroupCommit[T]:
     """A scheduler that batches concurrent writes into rounds.
 
     A write calls `start_alone`, then `enqueue` if that returned None, and `finish` in either case.

@@ -8,9 +8,6 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TypeVar
-
-T = TypeVar("T")
 
 HELD_NS_MAX = 1_000_000_000  # a longer wait, as after a stall of the process, counts as this one
 
@@ -23,7 +20,7 @@ class _Hold:
 _current_hold = ContextVar[_Hold | None]("held_write", default=None)
 
 
-async def run_held(write: Awaitable[T], duration_ns: int) -> T:
+async def run_held[T](write: Awaitable[T], duration_ns: int) -> T:
     """Await a write that has been held back for `duration_ns`."""
     hold = _Hold(min(duration_ns, HELD_NS_MAX))
     _current_hold.set(hold)

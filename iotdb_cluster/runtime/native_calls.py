@@ -12,12 +12,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from importlib.machinery import PathFinder
 from queue import SimpleQueue
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from iotdb_cluster.runtime.cancellation import Abandoned, Work
-
-Q = TypeVar("Q")
-T = TypeVar("T")
 
 INTERRUPT_EVERY_S = 0.02  # an interrupt is lost if it arrives just before the library starts its work
 ENGINE_LIBRARIES = ("pyarrow.lib", "pyarrow._compute", "_duckdb")
@@ -25,7 +22,7 @@ ENGINE_LIBRARIES = ("pyarrow.lib", "pyarrow._compute", "_duckdb")
 _loading = threading.Lock()
 
 
-class NativeCalls(Generic[Q]):
+class NativeCalls[Q]:
     """A runner of cancellable native calls on worker threads, one at a time. A call may request input from the loop.
 
     `submit` runs a function on a worker, `respond` serves a request on the event loop, and `interrupt` makes the
@@ -53,7 +50,7 @@ class NativeCalls(Generic[Q]):
         self._work.pause()
         return response
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         """Run a native call on a worker and return its result.
 
         On cancellation or an error in `respond`, the call is stopped first, and the runner must not be used again.

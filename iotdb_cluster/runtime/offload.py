@@ -12,14 +12,11 @@ import asyncio
 import math
 from collections.abc import Callable
 from concurrent.futures import Executor
-from typing import Any, Protocol, TypeVar, TypeVarTuple
+from typing import Any, Protocol
 
 from iotdb_cluster.common.limits import KIB, STATEMENT_CACHE_CHARS_MAX
 from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.world import Pool
-
-T = TypeVar("T")
-Args = TypeVarTuple("Args")
 
 UNBOUNDED_COST = math.inf  # for work that may take long regardless of its size
 INLINE_MESSAGE_BYTES_MAX = 64 * KIB  # decoding a message from another node
@@ -31,7 +28,7 @@ INLINE_CONVERTED_MAX = 20_000  # converting values or strings as arrays
 class Offloader(Protocol):
     """An executor of costly functions, usually the thread pools of `World.workers`."""
 
-    async def run(self, work: Callable[..., T], *args: Any, pool: Pool) -> T: ...
+    async def run[T](self, work: Callable[..., T], *args: Any, pool: Pool) -> T: ...
 
 
 def fits_inline(cost: float) -> bool:
@@ -39,7 +36,7 @@ def fits_inline(cost: float) -> bool:
     return cost <= 1
 
 
-async def run_by_cost(
+async def run_by_cost[*Args, T](
     workers: Offloader, cost: float, work: Callable[[*Args], T], *args: *Args, pool: Pool = Pool.SHORT
 ) -> T:
     """Return `work(*args)`, computed without suspending if its cost is at most 1, and otherwise in `pool`."""
@@ -54,7 +51,7 @@ class ExecutorOffloader:
     def __init__(self, executor: Executor | None = None) -> None:
         self._executor = executor
 
-    async def run(self, work: Callable[..., T], *args: Any, pool: Pool) -> T:
+    async def run[T](self, work: Callable[..., T], *args: Any, pool: Pool) -> T:
         del pool
         return await asyncio.get_running_loop().run_in_executor(self._executor, work, *args)
 
@@ -62,7 +59,7 @@ class ExecutorOffloader:
 class _NoWorkers:
     """Runs even costly work on the event loop. Within `Workers.inline`, it is abandoned if it takes too long."""
 
-    async def run(self, work: Callable[..., T], *args: Any, pool: Pool) -> T:
+    async def run[T](self, work: Callable[..., T], *args: Any, pool: Pool) -> T:
         del pool
         interruption_point()
         return work(*args)

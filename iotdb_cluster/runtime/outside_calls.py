@@ -14,12 +14,10 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.runtime.cancellation import Abandoned, Work, current_work
 from iotdb_cluster.runtime.threads import ThreadJob, Threads
-
-T = TypeVar("T")
 
 SILENCE_S_MAX = 180.0  # of one call; file servers take about 90 s to recover from a restart
 CANCEL_GRACE_S = 2.0  # the same, after the caller was cancelled
@@ -58,7 +56,7 @@ class _OutsideWork(Work):
             if self._hung.total() >= HUNG_CALLS_MAX:
                 raise NoResponse(f"{HUNG_CALLS_MAX} calls to other places have never returned: restart the node")
 
-    def call(self, place: str, call: Callable[[], T], extra_s: float) -> T:
+    def call[T](self, place: str, call: Callable[[], T], extra_s: float) -> T:
         with self._lock:
             self.place = place
             self.since_s = time.monotonic()
@@ -77,7 +75,7 @@ def _no_response(place: str, evidence: str) -> NoResponse:
     return NoResponse(f"{place} does not respond ({evidence}): check its server, and the mount or the network")
 
 
-def call_outside(place: str, call: Callable[..., T], *args: Any, extra_s: float = 0.0) -> T:
+def call_outside[T](place: str, call: Callable[..., T], *args: Any, extra_s: float = 0.0) -> T:
     """Make a blocking call to a place, which errors name. A large transfer may take `extra_s` longer than others.
 
     On the threads of an `OutsideThreads`, the work's caller gets `NoResponse` if the call hangs. Until it returns, the
@@ -107,7 +105,7 @@ class OutsideThreads(Threads):
         self._hung = Counter[str]()
         self._lock = threading.Lock()
 
-    async def run_watched(self, call: Callable[[], T]) -> T:
+    async def run_watched[T](self, call: Callable[[], T]) -> T:
         """Run a call on a worker thread and return its result. Raises NoResponse if an outside call hangs.
 
         A cancelled caller waits until the work has stopped, or is in an outside call that does not return promptly.

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import cached_property, partial
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 import boto3
@@ -27,7 +27,6 @@ from iotdb_cluster.runtime.cancellation import Abandoned, interruption_point
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 # After an outage, a heartbeat must get through within one timeout and one pause, before its lock counts as stale.
 CONNECT_TIMEOUT_S, READ_TIMEOUT_S = 10, 20
 # The library also applies the first timeout to each write of 128 KiB, and starts the second before all data has left.
@@ -160,7 +159,7 @@ class S3Store:
     def _key(self, folder: str, name: str) -> str:
         return "/".join(filter(None, (self._prefix, folder, name)))
 
-    def _request(self, key: str, send: Callable[[], T]) -> T:
+    def _request[T](self, key: str, send: Callable[[], T]) -> T:
         """Send a request until it succeeds or fails for good. The library's exceptions are of no fixed classes."""
         url = f"s3://{self._bucket}/{key}"
         until_s = time.monotonic() + self._retry_s

@@ -6,9 +6,8 @@ import asyncio
 import types
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
 from itertools import count
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 RECHECK_S = 0.01
 
 
@@ -19,7 +18,7 @@ class Tasks:
         self._fault = fault
         self._running: set[asyncio.Task[Any]] = set()
 
-    def start(self, work: Coroutine[Any, Any, T], name: str = "") -> asyncio.Task[T]:
+    def start[T](self, work: Coroutine[Any, Any, T], name: str = "") -> asyncio.Task[T]:
         """Run work in the background. Reports use its `name`, by default that of its function."""
         task = asyncio.get_running_loop().create_task(work, name=name or getattr(work, "__qualname__", None))
         self._running.add(task)
@@ -69,7 +68,7 @@ def _cancel_unless_pending(task: asyncio.Future[Any]) -> bool:
     return True
 
 
-async def shielded(work: Awaitable[T]) -> T:
+async def shielded[T](work: Awaitable[T]) -> T:
     """Return the result of work that continues if the caller is cancelled. Its owner must keep a reference to it.
 
     From Python 3.14 on, `asyncio.shield` reports a later exception to the loop even if the owner handles it.
@@ -81,7 +80,7 @@ async def shielded(work: Awaitable[T]) -> T:
 
 
 @types.coroutine
-def resumed(work: Coroutine[Any, Any, T], awaited: object) -> Generator[Any, None, T]:
+def resumed[T](work: Coroutine[Any, Any, T], awaited: object) -> Generator[Any, None, T]:
     """Return the result of a coroutine that this task has just started with `send`, and that has yielded `awaited`."""
     while True:
         try:
@@ -105,7 +104,7 @@ async def completes_within(work: Awaitable[object], timeout_ms: float) -> bool:
     return True
 
 
-async def watched(work: Coroutine[Any, Any, T], check: Callable[[], None], interval_ms: float) -> T:
+async def watched[T](work: Coroutine[Any, Any, T], check: Callable[[], None], interval_ms: float) -> T:
     """Return the result of `work`, calling `check` at intervals while it runs. An error of `check` cancels the work."""
     task = asyncio.get_running_loop().create_task(work)
     try:
@@ -116,7 +115,7 @@ async def watched(work: Coroutine[Any, Any, T], check: Callable[[], None], inter
         await cancel_and_wait(task)
 
 
-async def gather_all(work: Iterable[Awaitable[T]]) -> list[T]:
+async def gather_all[T](work: Iterable[Awaitable[T]]) -> list[T]:
     """Run awaitables concurrently and return their results. The first error is raised only after all have ended."""
     results = []
     for outcome in await asyncio.gather(*work, return_exceptions=True):

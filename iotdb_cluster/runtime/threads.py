@@ -11,12 +11,10 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 
-class ThreadJob(Generic[T]):
+class ThreadJob[T]:
     """A call queued for a worker thread, with the future for its result."""
 
     __slots__ = ("call", "ended", "future", "loop", "thread", "unclaimed")
@@ -67,7 +65,7 @@ class Threads:
         self._jobs: SimpleQueue[ThreadJob[Any] | None] = SimpleQueue()
         self._threads: list[threading.Thread] = []
 
-    async def run(self, call: Callable[[], T], abandon: Callable[[], None] | None = None) -> T:
+    async def run[T](self, call: Callable[[], T], abandon: Callable[[], None] | None = None) -> T:
         """Run a call on a worker thread and return its result.
 
         If the caller is cancelled, a queued call is dropped. A running call is awaited, after `abandon()` has been
@@ -86,7 +84,7 @@ class Threads:
             self.open -= 1
             del job  # as in `ThreadJob.run`
 
-    def _submit(self, call: Callable[[], T]) -> ThreadJob[T]:
+    def _submit[T](self, call: Callable[[], T]) -> ThreadJob[T]:
         """Queue a call. The caller must decrement `open` when it stops waiting."""
         job = ThreadJob(call)
         if len(self._threads) < min(self.open + 1, self._size):

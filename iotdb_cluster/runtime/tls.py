@@ -73,7 +73,7 @@ class TlsServer:
     def _accept(self) -> None:
         try:
             connection, address = self._listener.accept()
-        except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+        except BlockingIOError, InterruptedError, ConnectionAbortedError:
             return
         except OSError as error:
             logger.error("port %d is not accepting connections for %.0f s: %s", self.port, PAUSE_S, error)

@@ -5,9 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from itertools import islice
-from typing import TypeVar
-
-T = TypeVar("T")
 
 ITEMS_PER_TURN = 250  # suits items that cost as much as parsing or checking a series
 
@@ -42,7 +39,7 @@ class TurnGate:
         self._spent_ms = 0.0
         self._lock = asyncio.Lock()
 
-    async def run(self, work: Callable[[], T]) -> T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         await self._lock.acquire()
         began_ms = self._monotonic_ms()
         try:
@@ -56,7 +53,7 @@ class TurnGate:
                 asyncio.get_running_loop().call_soon(self._lock.release)
 
 
-async def paced(items: Iterable[T], per_turn: int = ITEMS_PER_TURN) -> AsyncIterator[T]:
+async def paced[T](items: Iterable[T], per_turn: int = ITEMS_PER_TURN) -> AsyncIterator[T]:
     """Yield the items, and wait for the next turn after every `per_turn` of them."""
     for count, item in enumerate(items, 1):
         yield item
@@ -64,7 +61,7 @@ async def paced(items: Iterable[T], per_turn: int = ITEMS_PER_TURN) -> AsyncIter
             await next_turn()
 
 
-async def paced_batches(items: Iterable[T], per_turn: int) -> AsyncIterator[list[T]]:
+async def paced_batches[T](items: Iterable[T], per_turn: int) -> AsyncIterator[list[T]]:
     """Yield the items in lists of `per_turn`, and wait for the next turn after each full list."""
     remaining = iter(items)
     while batch := list(islice(remaining, per_turn)):

@@ -25,7 +25,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import cache, cached_property, partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from crc32c import crc32c
 
@@ -43,7 +43,6 @@ from iotdb_cluster.runtime.sockets import check_outgoing, unacknowledged_bytes
 from iotdb_cluster.runtime.threads import Threads
 from iotdb_cluster.runtime.tls import Tls, TlsServer
 
-T = TypeVar("T")
 BACKLOG = 10_240  # connections that wait to be accepted; the kernel caps this at net.core.somaxconn
 DIRECT_BYTES_MAX = limits.MIB  # of one read; the rest goes through the cache
 _DIRECT = getattr(os, "O_DIRECT", 0)  # macOS lacks it
@@ -187,7 +186,7 @@ class Workers(Protocol):
     has_threads: bool
     """False if work runs on the event loop, as in the simulation; then it must never wait for the loop."""
 
-    async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
+    async def run[T](self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
         """Run `work` on a thread of `pool` and return its result.
 
         A cancelled caller waits until running work has ended, because the work uses resources that the caller owns.
@@ -196,7 +195,7 @@ class Workers(Protocol):
         """
         ...
 
-    def inline(self, work: Callable[[], T]) -> T:
+    def inline[T](self, work: Callable[[], T]) -> T:
         """Run presumably small work on the event loop and return its result. Raises Abandoned if it takes too long."""
         ...
 
@@ -236,7 +235,7 @@ class World:
     """Return the CPU time that all threads of the process have used."""
 
 
-async def read_outside(workers: Workers, place: str, read: Callable[..., T], *args: Any) -> T:
+async def read_outside[T](workers: Workers, place: str, read: Callable[..., T], *args: Any) -> T:
     """Read files that are not the node's own, such as certificates, on a worker. Raises NoResponse if that hangs."""
     return await workers.run(call_outside, place, read, *args, pool=Pool.OUTSIDE)
 
@@ -585,7 +584,7 @@ class RealWorkers:
         self._pools = {**{pool: Threads(size, pool.value) for pool, size in sizes.items()}, **self._outside}
         self._first, self._long = WorkSlots(limits.LONG_THREADS_FIRST), WorkSlots(limits.LONG_THREADS_TURNS)
 
-    async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
+    async def run[T](self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
         if pool is Pool.BACKUP or pool is Pool.OUTSIDE:
             return await self._outside[pool].run_watched(partial(work, *args))
         if pool is not Pool.LONG:
@@ -596,7 +595,7 @@ class RealWorkers:
     def open_tasks(self) -> Mapping[str, int]:
         return {pool.value: threads.open for pool, threads in self._pools.items()}
 
-    def inline(self, work: Callable[[], T]) -> T:
+    def inline[T](self, work: Callable[[], T]) -> T:
         return InlineWork(limits.INLINE_MS_MAX).run(work)
 
     def close(self) -> None:

@@ -9,7 +9,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import compress
 from operator import is_not
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
@@ -19,11 +19,11 @@ from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.dialects import Dialect
 from iotdb_cluster.schema.inference import LONG_FROM, InferenceRules, Value, ValueClass, convert, series_type, unquote
 
-Cell: TypeAlias = str | int | None
+type Cell = str | int | None
 """An untyped value of an insert: a literal as written, including quotes or X'0aff'; a timestamp; or null."""
-CellErrors: TypeAlias = dict[int, str]
+type CellErrors = dict[int, str]
 """The error message for each cell that is not a valid value of its column's type, by row index."""
-TimeParser: TypeAlias = Callable[[str], int]
+type TimeParser = Callable[[str], int]
 
 _INTEGER = re.compile(r"[+-]?[0-9]+")
 _DECIMAL = re.compile(r"[+-]?(?:Infinity|(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)")
@@ -177,7 +177,7 @@ def _parse_all(cells: Sequence[Any], client_type: ClientType) -> Values | None:
         numbers = np.fromiter(map(int, cells), np.int64, len(cells))
         narrowed = numbers.astype(kind.dtype)
         return narrowed if (narrowed == numbers).all() else None
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return None
 
 

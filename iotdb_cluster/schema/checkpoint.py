@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, pairwise
 from sys import intern
-from typing import Any, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -35,8 +35,7 @@ DECODED_BYTES_PER_STEP = 1 << 20  # of paths, so that they need not all be strin
 
 _ENVELOPE = packing.ChecksumEnvelope("a schema checkpoint", b"TREE", 1, 2)
 
-T = TypeVar("T")
-_Measurement: TypeAlias = tuple[str, DataType, Encoding, Compressor, str | None, Pairs]
+type _Measurement = tuple[str, DataType, Encoding, Compressor, str | None, Pairs]
 _SET = msgspec.json.Decoder(list[_Measurement])
 _LABELS = msgspec.json.Decoder(list[tuple[Pairs, Pairs, list[str]]])
 _PLAIN_DECLARATION = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor])
@@ -91,7 +90,7 @@ def _labels_line(labels: LabelSet) -> bytes:
     return msgspec.json.encode([(*pair, sharing) for pair, sharing in names.items()])
 
 
-def _dictionary_encode(pages: Iterable[list[T]], line_of: Callable[[T], bytes]) -> tuple[bytes, bytes]:
+def _dictionary_encode[T](pages: Iterable[list[T]], line_of: Callable[[T], bytes]) -> tuple[bytes, bytes]:
     """Dictionary-encode a column with one item per device. Return the distinct lines and each device's index.
 
     The indexes are stored as four byte planes, which compress better.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import compress, islice
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.cache import grown
 from iotdb_cluster.runtime.cancellation import interruption_point
@@ -17,7 +17,7 @@ PAGE_DEVICES_MAX = 1_024  # a fuller page is split in half
 UNPACKED_PAGES_MAX = 640  # per GiB of the node, for at least 320,000 devices; a larger index packs its paths
 PUT_DEVICES_MAX = 32  # for more devices of one page, rebuilding the page is faster
 
-Span: TypeAlias = tuple[str, str | None]  # the paths from low up to, not including, high; None: no limit
+type Span = tuple[str, str | None]  # the paths from low up to, not including, high; None: no limit
 ALL_DEVICES: Span = ("", None)
 
 

@@ -10,7 +10,7 @@ import re
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from itertools import compress, repeat
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.schema.globs import ANY_DEPTH, Glob, is_glob_node
@@ -18,8 +18,8 @@ from iotdb_cluster.schema.paths import PathPattern, split_path
 
 COMPILED_MAX = 1_024  # cached regular expressions
 
-Pieces: TypeAlias = tuple[str, ...]  # the literal parts of a node, around its stars
-Nodes: TypeAlias = tuple[Pieces | None, ...]  # None matches one or more nodes
+type Pieces = tuple[str, ...]  # the literal parts of a node, around its stars
+type Nodes = tuple[Pieces | None, ...]  # None matches one or more nodes
 ANY_NODE: Pieces = ("", "")
 
 _ABOVE_ALL = "\U0010ffff"

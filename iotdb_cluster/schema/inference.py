@@ -11,14 +11,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from fractions import Fraction
-from typing import TypeAlias
 
 import numpy as np
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.value_types import ClientType, DataType
 
-Value: TypeAlias = bool | int | float | bytes
+type Value = bool | int | float | bytes
 
 _BLANKS = "".join(map(chr, range(0x21)))  # the characters that Java's trim() removes
 _DECIMAL = re.compile(r"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?[fFdD]?")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from iotdb_cluster.schema.series_declaration import Labels, SeriesDeclaration
 
@@ -15,10 +15,8 @@ from iotdb_cluster.schema.series_declaration import Labels, SeriesDeclaration
 # only if it has at most this many items per edit, so building a wide device series by series takes linear time.
 COMPARED_PER_EDIT = 64
 
-V = TypeVar("V")
 
-
-class SharedMap(Generic[V]):
+class SharedMap[V]:
     """A map from measurement to value that devices share. Hashed by identity; only its `InternTable` changes it."""
 
     __slots__ = ("digest", "edits", "generation", "items", "users")
@@ -103,10 +101,8 @@ class LabelSet(SharedMap[Labels]):
 NO_MEASUREMENTS = MeasurementSet()
 NO_LABELS = LabelSet()
 
-M = TypeVar("M", bound=SharedMap[Any])
 
-
-class InternTable(Generic[M]):
+class InternTable[M: SharedMap[Any]]:
     """Interns the maps that the devices of one tree use. A map is dropped when its last device releases it.
 
     A map is copied on write, unless only the changing devices use it and no snapshot can see it.

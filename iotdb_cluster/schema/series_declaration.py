@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import lru_cache
 from sys import intern
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.schema.series import HIDDEN_ALIGNED, HIDDEN_TEMPLATE, HIDDEN_TYPE, Series, SeriesSpec
 
 INTERNED_MAX = 4_096  # recently used declarations and labels that are interned, so equal ones share an object
 
-Pairs: TypeAlias = tuple[tuple[str, str], ...]
-Labels: TypeAlias = tuple[Pairs, Pairs]  # the tags and the attributes of a series
+type Pairs = tuple[tuple[str, str], ...]
+type Labels = tuple[Pairs, Pairs]  # the tags and the attributes of a series
 
 
 _CLIENT_TYPES: dict[object, ClientType] = {key: kind for kind in ClientType for key in (kind.name, kind.value)}

@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from itertools import compress
 from operator import attrgetter
-from typing import TypeAlias
 
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.schema.device_index import ALL_DEVICES, DeviceIndex, DeviceIndexPage, Span
@@ -16,10 +15,10 @@ from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 from iotdb_cluster.schema.series_declaration import SeriesDeclaration
 from iotdb_cluster.schema.series_filter import NO_FILTER, AliasMatching, SeriesFilter, granted_series
 
-Measurements: TypeAlias = tuple[tuple[str, SeriesDeclaration], ...]  # sorted by name
-SelectedSet: TypeAlias = tuple[list[str], Measurements]  # sorted devices, and the measurements that each of them has
+type Measurements = tuple[tuple[str, SeriesDeclaration], ...]  # sorted by name
+type SelectedSet = tuple[list[str], Measurements]  # sorted devices, and the measurements that each of them has
 # path, declaration with labels, whether it matched by alias
-MatchedSeries: TypeAlias = tuple[str, SeriesDeclaration, bool]
+type MatchedSeries = tuple[str, SeriesDeclaration, bool]
 
 _ITEMS = attrgetter("items")
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import compress
-from typing import TypeAlias
 from zlib import crc32
 
 from iotdb_cluster.common.cache import Cache
@@ -20,7 +19,7 @@ BUCKET_CHARS_MAX = tunable(256 * KIB, tests=(40,))  # adding a device copies its
 BUILD_STEP_PAGES = tunable(3, tests=(1,))  # pages of the `DeviceIndex`, which take about 2 ms
 _STRING_BYTES = 49
 
-TagNodes: TypeAlias = Mapping[int, Collection[str]]
+type TagNodes = Mapping[int, Collection[str]]
 """The path nodes that some tags may have, by the position of the tag. Position 0 is directly below the database."""
 
 

@@ -115,7 +115,7 @@ def read_property_files(conf: Path) -> list[PropertyFile]:
         path = conf / name
         try:
             files.append(PropertyFile.decode(name, str(path), path.read_bytes()))
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             continue
         except OSError as error:
             raise BadConfiguration(f"cannot read {path}: {error.strerror}") from None

@@ -80,7 +80,7 @@ def running_node(home: Path, process: int = 0) -> int | None:
                 return int(file.read())
     except PermissionError:
         raise permission_error(home) from None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return None
 
@@ -125,6 +125,6 @@ def is_alive(pid: int) -> bool:
         state = (
             Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] if Path("/proc/self").exists() else "R"
         )
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return False
     return state not in ("Z", "X")

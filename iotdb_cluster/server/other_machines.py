@@ -57,6 +57,6 @@ def _knows_other_members(inventory: ProcessInventory, count: int) -> bool:
                     seen.update(
                         peers_file(files, layout.directory_of(machine, machine.system_path, number)).read() or ()
                     )
-        except (CorruptData, OSError):  # the process reports it when it starts
+        except CorruptData, OSError:  # the process reports it when it starts
             continue
     return len(seen - own) > count - len(own)  # a process that has lost its identity may be one of those seen

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import uvloop
 
@@ -19,7 +19,6 @@ from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.turns import next_turn
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 
 STOP_S_MAX = 2  # time for responses in progress to finish when the node stops
 STUCK_S = 60  # how long the node's loop may leave a probe unanswered
@@ -66,7 +65,7 @@ class NodeLoop:
     def _answer_probe(self) -> None:
         self._probed_s = None
 
-    async def run(self, work: Coroutine[Any, Any, T], *, interruptible: bool = True, is_query: bool = False) -> T:
+    async def run[T](self, work: Coroutine[Any, Any, T], *, interruptible: bool = True, is_query: bool = False) -> T:
         """Run a coroutine on the node's loop and return its result. Raises RuntimeError if the node has stopped.
 
         Cancelling the caller cancels interruptible work. Other work finishes first, so the caller keeps its permits.

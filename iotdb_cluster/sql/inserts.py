@@ -115,6 +115,6 @@ def _parse_times(literals: list[str], context: ParseContext) -> tuple[int, ...] 
             times = tuple(
                 [int(t) if t.lstrip("-").isdecimal() else time_of(t, context, lenient=True) for t in literals]
             )
-        except (CallerError, ValueError):
+        except CallerError, ValueError:
             return None
     return times if min(times) >= INT64_MIN and max(times) <= INT64_MAX else None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from lark import Lark
 from lark.exceptions import UnexpectedToken
@@ -15,8 +15,7 @@ from iotdb_cluster.common.parser_tables import lalr_parser
 from iotdb_cluster.sql.source import SOURCE, ParseSource, syntax_error
 from iotdb_cluster.sql.times import too_deep
 
-T = TypeVar("T")
-Rule: TypeAlias = Callable[..., Any]
+type Rule = Callable[..., Any]
 
 _EXPECTED_SHOWN_MAX = 16
 _TERMINAL_NAMES = {
@@ -91,7 +90,7 @@ def _mismatch_error(source: ParseSource, error: UnexpectedToken) -> CallerError:
     return syntax_error(source.text, position, f"mismatched input '{shown}' expecting {expectation}")
 
 
-def run_parser(parser: Lark, source: ParseSource, kind: type[T]) -> T:
+def run_parser[T](parser: Lark, source: ParseSource, kind: type[T]) -> T:
     """Parse the source and return its syntax tree, which must be an instance of `kind`. Raises CallerError."""
     if len(source.text) > STATEMENT_CHARS_MAX:
         raise syntax_error("", 0, f"the statement has {len(source.text)} characters, more than {STATEMENT_CHARS_MAX}")

@@ -5,14 +5,14 @@ from __future__ import annotations
 import posixpath
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import MIB
 
-Position: TypeAlias = tuple[int, int]  # (slot epoch, log index)
+type Position = tuple[int, int]  # (slot epoch, log index)
 NO_POSITION: Position = (0, 0)  # sorts before the position of every entry
-Point: TypeAlias = tuple[int, Any]  # (time, value): bool, int, float (float32 widened), or bytes for TEXT
+type Point = tuple[int, Any]  # (time, value): bool, int, float (float32 widened), or bytes for TEXT
 
 
 class ShardId(NamedTuple):

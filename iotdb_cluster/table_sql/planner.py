@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.value_types import ClientType
@@ -32,7 +31,7 @@ from iotdb_cluster.table_sql.plan.query import NO_FALLBACKS, Fallbacks, Probe, Q
 from iotdb_cluster.table_sql.plan.scans import ScanPlan
 from iotdb_cluster.tables.catalog import Table
 
-PlanExtension: TypeAlias = Callable[[Workspace, BoundQuery], BoundQuery]
+type PlanExtension = Callable[[Workspace, BoundQuery], BoundQuery]
 """Changes what a bound query computes, before any rule runs. Its identity is part of the key of a cached plan."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import ClassVar, NamedTuple, TypeAlias
+from typing import ClassVar, NamedTuple
 
 from msgspec import UNSET, UnsetType
 
@@ -15,8 +15,8 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.statement_checks import Allowed, Caller, Check
 from iotdb_cluster.tables.statements import ReadOnlyStatement, StatementOnTable, TableStatement, authorize_view
 
-TagValues: TypeAlias = Mapping[str, tuple[str, ...]]  # the sorted values that each tested tag may have
-OptionChanges: TypeAlias = Mapping[str, int | str | bool]  # new values by field of `ReceiverOptions`
+type TagValues = Mapping[str, tuple[str, ...]]  # the sorted values that each tested tag may have
+type OptionChanges = Mapping[str, int | str | bool]  # new values by field of `ReceiverOptions`
 
 
 class AlertDefinition(NamedTuple):

@@ -6,7 +6,7 @@ TIMESTAMP is int64 in the cluster's precision, DATE is date32, BLOB is large_bin
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -37,7 +37,7 @@ ARROW_TYPES: dict[ClientType, pa.DataType] = {
     ClientType.DATE: pa.date32(),
 }
 _KINDS = {arrow.id: kind for kind, arrow in ARROW_TYPES.items()}
-Cells: TypeAlias = Column | pa.Array  # a column in either form, which is converted only where that is needed
+type Cells = Column | pa.Array  # a column in either form, which is converted only where that is needed
 LABEL_TYPE = pa.dictionary(pa.int32(), pa.large_string())  # the type of tags and attributes in row batches
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from enum import IntEnum
 from functools import cached_property
-from typing import TypeAlias
 
 import msgspec
 
@@ -97,7 +96,7 @@ class TreeSource(msgspec.Struct, frozen=True, array_like=True):
     restrict: bool = False
 
 
-DeviceTests: TypeAlias = tuple[tuple[int, tuple[str, ...]], ...]
+type DeviceTests = tuple[tuple[int, tuple[str, ...]], ...]
 """Selects the devices that have, for each listed position of a tag, one of its sorted values."""
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 import msgspec
 
 from iotdb_cluster.common.cutoffs import TagPath
@@ -326,11 +324,11 @@ class ForgetExemptions(CatalogChange, frozen=True):
     exemptions: tuple[Exemption, ...]
 
 
-AlertStateChange: TypeAlias = RecordFill | RecordDelivery | ExemptDevices | ResumeDevices | ForgetExemptions
-RollupStateChange: TypeAlias = (
+AlertStateChange = RecordFill | RecordDelivery | ExemptDevices | ResumeDevices | ForgetExemptions
+RollupStateChange = (
     RecordRefresh | RecordExpiry | RecordMissed | RecordStalled | ClearSuspects | UnfreezeWindows | AlertStateChange
 )
-AnyChange: TypeAlias = (
+AnyChange = (
     CreateDatabase
     | AlterDatabase
     | DropDatabase

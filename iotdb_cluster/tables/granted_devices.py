@@ -6,7 +6,6 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain, filterfalse, product
-from typing import TypeAlias
 
 import numpy as np
 from msgspec import structs
@@ -31,7 +30,7 @@ REMEMBERED_BYTES_MAX = 16 * MIB
 _DEVICE_BYTES = 100  # this and the next are estimates, without the characters
 _VALUE_BYTES = 300
 
-TagValues: TypeAlias = frozenset[tuple[int, frozenset[str]]]
+type TagValues = frozenset[tuple[int, frozenset[str]]]
 """The positions of some tags, each with the values that it may have."""
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, TypeAlias
+from typing import Any
 
 from msgspec import UNSET
 
@@ -14,7 +14,7 @@ from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.alert_statements import condition_text, definition_of
 from iotdb_cluster.tables.catalog import INFORMATION_SCHEMA, Category, Database, Table, TableColumn
 
-Row: TypeAlias = tuple[Any, ...]
+type Row = tuple[Any, ...]
 STATUS = "USING"  # definitions change atomically, so there is no other
 
 _COLUMNS = {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import ClassVar, TypeAlias
+from typing import ClassVar
 
 from msgspec import structs
 
@@ -11,7 +11,7 @@ from iotdb_cluster.common.link_records import Link, LinkOptions, Site
 from iotdb_cluster.tables.statement_checks import Allowed, Caller
 from iotdb_cluster.tables.statements import Condition, ReadOnlyStatement, TableStatement
 
-OptionChanges: TypeAlias = Mapping[str, int | str | None]  # new values by field of `LinkOptions`
+type OptionChanges = Mapping[str, int | str | None]  # new values by field of `LinkOptions`
 
 
 def with_changes(options: LinkOptions, changes: OptionChanges) -> LinkOptions:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum
-from typing import ClassVar, NamedTuple, TypeAlias
+from typing import ClassVar, NamedTuple
 
 import msgspec
 
@@ -251,7 +251,7 @@ class CellKind(Enum):
     PARAMETER = 8  # its text is the number after the $
 
 
-Cell: TypeAlias = tuple[CellKind, str]  # the text is without quotes
+type Cell = tuple[CellKind, str]  # the text is without quotes
 
 
 class TableInsertStatement(DirectStatement, frozen=True):
@@ -331,7 +331,7 @@ class Junction(NamedTuple):
     parts: tuple[Condition, ...]
 
 
-Condition: TypeAlias = DeleteComparison | Junction
+type Condition = DeleteComparison | Junction
 
 
 # --- the catalog and the session --------------------------------------------------------------------------------------

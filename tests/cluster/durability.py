@@ -58,7 +58,7 @@ class Call:
 class Writer(threading.Thread):
     """A thread that writes new points through one node continuously, and continues after any failure."""
 
-    def __init__(self, trial: "DurabilityTrial", node: int, kind: str, number: int) -> None:
+    def __init__(self, trial: DurabilityTrial, node: int, kind: str, number: int) -> None:
         super().__init__(daemon=True)
         self._trial = trial
         self.node = node

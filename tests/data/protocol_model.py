@@ -218,11 +218,11 @@ class Schedule:
 
         self.later(deliver)
 
-    def start(self, task: Generator[Call | None, Any, None]) -> None:
+    def start(self, task: Generator[Call | None, Any]) -> None:
         self.running += 1
         self.later(lambda: self.resume(task, None, None))
 
-    def resume(self, task: Generator[Call | None, Any, None], value: Any, error: Exception | None) -> None:
+    def resume(self, task: Generator[Call | None, Any], value: Any, error: Exception | None) -> None:
         try:
             call = task.send(value) if error is None else task.throw(error)
         except StopIteration:
@@ -358,7 +358,7 @@ class Coordinator:
     def refresh_epochs(self) -> None:
         self.epochs = dict(self.world.epochs)
 
-    def any_operation(self) -> Generator[Call | None, Any, None]:
+    def any_operation(self) -> Generator[Call | None, Any]:
         draw = self.world.random.random()
         if draw < 0.5:
             return self.insert()
@@ -380,14 +380,14 @@ class Coordinator:
                 return (yield Call(slot, payload))
             except Moved:
                 self.refresh_epochs()
-            except (NotReady, Retiring):
+            except NotReady, Retiring:
                 self.refresh_epochs()
             yield None
         raise RequestAbandoned
 
     # --- inserts ------------------------------------------------------------------------------------------------------
 
-    def resolve(self) -> Generator[Call | None, Any, None]:
+    def resolve(self) -> Generator[Call | None, Any]:
         wanted = [name for name in SERIES if name not in self.types]
         if not wanted:
             return
@@ -404,7 +404,7 @@ class Coordinator:
             if isinstance(outcome, int):
                 self.types[name] = (DataType(outcome), response["epoch"])
 
-    def open(self, partition: int) -> Generator[Call | None, Any, None]:
+    def open(self, partition: int) -> Generator[Call | None, Any]:
         if partition in self.opened:
             return
         slot = SLOTS[partition]
@@ -417,7 +417,7 @@ class Coordinator:
         yield from self.propose_with_retries(lambda: (slot, encode(self.header(NO_REQUEST, partition, slot), opening)))
         self.opened.add(partition)
 
-    def insert(self) -> Generator[Call | None, Any, None]:
+    def insert(self) -> Generator[Call | None, Any]:
         """Insert a unique value into one or two cells of a random row."""
         world = self.world
         yield from self.pause()
@@ -453,7 +453,7 @@ class Coordinator:
             for _ in range(40):
                 try:
                     yield Call(SLOTS[partition], payload)
-                except (Moved, StaleSchema):
+                except Moved, StaleSchema:
                     operation.refused = True
                     return False
                 except NotReady:
@@ -468,7 +468,7 @@ class Coordinator:
 
     # --- deletes ------------------------------------------------------------------------------------------------------
 
-    def delete(self, kind: IntentKind) -> Generator[Call | None, Any, None]:
+    def delete(self, kind: IntentKind) -> Generator[Call | None, Any]:
         world = self.world
         yield from self.pause()
         names = world.random.choice([SERIES, SERIES[:1], SERIES[1:]])
@@ -486,7 +486,7 @@ class Coordinator:
             response = yield from self.propose_with_retries(
                 lambda: (SCHEMA_SLOT, encode(self.header(request, 0, SCHEMA_SLOT), body))
             )
-        except (RequestAbandoned, OutcomeUnknown):
+        except RequestAbandoned, OutcomeUnknown:
             return
         except CallerError as error:
             if error.code != Status.TIMESERIES_NOT_EXIST:
@@ -503,7 +503,7 @@ class Coordinator:
 
     # --- reads --------------------------------------------------------------------------------------------------------
 
-    def read(self) -> Generator[Call | None, Any, None]:
+    def read(self) -> Generator[Call | None, Any]:
         """Read all cells: plan at the schema slot, then read each shard at a different time."""
         world = self.world
         yield from self.pause()
@@ -520,7 +520,7 @@ class Coordinator:
                         for _ in range(world.random.randrange(4) if world.chaos else 0):
                             yield None
                         self.read_shard(partition, epoch, series, cells)
-            except (StaleSchema, Moved, NotReady):
+            except StaleSchema, Moved, NotReady:
                 yield None
                 continue
             world.reads.append(Read(begin, world.now, cells))

@@ -70,7 +70,7 @@ def _try_expression(rng: Random, kind: str, field: Field) -> Expression | None:
         if len(set(evaluate(sample).values())) == 1:
             return None
         results = evaluate(field.values)
-    except (Refused, Unspecified):
+    except Refused, Unspecified:
         return None
     return Expression(tree.sql(spell), lambda row: results[getattr(row, field.name)])
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
 from random import Random
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from tests.installation.expressions import draw_expression
 from tests.installation.model import DOORS, TEMPS, Row
@@ -16,7 +16,6 @@ from tests.installation.times import DAY, HOUR, MINUTE, Times
 
 Result = list[tuple[Any, ...]]
 GroupKey = tuple[Any, ...]
-AnyRow = TypeVar("AnyRow")
 
 
 class Condition(NamedTuple):
@@ -104,7 +103,7 @@ AGGREGATES: dict[str, tuple[str, Callable[[Sequence[Row]], Any]]] = {  # of rows
 PER_UNIT = ("earliest", "latest")  # ambiguous if two units have the same time
 
 
-def group_rows(rows: Iterable[AnyRow], key_of: Callable[[AnyRow], GroupKey]) -> dict[GroupKey, list[AnyRow]]:
+def group_rows[AnyRow](rows: Iterable[AnyRow], key_of: Callable[[AnyRow], GroupKey]) -> dict[GroupKey, list[AnyRow]]:
     """Return the rows of each key, in their given order."""
     groups: dict[GroupKey, list[AnyRow]] = {}
     for row in rows:

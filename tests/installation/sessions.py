@@ -7,7 +7,7 @@ import re
 from collections.abc import Awaitable, Callable
 from fractions import Fraction
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import convert
 
@@ -29,8 +29,6 @@ from tests.installation.queries import Result
 from tests.installation.refusals import NO_SPACE_FOR_UNDO, Refusals
 from tests.installation.wire import TIMEOUT_S, Login, RequestFailed
 from tests.simulator.client import send_admin_request
-
-T = TypeVar("T")
 
 PATIENCE_S = 150  # for any work, including the faults that overlap it
 RETRY_S = 0.3
@@ -59,7 +57,7 @@ def _model_value(cell: Any, per_ms: int) -> Any:
     return cell.decode() if isinstance(cell, bytes) else cell
 
 
-async def retry(work: str, attempt: Callable[[], Awaitable[T]]) -> T:
+async def retry[T](work: str, attempt: Callable[[], Awaitable[T]]) -> T:
     """Repeat an attempt until it does not raise RequestFailed. Raises a Violation after `PATIENCE_S`."""
     clock = asyncio.get_running_loop().time
     began = clock()

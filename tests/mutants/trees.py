@@ -12,15 +12,13 @@ from concurrent.futures import CancelledError, ThreadPoolExecutor, as_completed
 from contextlib import contextmanager
 from pathlib import Path
 from queue import SimpleQueue
-from typing import IO, TypeVar
+from typing import IO
 
 ROOT = Path(__file__).parents[2]
 TAIL_LINES = 40  # lines of output shown after an unexpected result
 FAILURE_CHARS_MAX = 200
 TREE_VARIABLE = "IOTDB_MUTANTS_OF"  # identifies the processes of a suite, including those in other sessions
 
-Task = TypeVar("Task")
-Result = TypeVar("Result")
 
 _cancelled_trees: set[Path] = set()
 
@@ -95,7 +93,7 @@ def kill_processes(tree: Path) -> None:
         time.sleep(0.01)
 
 
-def map_in_copies(
+def map_in_copies[Task, Result](
     tree: Path, run: Callable[[Path, Task], Result], tasks: Sequence[Task], jobs: int
 ) -> Iterator[tuple[Task, Result]]:
     """Run tasks in parallel, with one copy of the tree per job, and yield each with its result when it ends."""

@@ -84,5 +84,5 @@ def _watch(tree: Path, directory: Path, process: subprocess.Popen, tests: Sequen
 def _resident_bytes(pid: int) -> int:
     try:
         return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * mmap.PAGESIZE
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0  # the process has exited

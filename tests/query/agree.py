@@ -22,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from operator import methodcaller
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.query.fleet_scripts import FleetScript, Records
 from tests.query.model import Query, Refused, Row, float32
@@ -33,7 +33,6 @@ from tests.support.processes import Processes
 from tests.support.replay import Case, TranscriptSession, same
 from tests.support.tuned_nodes import tuned
 
-T = TypeVar("T")
 HOST = "127.0.0.1"
 QUERIES_PER_SCRIPT = 100  # queries of one database
 FLEET_EVERY = 5  # every fifth database is a fleet
@@ -168,7 +167,7 @@ class Server:
             peer.close()
 
 
-def on_each(servers: Sequence[Any], call: Callable[[Any], T]) -> list[T]:
+def on_each[T](servers: Sequence[Any], call: Callable[[Any], T]) -> list[T]:
     """Call each cluster on its own thread, since the clusters are independent; return the results in order."""
     with ThreadPoolExecutor(len(servers)) as pool:
         return list(pool.map(call, servers))

@@ -477,11 +477,11 @@ def test_random_peer_message_causes_no_internal_error(data: bytes) -> None:
     for read in (messages.read_raft, messages.read_call, messages.read_hello):
         try:
             read(data, 0)
-        except (MalformedMessage, CallerError):
+        except MalformedMessage, CallerError:
             continue
     try:
         messages.read_response(head + data, BINARY.message(head, 0))
-    except (MalformedMessage, CallerError):
+    except MalformedMessage, CallerError:
         return
 
 

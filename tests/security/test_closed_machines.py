@@ -63,7 +63,7 @@ class Host:
         self.run("sbin/stop-node.sh")
         self.finish(node)
 
-    def copy_secret(self, source: "Host") -> None:
+    def copy_secret(self, source: Host) -> None:
         path = f"{HOME}/conf/cluster.secret"
         self.run(f"umask 077; echo {source.run(f'cat {path}').strip()} > {path}")
 
@@ -74,7 +74,7 @@ class Host:
         findings = self.report(self.start("sbin/iotdb doctor --json || true"))["findings"]
         return [each["what"] for each in findings if "security" in each["what"] or "password of" in each["what"]]
 
-    def start_writer(self, *hosts: "Host") -> subprocess.Popen[bytes]:
+    def start_writer(self, *hosts: Host) -> subprocess.Popen[bytes]:
         addresses = " ".join(host.address for host in hosts)
         return self.start(f"{newest_python()} tests/security/remote_writer.py {HOME}/stop {PASSWORD} {addresses}")
 

@@ -99,7 +99,7 @@ async def insert(client: SimulatedClient, value: float) -> None:
     while True:
         try:
             await client.execute(f"INSERT INTO root.a.d(time, s) VALUES (1, {value})")
-        except (CallerError, OutcomeUnknown):
+        except CallerError, OutcomeUnknown:
             await asyncio.sleep(0.1)
         else:
             return

@@ -6,7 +6,7 @@ import asyncio
 import json
 import struct
 from collections.abc import Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -22,7 +22,7 @@ from tests.simulator.transport import SimulatedTransport
 SUCCESS_CODES = (200, 707)
 UNKNOWN_OUTCOME_CODES = frozenset({Status.TIME_OUT, Status.INTERNAL_SERVER_ERROR})  # the request may still take effect
 PAGE_ROWS = 100_000
-CellValue: TypeAlias = float | int | bool | bytes
+type CellValue = float | int | bool | bytes
 _FORMATS = {"BOOLEAN": "?", "INT32": "i", "INT64": "q", "FLOAT": "f", "DOUBLE": "d"}
 _TYPES = {bool: DataType.BOOLEAN, int: DataType.INT64, float: DataType.DOUBLE, bytes: DataType.TEXT}
 

@@ -7,13 +7,13 @@ import random
 import struct
 from collections.abc import Iterator
 from enum import StrEnum
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from iotdb_cluster.runtime.world import make_durable_directories, replace_file
 from tests.simulator.disk import SimulatedDisk
 from tests.simulator.pages import PAGE_BYTES
 
-DiskImage: TypeAlias = dict[str, bytes]  # the contents of files by path
+type DiskImage = dict[str, bytes]  # the contents of files by path
 
 LOG: Final = "/data/wal"
 BATCH_MAGIC: Final = b"ICLB"

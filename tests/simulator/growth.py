@@ -143,7 +143,7 @@ class GrowthScenario:
             node = self.running[name] = ComparingNode(world, settings)
             try:
                 await node.run()
-            except (NodeRejected, SettingsMismatch):  # the latter if it joins with the disks of a removed node
+            except NodeRejected, SettingsMismatch:  # the latter if it joins with the disks of a removed node
                 if name not in self.left:
                     raise
 

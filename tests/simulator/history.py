@@ -8,9 +8,8 @@ None if the action is a read that contradicts the state.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
-CellValues: TypeAlias = tuple[float | None, ...]  # one value per cell; None if it has no point
+type CellValues = tuple[float | None, ...]  # one value per cell; None if it has no point
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +71,7 @@ class CountCells:
         return state if count == self.number else None
 
 
-Action: TypeAlias = WriteCell | DeleteCells | ReadCells | ReadLast | CountCells
+type Action = WriteCell | DeleteCells | ReadCells | ReadLast | CountCells
 
 
 @dataclass(frozen=True, slots=True)

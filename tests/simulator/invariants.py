@@ -229,7 +229,7 @@ class InvariantChecker:
         try:
             entries = group.log.read(first, last + 1, TAIL_BYTES_MAX)
             before = group.log.term(first - 1)
-        except (OSError, SystemFault, Compacted, Unavailable, PowerCut):
+        except OSError, SystemFault, Compacted, Unavailable, PowerCut:
             return  # the node will hit this error itself, or has crashed and not restarted yet
         self._check_entries(name, group.id, before, entries)
 
@@ -292,7 +292,7 @@ class InvariantChecker:
                 if machine.applied == index >= machine.comparable_from:
                     try:
                         self.compare(name, group, index, machine.inner)
-                    except (OSError, SystemFault, PowerCut):
+                    except OSError, SystemFault, PowerCut:
                         continue  # the node will hit this error itself, or has crashed
         return index
 

@@ -161,7 +161,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
                 continue
             try:
                 handle._context.run(handle._callback, *handle._args)
-            except (SystemExit, KeyboardInterrupt):
+            except SystemExit, KeyboardInterrupt:
                 raise
             except BaseException as error:
                 self.call_exception_handler({"message": f"{handle!r} failed", "exception": error, "handle": handle})

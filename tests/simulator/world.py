@@ -11,7 +11,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.runtime.cancellation import Abandoned, Work
@@ -22,7 +22,6 @@ from tests.simulator.loop import NODE_RUN, NodeRun, VirtualLoop
 from tests.simulator.network import SimulatedNetwork
 from tests.simulator.syncs import SlowSyncs
 
-T = TypeVar("T")
 NodeMain = Callable[[World], Coroutine[Any, Any, Any]]
 
 WALL_START_MS: Final = 1_700_000_000_000
@@ -87,7 +86,7 @@ class SimulatedWorkers:
         self._syncs = syncs
         self.work_ms = work_ms
 
-    async def run(self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
+    async def run[T](self, work: Callable[..., T], *args: Any, pool: Pool = Pool.UPKEEP) -> T:
         """Run work after a random delay. As with threads, a cancelled caller waits until the work has ended."""
         low, high = self.work_ms
         before = self._random.uniform(low, high) / 1000
@@ -114,7 +113,7 @@ class SimulatedWorkers:
                 running.exception()
             raise
 
-    def inline(self, work: Callable[[], T]) -> T:
+    def inline[T](self, work: Callable[[], T]) -> T:
         """Run work at once, or randomly raise `Abandoned`, as if it took too long on a busy machine."""
         if self._random.random() < INLINE_ABANDONED:
             raise Abandoned
@@ -358,14 +357,14 @@ class Simulation:
         self._record_failure(run.name if run is not None else "the simulation", error)
 
     # --- running ------------------------------------------------------------------------------------------------------
-    def spawn(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn[T](self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task outside the nodes, such as a client or a fault script. Its exceptions end `run_until`."""
         task = self.loop.create_task(coroutine, context=self._context_outside_nodes())
         self._spawned[task] = None
         task.add_done_callback(self._on_spawned_done)
         return task
 
-    def spawn_on(self, name: str, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def spawn_on[T](self, name: str, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Start a task inside a running node. It pauses with the node, and a crash cancels it."""
         context = copy_context()
         context.run(NODE_RUN.set, self.nodes[name].run)
@@ -402,7 +401,7 @@ class Simulation:
         if condition is not None and not self._reached:
             raise SimulationTimeout(f"seed {self.seed}: not reached within {limit_ms:.0f} virtual ms")
 
-    def run(self, coroutine: Coroutine[Any, Any, T], limit_ms: float = 600_000.0) -> T:
+    def run[T](self, coroutine: Coroutine[Any, Any, T], limit_ms: float = 600_000.0) -> T:
         """Run the simulation until a client's coroutine has finished, and return its result."""
         task = self.spawn(coroutine)
         self.run_until(task.done, limit_ms)

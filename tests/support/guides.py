@@ -59,5 +59,5 @@ class GuideShell:
         for file in self.directory.glob("*/node*/node.pid"):
             try:
                 os.kill(int(file.read_text()), signal.SIGKILL)
-            except (ProcessLookupError, ValueError):
+            except ProcessLookupError, ValueError:
                 continue

@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from iotdb_cluster.cluster.membership.bootstrap import NodeRemoved
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
@@ -27,7 +27,6 @@ POLL_S: Final = 0.2
 FETCH_ROWS: Final = 10_000
 BACKUP: Final = "/backup"
 
-T = TypeVar("T")
 Record = dict[str, Any]  # a row of a result, by column name
 
 
@@ -88,7 +87,7 @@ class SimulatedCluster:
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
-    async def run_on(self, name: str, work: Callable[[ClusterNode], Coroutine[Any, Any, T]]) -> T:
+    async def run_on[T](self, name: str, work: Callable[[ClusterNode], Coroutine[Any, Any, T]]) -> T:
         """Run work in a node, also if the caller is cancelled. Raises CallerError if the node is down or crashes."""
         if name not in self.serving():
             raise CallerError(Status.NO_CONNECTION, f"{name} does not serve")

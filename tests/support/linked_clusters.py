@@ -16,7 +16,7 @@ with LinkedClusters() as pair:
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from iotdb_cluster.links import messages
 from tests.simulator.world import Simulation
@@ -26,8 +26,6 @@ from tests.support.simulated_wan import Fate, SimulatedWan
 LIMIT_MS = 300_000
 WEEK_MS = 604_800_000
 PASSWORD = "secret-123456"
-
-T = TypeVar("T")
 
 
 class ScriptedCluster(SimulatedCluster):
@@ -133,7 +131,7 @@ class LinkedClusters:
         for node in self.simulation.nodes.values():
             node.clock.jump(duration_ms)
 
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return self.simulation.run(work, LIMIT_MS)
 
     def wait(self, until: float | Callable[[], bool], limit_ms: float = 60_000) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import fields
 from random import Random
 from types import SimpleNamespace
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.cluster.config import NodeMemory, Settings
 from iotdb_cluster.cluster.log import DurableLog, InstallRecord
@@ -44,11 +44,10 @@ from tests.simulator.disk import SimulatedDisk
 from tests.simulator.loop import NODE_RUN, NodeRun, VirtualLoop
 from tests.simulator.world import SimulatedClock, SimulatedWorkers
 
-T = TypeVar("T")
 TICK_MS = 100
 
 
-def run_virtual(main: Callable[[], Coroutine[Any, Any, T]], limit_s: float = 600, *, debug: bool = True) -> T:
+def run_virtual[T](main: Callable[[], Coroutine[Any, Any, T]], limit_s: float = 600, *, debug: bool = True) -> T:
     """Run a coroutine to completion on an event loop with virtual time."""
     loop = VirtualLoop()
     loop.set_debug(debug)

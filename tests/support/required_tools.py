@@ -2,14 +2,11 @@
 
 import os
 from collections.abc import Generator
-from typing import TypeVar
 
 import pytest
 
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
-
-def _fail_if_skipped(report: Report) -> Report:
+def _fail_if_skipped[Report: (pytest.TestReport, pytest.CollectReport)](report: Report) -> Report:
     if os.environ.get("CI") == "true" and report.skipped and not hasattr(report, "wasxfail"):
         report.outcome = "failed"
         report.longrepr = f"{report.longrepr[2]}\nA tier must run all its tests: install this tool in .ci/with-tools"

@@ -301,7 +301,7 @@ class Rest(Interface):
         }
         try:
             response = json.loads(self.target.http("POST", "/rest/v2/insertRecords", body, self.user))
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return Reply.SEND_AGAIN
         message = response["message"].partition(" (and ")[0]
         return _reply([(response["code"], message, None)], V1_0)

@@ -162,7 +162,7 @@ class Session:
             return self._text(source, value)
         try:
             return self._parse(value, target) if source in STRING_TYPES else self._convert(source, value, target)
-        except (ValueError, OverflowError, KeyError):
+        except ValueError, OverflowError, KeyError:
             raise Refused from None
 
     def _convert(self, source, value, target):

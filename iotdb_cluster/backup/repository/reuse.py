@@ -8,7 +8,6 @@ still holds.
 from __future__ import annotations
 
 from collections.abc import Container, Hashable, Iterable, Iterator
-from typing import Generic, TypeVar
 
 import msgspec
 
@@ -20,8 +19,6 @@ from iotdb_cluster.storage import ShardId
 from iotdb_cluster.storage.disk.manifest import ManifestState
 from iotdb_cluster.storage.maintenance.file_runs import TIER_BYTES
 from iotdb_cluster.storage.shards.fingerprint import file_fingerprint, fingerprint_of
-
-UserT = TypeVar("UserT", bound=Hashable)
 
 
 class ShardCopy(msgspec.Struct, frozen=True, array_like=True):
@@ -107,7 +104,7 @@ class BaseShards:
         return ShardMatch(pinned, stored if can_stand_in else None, same_files)
 
 
-class DeadParts(Generic[UserT]):
+class DeadParts[UserT: Hashable]:
     """Finds the users of stored shared files that have a part which no shard of the new snapshot refers to.
 
     Such a part may hold values that have been deleted since. A user is a shard, or a section that has not been read.

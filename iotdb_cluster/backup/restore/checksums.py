@@ -11,8 +11,6 @@ from iotdb_cluster.cluster.transport import (
     RESTORED_SHARDS,
     Deadline,
     PeerMethod,
-    RequestT,
-    ResponseT,
     RestoredShard,
     RestoredShardsRequest,
 )
@@ -53,7 +51,9 @@ class StoredChecksums:
         responses = await gather_all(self._send(request.group, RESTORED_SHARDS, request) for request in requests)
         return {shard.key: shard for shards in responses for shard in shards}
 
-    async def _send(self, group: int, method: PeerMethod[RequestT, ResponseT], request: RequestT) -> ResponseT:
+    async def _send[RequestT, ResponseT](
+        self, group: int, method: PeerMethod[RequestT, ResponseT], request: RequestT
+    ) -> ResponseT:
         node = self._node
         return await node.leaders.run(
             group,

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from iotdb_cluster.backup.archive import Archive, ArchivedShard
 from iotdb_cluster.backup.jobs import Job
@@ -38,7 +38,6 @@ from iotdb_cluster.storage.shards.snapshot import ShardSnapshot
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 CONCURRENT_BYTES_MAX = 256 * MIB  # of the shards in the scratch directory, unless there is only one
 RETRY_MS = 60_000  # how long a step is repeated after its first failure
 DOWNLOADS_MAX = 3  # of a batch whose files this node's disk keeps damaging
@@ -250,7 +249,7 @@ class FileInstallation:
     async def _stored_shards(self) -> dict[int, RestoredShard]:
         return await self._retry(partial(self._services.checksums.shards_of, self._target.id))
 
-    async def _retry(self, step: Callable[[], Awaitable[T]], name: str = "a step of the restore") -> T:
+    async def _retry[T](self, step: Callable[[], Awaitable[T]], name: str = "a step of the restore") -> T:
         """Repeat a step while leaders change, slots move or replicas are repaired."""
         patience = None
         failures = 0

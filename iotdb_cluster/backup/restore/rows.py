@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 import numpy as np
 
@@ -28,7 +27,7 @@ from iotdb_cluster.storage.read.sources import ScanPiece
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.tables.layout import ROW_MARKER
 
-TypedSeries: TypeAlias = tuple[str, str, DataType]  # device, measurement, type
+type TypedSeries = tuple[str, str, DataType]  # device, measurement, type
 
 
 @dataclass(slots=True)

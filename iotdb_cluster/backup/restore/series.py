@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Collection, Iterator
 from itertools import islice
 from operator import itemgetter
-from typing import TypeAlias
 
 import msgspec
 
@@ -23,7 +22,7 @@ from iotdb_cluster.storage.read.checksum import CHECKSUM_MODULUS
 SERIES_PER_STEP = 500  # keeps the event loop busy for some milliseconds
 _encode = msgspec.json.Encoder(order="sorted").encode
 
-SeriesBatch: TypeAlias = tuple[list[SetCreation], list[SeriesSpec]]
+type SeriesBatch = tuple[list[SetCreation], list[SeriesSpec]]
 
 
 class PathTooLong(CallerError):

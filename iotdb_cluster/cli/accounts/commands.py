@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -23,7 +23,6 @@ from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.server.exit_codes import REFUSED, UNREACHABLE, CommandFailed
 
-_Command = TypeVar("_Command", bound=Callable[..., Any])
 SHOWN_MAX = 10  # names in a message, and warnings about a list
 _FILE = click.Path(dir_okay=False, path_type=Path)
 _formula_option = click.option(
@@ -40,7 +39,7 @@ def accounts() -> None:
     """
 
 
-def _list_options(command: _Command) -> _Command:
+def _list_options[Command: Callable[..., Any]](command: Command) -> Command:
     for add in (
         _formula_option,
         click.option("--dry-run", is_flag=True, help="Print the names in LIST, and change nothing."),

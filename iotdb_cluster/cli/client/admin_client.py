@@ -10,11 +10,12 @@ from typing import Any, NoReturn
 
 import click
 import msgspec
+from msgspec import Struct
 
 from iotdb_cluster.cli.client.port_hints import with_port_hint
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host
 from iotdb_cluster.common.errors import Status
-from iotdb_cluster.common.nodetool import Failure, Forming, Request, ResponseT
+from iotdb_cluster.common.nodetool import Failure, Forming, Request
 from iotdb_cluster.runtime import sockets
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, DONE, REFUSED, UNREACHABLE
 
@@ -76,7 +77,9 @@ class NodetoolClient:
         self.as_json = as_json
         self.received: dict[str, Any] = {}
 
-    def send(self, request: Request[ResponseT], timeout_s: float = 10) -> ResponseT | Failure | Forming:
+    def send[ResponseT: Struct](
+        self, request: Request[ResponseT], timeout_s: float = 10
+    ) -> ResponseT | Failure | Forming:
         """Send a request and return its response, or raise `AdminUnreachable`."""
         fields = msgspec.to_builtins(request)
         self.received = send_admin_request(self._host, self._port, fields, timeout_s, self._tls)
@@ -93,7 +96,7 @@ class NodetoolClient:
             address = format_host_ports(normalize_host(self._host), self._port)
             raise AdminUnreachable(f"{address}: invalid response to {request.command()}: {error}") from None
 
-    def send_or_exit_if_unreachable(
+    def send_or_exit_if_unreachable[ResponseT: Struct](
         self, request: Request[ResponseT], timeout_s: float = 10, advice: str = ""
     ) -> ResponseT | Failure | Forming:
         """Send a request and return its response. If there is none, print the error and `advice`, and exit."""
@@ -103,7 +106,9 @@ class NodetoolClient:
             text = f"nodetool: Failed to connect to '{self._host}:{self._port}' - {error}."
             exit_with(f"{text}\n{advice}" if advice else text, BAD_ARGUMENTS)
 
-    def send_or_exit(self, request: Request[ResponseT], timeout_s: float = 10, advice: str = "") -> ResponseT | Forming:
+    def send_or_exit[ResponseT: Struct](
+        self, request: Request[ResponseT], timeout_s: float = 10, advice: str = ""
+    ) -> ResponseT | Forming:
         """Send a request and return its response. On failure, print the error and exit the program.
 
         `advice` follows the error if the node does not respond.
@@ -115,7 +120,7 @@ class NodetoolClient:
             exit_with(f"error: {response.error}", UNREACHABLE)
         return response
 
-    def __call__(
+    def __call__[ResponseT: Struct](
         self, request: Request[ResponseT], timeout_s: float = 10, forming_exit_code: int = DONE, advice: str = ""
     ) -> ResponseT:
         """Like `send_or_exit`, but also report a cluster that is being created, and exit with `forming_exit_code`."""

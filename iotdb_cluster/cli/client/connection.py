@@ -403,7 +403,7 @@ class RemoteResultSet:
         finally:
             self.close()
 
-    def header_and_pages(self) -> Generator[ResultPage, None, None]:
+    def header_and_pages(self) -> Generator[ResultPage]:
         """Yield a page without rows, which gives the columns, and then all `pages`."""
         yield self.empty_page()
         yield from self.pages()

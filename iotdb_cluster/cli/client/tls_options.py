@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from iotdb_cluster.runtime.sockets import create_context
 
-_Command = TypeVar("_Command", bound=Callable[..., Any])
 _META_KEY = "iotdb.tls"
 
 
@@ -26,7 +25,7 @@ def _store_tls_context(context: click.Context, option: click.Parameter, value: b
         context.meta[_META_KEY] = create_context(ssl.Purpose.SERVER_AUTH, "")
 
 
-def tls_options(command: _Command) -> _Command:
+def tls_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Add --tls and --ca to a click command, which reads the result with `selected_tls_context`."""
     ca = click.option(
         "--ca",

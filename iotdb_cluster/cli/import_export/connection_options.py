@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -12,11 +12,10 @@ from iotdb_cluster.cli.client.connection import LoginOptions, ServerConnection
 from iotdb_cluster.cli.client.tls_options import selected_tls_context, tls_options
 from iotdb_cluster.dialects import Dialect
 
-_Command = TypeVar("_Command", bound=Callable[..., Any])
 _PROMPT_FOR_PASSWORD = "\0"
 
 
-def connection_options(command: _Command) -> _Command:
+def connection_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Add the connection and TLS options to a click command.
 
     The command receives the arguments `host`, `port`, `user`, `password` and `compact`.

@@ -43,7 +43,7 @@ def _warn(warning: WarningText) -> None:
 
 def _table_pages(
     connection: ServerConnection, query: str, *, has_types: bool
-) -> tuple[Generator[ResultPage, None, None], dict[str, Category]]:
+) -> tuple[Generator[ResultPage], dict[str, Category]]:
     """Select a table, or run a query of tables. Return the pages and, with `has_types`, the columns' categories."""
     from iotdb_cluster.cli.import_export.export_categories import result_categories, stored_categories
 
@@ -61,7 +61,7 @@ def _table_pages(
 
 def _tree_pages(
     connection: ServerConnection, sessions: ExitStack, query: str, *, checks_dialect: bool
-) -> Generator[ResultPage, None, None]:
+) -> Generator[ResultPage]:
     """Run a query of the tree, or select the series below a path, and return the pages."""
     from iotdb_cluster.cli.import_export.export_dialects import dialect_warning  # slow to load
     from iotdb_cluster.cli.import_export.export_types import current_pages
@@ -76,7 +76,7 @@ def _tree_pages(
 
 def _execute(
     connection: ServerConnection, sessions: ExitStack, query: str
-) -> tuple[str, RemoteResultSet | str | Generator[ResultPage, None, None]]:
+) -> tuple[str, RemoteResultSet | str | Generator[ResultPage]]:
     """Execute the QUERY argument, and return the statement and its result. A path selects all series below it."""
     from iotdb_cluster.cli.import_export.export_paths import (  # slow to load
         execute_by_device,

@@ -36,7 +36,7 @@ def has_mixed_types(error: RequestRefused) -> bool:
 
 def mixed_pages(
     current: ServerConnection, scope: str, where: str, warn: Callable[[WarningText], None]
-) -> Generator[ResultPage, None, None]:
+) -> Generator[ResultPage]:
     """Yield a page without rows, for its header, and then the rows of all devices in `scope`."""
     devices = _measurements_by_device(current, scope)
     measurements = sorted(

@@ -72,7 +72,7 @@ def _try_parse_select(statement: str) -> Query | None:
 
 def execute_by_device(
     current: ServerConnection, statement: DeviceSelect, warn: Callable[[WarningText], None]
-) -> RemoteResultSet | str | Generator[ResultPage, None, None]:
+) -> RemoteResultSet | str | Generator[ResultPage]:
     """Run the statement with ALIGN BY DEVICE.
 
     If a measurement has several types, run it as it is; if that is too wide as well, return `mixed_pages`.

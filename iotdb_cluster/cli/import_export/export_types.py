@@ -42,7 +42,7 @@ _DEVICE = "Device"
 
 def current_pages(
     connection: ServerConnection, statement: str, results: RemoteResultSet, warn: Callable[[WarningText], None]
-) -> Generator[ResultPage, None, None]:
+) -> Generator[ResultPage]:
     """Yield an empty header page and then the result's pages, with the names and types of the current dialect."""
     select = None if results.dialect.exact_patterns else parsed_select(statement, connection)
     if select is None or select.last:

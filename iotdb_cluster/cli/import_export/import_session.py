@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from thriftpy2.thrift import TApplicationException
 
@@ -30,7 +30,6 @@ RESPONSE_S_MAX = 120.0  # the server responds within its own timeouts, so a long
 _BACKOFF = Backoff(first_ms=100, longest_ms=5_000)
 CONNECTION_ERRORS = (Disconnected, TApplicationException)
 _REFUSALS = frozenset({300, *range(500, 600), 615, 616, *range(803, 820)})  # unsupported; schema; accounts
-_Result = TypeVar("_Result")
 
 
 class RetriesExhausted(Exception):
@@ -45,7 +44,7 @@ class TransientError(Exception):
     """A request failed for a reason that may be temporary."""
 
 
-def call_with_retries(action: Callable[[], _Result], retry_s: float) -> _Result:
+def call_with_retries[Result](action: Callable[[], Result], retry_s: float) -> Result:
     """Repeat an action while it raises `TransientError`, and return its result.
 
     Raise `RetriesExhausted` if it still fails `retry_s` seconds after the first failure.
@@ -153,17 +152,17 @@ class ImportSession(ReconnectingSession):
         pages = self.read(statement, list) or []
         return [row for page in pages for row in zip(*(column.cells.tolist() for column in page.columns), strict=True)]
 
-    def read(self, statement: str, consume: Callable[[Iterator[ResultPage]], _Result]) -> _Result | None:
+    def read[Result](self, statement: str, consume: Callable[[Iterator[ResultPage]], Result]) -> Result | None:
         """Like `select`, but return None if the query is permanently refused."""
         try:
             return self.select(statement, consume)
         except QueryRefused:
             return None
 
-    def select(self, statement: str, consume: Callable[[Iterator[ResultPage]], _Result]) -> _Result:
+    def select[Result](self, statement: str, consume: Callable[[Iterator[ResultPage]], Result]) -> Result:
         """Pass the pages of a result to `consume`, again on each retry. Raise `QueryRefused` for a final error."""
 
-        def attempt(connection: ServerConnection) -> _Result:
+        def attempt(connection: ServerConnection) -> Result:
             try:
                 result = connection.execute(statement)
                 return consume(result.pages() if isinstance(result, RemoteResultSet) else iter(()))
@@ -200,8 +199,8 @@ class ImportSession(ReconnectingSession):
         request = client().TSExecuteBatchStatementReq
         return self.change("executeBatchStatement", lambda session: request(session, [statement]))
 
-    def _retry(self, attempt: Callable[[ServerConnection], _Result]) -> _Result:
-        def action() -> _Result:
+    def _retry[Result](self, attempt: Callable[[ServerConnection], Result]) -> Result:
+        def action() -> Result:
             try:
                 return attempt(self.connection)
             except (*CONNECTION_ERRORS, RequestRefused, TransientError) as error:

@@ -51,7 +51,7 @@ class ResumeFile:
             if "files" in stored:  # saved for TsFiles before release 0.4
                 return ImportProgress(stored["files"] * TSFILE_POSITIONS + stored["devices"], refused=stored["errors"])
             return ImportProgress(**stored["progress"] | {"counts": ValueCounts(**stored["progress"]["counts"])})
-        except (ValueError, KeyError, TypeError):  # not a resume file, or truncated by a power failure
+        except ValueError, KeyError, TypeError:  # not a resume file, or truncated by a power failure
             return None
 
     def start_over(self) -> None:

@@ -214,7 +214,7 @@ def _recording(
         state.progress.load = load.text
     try:
         yield
-    except (RetriesExhausted, KeyboardInterrupt):
+    except RetriesExhausted, KeyboardInterrupt:
         screen.print_lines(f"To revert what has been stored, find this in SHOW UNDO: {load.text}")
         raise
     load_state, note = load.describe()

@@ -82,7 +82,7 @@ def check_stored_values(
     stored = StoredRows(catalog, skips_hidden=is_resumed)
     attributes = InputAttributes(options)
 
-    def batches(planned: PlannedInput, activity: str) -> Generator[ImportBatch, None, None]:
+    def batches(planned: PlannedInput, activity: str) -> Generator[ImportBatch]:
         with screen.track_progress(planned, activity) as progress:
             for batch in planned.batches(InputScan(progress, names_stored_tables=True)):
                 yield overwrites.apply(planned, batch)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cache
-from typing import TypeAlias, TypeVar
 
 import numpy as np
 
@@ -28,9 +27,8 @@ LISTED_CHARS_MAX = 200_000  # or with longer ones
 QUERIED_COLUMNS_MAX = 200
 QUERIED_DEVICES_MAX = 200
 _ROUNDING_ENCODINGS = (b"RLE", b"TS_2DIFF")
-_Result = TypeVar("_Result")
 
-WriteTarget: TypeAlias = tuple[str, str]  # a database and its table, or "" and a device of the tree
+type WriteTarget = tuple[str, str]  # a database and its table, or "" and a device of the tree
 
 
 def write_target(tablet: Tablet) -> WriteTarget:
@@ -68,7 +66,7 @@ class StoredRows:
             return {}
         return {(extent.database, extent.table): span}
 
-    def read(self, tablet: Tablet, consume: Callable[[Iterator[Tablet]], _Result]) -> _Result:
+    def read[Result](self, tablet: Tablet, consume: Callable[[Iterator[Tablet]], Result]) -> Result:
         """Pass the stored rows in a tablet's time range to `consume`, with those of its tags and fields that exist.
 
         There may be rows of other devices too. A retry calls `consume` again.
@@ -88,9 +86,9 @@ class StoredRows:
         statement = f"SELECT {selected} FROM {ROOT} WHERE {_tree_condition(span)}"
         return self._catalog.session.select(statement, lambda pages: consume(map(rows_of, pages)))
 
-    def read_devices(
-        self, target: WriteTarget, tags: Mapping[str, Collection[str]], consume: Callable[[Iterator[Tablet]], _Result]
-    ) -> _Result:
+    def read_devices[Result](
+        self, target: WriteTarget, tags: Mapping[str, Collection[str]], consume: Callable[[Iterator[Tablet]], Result]
+    ) -> Result:
         """Pass the tags and attributes of a table's devices with these tags to `consume`, as rows at time 0."""
         table = self._table(*target)
         if not table.names(Category.ATTRIBUTE) or not self._is_visible(table):
@@ -209,7 +207,9 @@ class _StoredTable:
         spans = self._session.read(f"SELECT {selected} {rows}{f' GROUP BY {listed}' if tags else ''}", shared_spans)
         return extent.span if spans is None else next(iter(spans), None)  # None: too many devices for one query
 
-    def read(self, tablet: TableTablet, span: TimeSpan, consume: Callable[[Iterator[Tablet]], _Result]) -> _Result:
+    def read[Result](
+        self, tablet: TableTablet, span: TimeSpan, consume: Callable[[Iterator[Tablet]], Result]
+    ) -> Result:
         names = tablet.shape.measurements
         tags = {names[index]: distinct_tags(tablet.columns[index]) for index in tag_indexes(tablet)}
         stored_fields = set(self.names(Category.FIELD))
@@ -230,9 +230,9 @@ class _StoredTable:
         )
         return self._session.select(statement, lambda pages: consume(map(rows_of, pages)))
 
-    def read_devices(
-        self, tags: Mapping[str, Collection[str]], consume: Callable[[Iterator[Tablet]], _Result]
-    ) -> _Result:
+    def read_devices[Result](
+        self, tags: Mapping[str, Collection[str]], consume: Callable[[Iterator[Tablet]], Result]
+    ) -> Result:
         def rows_of(page: ResultPage) -> Tablet:
             schema = [self._columns[column.name] for column in page.columns]
             columns = [column.cells for column in page.columns]

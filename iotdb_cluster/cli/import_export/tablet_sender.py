@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -48,7 +48,6 @@ _NO_PERMISSION = CURRENT_DIALECT.status.code(CallerError(Status.NO_PERMISSION, "
 _COMMON_ERRORS = (*_COLUMN_ERRORS, _OUT_OF_TTL, _NO_PERMISSION)
 DENIED_DEVICES_MAX = 100_000  # that are remembered, so that later tablets need no request for each
 PROBED_ROWS_MAX = 64  # rows of a table that must fail alike before any other error is assumed for all rows
-_Tag = TypeVar("_Tag")
 
 
 class AlignedTablet(Tablet):
@@ -120,10 +119,10 @@ def insert_request(session: int, tablet: Tablet, *, aligned: bool = False) -> An
 
 
 @dataclass(slots=True)
-class _TabletGroup(Generic[_Tag]):
+class _TabletGroup[Tag]:
     """Tablets that are reported together, split to fit requests. `pending` counts those without a final response."""
 
-    tag: _Tag
+    tag: Tag
     tablets: list[Tablet] = field(default_factory=list)
     sources: list[tuple[int, int]] = field(default_factory=list)  # the caller's tablet, and the first row in it
     pending: int = 0
@@ -169,16 +168,16 @@ class TabletSender:
         self._denied_devices: dict[Hashable, Any] = {}  # the status of devices outside the user's grants or limit
         self._in_flight: deque[tuple[_TabletGroup[Any], list[int]]] = deque()
 
-    def send(self, groups: Iterable[tuple[_Tag, Sequence[Tablet]]]) -> Iterator[tuple[_Tag, list[RejectedValues]]]:
+    def send[Tag](self, groups: Iterable[tuple[Tag, Sequence[Tablet]]]) -> Iterator[tuple[Tag, list[RejectedValues]]]:
         """Send groups of tablets, and yield the caller's tag and the rejected values of each group, in order.
 
         A group is yielded once the server has confirmed all its other values.
 
         Raises `RetriesExhausted` if the server gives no final response within the session's retry time.
         """
-        waiting: deque[_TabletGroup[_Tag]] = deque()
+        waiting: deque[_TabletGroup[Tag]] = deque()
 
-        def complete() -> Iterator[tuple[_Tag, list[RejectedValues]]]:
+        def complete() -> Iterator[tuple[Tag, list[RejectedValues]]]:
             while waiting and not waiting[0].pending:
                 group = waiting.popleft()
                 yield group.tag, group.rejections

@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Container, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -14,8 +14,6 @@ from iotdb_cluster.cli.import_export.files.cell_records import CellBuckets, cell
 from iotdb_cluster.cli.import_export.files.extents import TimeSpan, extend_span
 from iotdb_cluster.cli.import_export.files.hashes import value_hashes
 from iotdb_cluster.common.blocks import Tablet
-
-_Device = TypeVar("_Device")
 
 
 class FileConflict(NamedTuple):
@@ -27,9 +25,9 @@ class FileConflict(NamedTuple):
     time: int
 
 
-def may_conflict(spans: Iterable[Mapping[_Device, TimeSpan]], unordered: Container[int]) -> bool:
+def may_conflict[Device](spans: Iterable[Mapping[Device, TimeSpan]], unordered: Container[int]) -> bool:
     """Return whether an `unordered` file overlaps an earlier one. `spans` has each file's times by device."""
-    earlier: dict[_Device, TimeSpan] = {}
+    earlier: dict[Device, TimeSpan] = {}
     for number, devices in enumerate(spans):
         if number in unordered and any(span.intersection(earlier.get(device)) for device, span in devices.items()):
             return True

@@ -185,7 +185,7 @@ class LoopbackCluster:
                 int(number): {key: int(port) for key, port in dict(ports).items()}
                 for number, ports in dict(state.get("substitute_ports", {})).items()
             }
-        except (FileNotFoundError, NotADirectoryError):  # a new cluster
+        except FileNotFoundError, NotADirectoryError:  # a new cluster
             return
         except PermissionError:
             raise permission_error(self.directory) from None

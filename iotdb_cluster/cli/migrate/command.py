@@ -74,7 +74,7 @@ def _parse_timestamp(text: str | None, option: str, precision: str, default: int
             return min(max(int(text), EARLIEST), LATEST)
         given = datetime.fromisoformat(text)
         elapsed = given.replace(tzinfo=given.tzinfo or zone_info(machine_zone())) - datetime.fromtimestamp(0, UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise click.BadParameter("expected an integer or a time such as 2024-06-01T12:00Z", param_hint=option) from None
     return min(max(elapsed // timedelta(microseconds=1) * from_ms(1, precision) // 1_000, EARLIEST), LATEST)
 

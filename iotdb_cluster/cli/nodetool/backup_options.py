@@ -6,13 +6,12 @@ import re
 from collections.abc import Callable
 from datetime import datetime
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from iotdb_cluster.common.time_units import DAY_MS, HOUR_MS
 
-_CommandT = TypeVar("_CommandT", bound=Callable[..., Any])
 _UNITS_MS = {"d": DAY_MS, "h": HOUR_MS, "m": 60_000, "s": 1_000}
 _DURATION = re.compile(r"([0-9]{1,9})([dhms])")
 
@@ -74,10 +73,10 @@ _COUNT_HELP = {
 _WITHIN_HELP = "Keep all snapshots of this time before the newest. A new schedule with daily or longer rules has 48h."
 
 
-def retention_options(count_min: int) -> Callable[[_CommandT], _CommandT]:
+def retention_options[CommandT: Callable[..., Any]](count_min: int) -> Callable[[CommandT], CommandT]:
     """Return a decorator that adds the options that say which snapshots stay."""
 
-    def add_options(command: _CommandT) -> _CommandT:
+    def add_options(command: CommandT) -> CommandT:
         for name, text in reversed(_COUNT_HELP.items()):
             command = click.option(name, type=click.IntRange(min=count_min), metavar="N", help=text)(command)
         return duration_option("--keep-within", "keep_within_ms", help=_WITHIN_HELP)(command)

@@ -12,7 +12,7 @@ import msgspec
 
 from iotdb_cluster.cli.client.change_progress import format_work_left
 from iotdb_cluster.cluster.config import BadConfiguration, NodeAddress, Settings
-from iotdb_cluster.cluster.transport import NodePeers, PeerMethod, RequestT, ResponseT, messages
+from iotdb_cluster.cluster.transport import NodePeers, PeerMethod, messages
 from iotdb_cluster.cluster.transport.peers import security_of
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.addresses import format_host_ports, normalize_host, parse_host_ports
@@ -115,7 +115,9 @@ class _ClusterClient:
         self._peers = NodePeers(world, PeerIdentity(0, b"", "", name), lambda _: None, CONNECT_TIMEOUT_MS, security)
         self._addresses = list(settings.seeds)
 
-    async def send(self, method: PeerMethod[RequestT, ResponseT], request: RequestT, timeout_ms: float) -> ResponseT:
+    async def send[RequestT, ResponseT](
+        self, method: PeerMethod[RequestT, ResponseT], request: RequestT, timeout_ms: float
+    ) -> ResponseT:
         """Send a request to each known member in turn, and return the first response.
 
         Raise `CallerError` if the cluster refuses the request or no member responds.
@@ -127,7 +129,7 @@ class _ClusterClient:
                 raise
         return await self._send_once(method, request, timeout_ms)
 
-    async def _send_once(
+    async def _send_once[RequestT, ResponseT](
         self, method: PeerMethod[RequestT, ResponseT], request: RequestT, timeout_ms: float
     ) -> ResponseT:
         failures = []

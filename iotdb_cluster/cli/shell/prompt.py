@@ -74,7 +74,7 @@ class _Completer(Completer):
     def _paths(self, typed: str) -> Iterable[Completion]:
         try:
             children = completions(self._shell.connection, typed)
-        except (Disconnected, RequestRefused, TApplicationException):
+        except Disconnected, RequestRefused, TApplicationException:
             return  # running the statement will report the error
         for name in children:
             if name.startswith(typed):

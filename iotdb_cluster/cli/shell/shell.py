@@ -288,7 +288,7 @@ class Shell:
         text = f"Reach the max_display_num = {self._page_rows}. Press ENTER to show more, input 'q' to quit."
         try:
             return self._prompt(text).strip() == ""
-        except (EOFError, KeyboardInterrupt):
+        except EOFError, KeyboardInterrupt:
             self.print_lines("")
             return False
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import posixpath
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -18,11 +18,10 @@ from iotdb_cluster.runtime.world import FileSystem, disk_is_full, read_file, rep
 
 logger = logging.getLogger(__name__)
 
-ContentT = TypeVar("ContentT")
 _ENVELOPE: Final = ChecksumEnvelope("the file", b"ICEV", 1)
 
 
-class EvidenceFile(Generic[ContentT]):
+class EvidenceFile[ContentT]:
     """A file that holds one value of the type `kind`, and is replaced atomically."""
 
     def __init__(self, files: FileSystem, directory: str, name: str, kind: type[ContentT]) -> None:

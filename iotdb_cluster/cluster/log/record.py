@@ -22,7 +22,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from itertools import accumulate, pairwise
-from typing import Final, TypeAlias
+from typing import Final
 
 import lz4.block
 from crc32c import crc32c
@@ -45,7 +45,7 @@ _KIND_MAX: Final = max(EntryType)
 _COUNT_MAX: Final = (1 << 24) - 1
 _PLAIN, _LZ4 = 0, 1
 
-Buffer: TypeAlias = bytes | bytearray | memoryview
+type Buffer = bytes | bytearray | memoryview
 
 
 class RecordKind(IntEnum):
@@ -116,7 +116,7 @@ class RemoveRecord:
     replica: int
 
 
-Record: TypeAlias = AppendRecord | StateRecord | ConfigurationRecord | CompactRecord | InstallRecord | RemoveRecord
+type Record = AppendRecord | StateRecord | ConfigurationRecord | CompactRecord | InstallRecord | RemoveRecord
 
 _KINDS: Final[dict[type, RecordKind]] = {
     AppendRecord: RecordKind.APPEND,

@@ -78,7 +78,7 @@ class SegmentContent(NamedTuple):
     batches: range
 
 
-def verify_segment(files: FileSystem, content: SegmentContent) -> Generator[int, None, None]:
+def verify_segment(files: FileSystem, content: SegmentContent) -> Generator[int]:
     """Read a segment from the disk in steps, yielding the bytes of each. Raises CorruptData or OSError."""
     segment = content.segment
     files.drop_cache(segment.path)

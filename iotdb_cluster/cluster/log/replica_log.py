@@ -7,7 +7,7 @@ from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import NamedTuple, Protocol
 
 from iotdb_cluster.cluster.log.record import (
     CompactRecord,
@@ -37,7 +37,7 @@ _SHRINK_RUNS = 2_048  # evictions of one `shrink`, which runs on the event loop
 TRIM_RUNS = 1024  # number of compacted runs at the front before the arrays are trimmed
 _EVICTED_RUNS_MAX = 10_000  # runs evicted per call, which blocks the loop for a millisecond
 
-Position: TypeAlias = int  # segment number << 32 | offset of the record's content
+type Position = int  # segment number << 32 | offset of the record's content
 
 
 class RunLocation(NamedTuple):
@@ -49,7 +49,7 @@ class RunLocation(NamedTuple):
     crc: int
 
 
-ReadAheadCallback: TypeAlias = Callable[[list[tuple[RunLocation, Entries]]], None]
+type ReadAheadCallback = Callable[[list[tuple[RunLocation, Entries]]], None]
 
 
 class RunReader(Protocol):

@@ -16,7 +16,7 @@ import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.cluster.log import CompactRecord, submit_and_wait
 from iotdb_cluster.cluster.maintenance.undo_copies import UndoCopies
@@ -50,7 +50,6 @@ from iotdb_cluster.storage import AnyFlushJob, PinnedShard, ShardId, Store
 from iotdb_cluster.storage.maintenance.spill_job import SpillJob
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 
 ROUND_MS = 200
 BUDGET_SHARE = 0.4  # The largest group is flushed if all memtables together exceed this share of their allowance.
@@ -198,7 +197,7 @@ class Checkpointer:
                 logger.warning("group %d: cannot remove all obsolete files yet: %s", group_id, error)
                 note_failure(str(error))
 
-    async def run_between_flushes(self, group_id: int, work: Callable[[DataGroup], T]) -> T | None:
+    async def run_between_flushes[T](self, group_id: int, work: Callable[[DataGroup], T]) -> T | None:
         """Call `work` on a worker while a group's replica is neither flushed nor removed. Return None if it is gone."""
         if group_id not in self._node.machines:
             return None

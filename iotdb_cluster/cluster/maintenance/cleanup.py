@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from iotdb_cluster.cluster.maintenance.cleanup_steps import NO_HASHES, STEP_TIMEOUT_MS, DatabaseCleanup, RemovalPolicy
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -33,7 +32,7 @@ LOCKED_DEVICES_MAX = 100_000  # devices that one cleanup locks
 EXPIRED_SHARE_MIN = 0.01
 SERIES_GRACE_MS_MAX = DAY_MS  # a declared series may wait for its first point for its TTL, but at most this long
 
-_Database: TypeAlias = tuple[int, int]  # data group and database id
+type _Database = tuple[int, int]  # data group and database id
 
 
 @dataclass(slots=True)

@@ -17,7 +17,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import KIB
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.shard_keys import key_partition
-from iotdb_cluster.data.bodies import EntryBody, Outcome_co
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.cleanup_entries import (
     HASH,
     BeginCleanup,
@@ -107,12 +107,12 @@ class DatabaseCleanup:
             raise NotReady(f"the schema of database {self._database_id} was moved or dropped")
         return state
 
-    async def _propose_at_schema_slot(self, body: EntryBody[Outcome_co]) -> Outcome_co:
+    async def _propose_at_schema_slot[Outcome](self, body: EntryBody[Outcome]) -> Outcome:
         slot = self.state.slot
         epoch = self._node.machines[self._group].data.slot_epoch(slot)
         return await self.propose(self._group, body, slot, epoch)
 
-    async def propose(self, group: int, body: EntryBody[Outcome_co], slot: int = 0, epoch: int = 0) -> Outcome_co:
+    async def propose[Outcome](self, group: int, body: EntryBody[Outcome], slot: int = 0, epoch: int = 0) -> Outcome:
         header = EntryHeader(NO_REQUEST, self._database_id, slot, epoch)
         outcome = await self._node.proposals.propose_body(group, header, body, self._node.deadline(STEP_TIMEOUT_MS))
         note_progress()

@@ -73,7 +73,7 @@ class ScrubChecks:
         self.read_bytes += size
         await self._activity.limit_rate(max(size, READ_BYTES_MIN), self._node.settings.scrub_bytes_per_s)
 
-    async def _read_steps(self, start: Callable[[], Generator[int, None, None]]) -> None:
+    async def _read_steps(self, start: Callable[[], Generator[int]]) -> None:
         with closing(start()) as steps:
             while (size := await self._node.world.workers.run(next, steps, None)) is not None:
                 await self._charge(size)

@@ -22,7 +22,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.cluster.maintenance.freezing import source_databases
 from iotdb_cluster.cluster.multiraft import RaftGroup
@@ -48,7 +48,7 @@ HOLD_MS = HOLD_DAYS * DAY_MS
 RESERVES_MIN = 2  # rows are not kept with less than this many disk reserves free, so that inserts are never refused
 PROPOSAL_MS = 5_000
 
-DueEntries: TypeAlias = Sequence[tuple[DatabaseRecord, Expire | ExpirePaths]]
+type DueEntries = Sequence[tuple[DatabaseRecord, Expire | ExpirePaths]]
 
 
 class Gap(NamedTuple):

@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from iotdb_cluster.cluster.log import ConfigurationRecord, InstallRecord, ReplicaLog, StateRecord, submit_and_wait
 from iotdb_cluster.cluster.replicas import MetaMachine, NodeContext, Replicas
-from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, messages
 from iotdb_cluster.cluster.transport.messages import META_LOG_END, LogEnd, MetaLogEnd, NodeRequest
 from iotdb_cluster.common import nodetool
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
@@ -273,7 +273,7 @@ class ForcedMetaRecovery:
                 )
         return {node: response.end for node, response in ends.items()}
 
-    async def _try_call(
+    async def _try_call[RequestT, ResponseT](
         self, node: int, method: PeerMethod[RequestT, ResponseT], request: RequestT
     ) -> ResponseT | None:
         """Call a node and return its response, or None if it is unreachable. Raises CallerError if it refuses."""

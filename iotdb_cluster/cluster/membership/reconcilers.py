@@ -12,7 +12,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from functools import partial
 from itertools import filterfalse
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from iotdb_cluster.cluster.membership.registration import Registration
 from iotdb_cluster.cluster.multiraft import RaftGroup
@@ -32,7 +32,7 @@ from iotdb_cluster.runtime.tasks import completes_within
 logger = logging.getLogger(__name__)
 
 
-_Key: TypeAlias = tuple[str, int]
+type _Key = tuple[str, int]
 
 PAUSE_MS = 2  # delay after a change, which limits constant changes to a few hundred rounds per second
 ROUND_MS = 100  # interval between rounds while work is left

@@ -24,7 +24,7 @@ import logging
 import re
 from collections.abc import Coroutine, Iterable
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.cluster.log import submit_and_wait
 from iotdb_cluster.cluster.multiraft import RaftGroup
@@ -88,7 +88,7 @@ class _ReportForced:
     dead: tuple[int, ...]
 
 
-_Step: TypeAlias = _Wait | _Change | _HandOver | _Report | _ReportForced | None
+type _Step = _Wait | _Change | _HandOver | _Report | _ReportForced | None
 
 
 class Reconfiguration:

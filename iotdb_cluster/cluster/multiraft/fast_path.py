@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, pairwise, starmap
 from operator import itemgetter
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from iotdb_cluster.cluster.log import AppendRecord, DurableLog, Record, StateRecord
 from iotdb_cluster.cluster.multiraft.apply_budget import ApplyBudget
@@ -51,9 +51,9 @@ _ACK = struct.Struct(">IIQQQQ")
 _NORMAL = EntryType.NORMAL
 
 # group, generation, target replica, leader's replica, term, log term, index, commit, bytes of the payload
-AppendRow: TypeAlias = tuple[int, int, int, int, int, int, int, int, int]
+type AppendRow = tuple[int, int, int, int, int, int, int, int, int]
 # group, generation, target replica, acknowledging replica, term, index
-AckRow: TypeAlias = tuple[int, int, int, int, int, int]
+type AckRow = tuple[int, int, int, int, int, int]
 # The positions of fields in both. They are plain tuples because each replicated write creates several.
 _GROUP, _GENERATION, TARGET_REPLICA, _SOURCE_REPLICA = range(4)
 _TERM = itemgetter(4)

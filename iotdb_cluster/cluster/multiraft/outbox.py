@@ -16,7 +16,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterator
 from enum import Enum
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.cluster.multiraft.fast_path import TARGET_REPLICA, AckRow, Acks, AppendRow, Appends
 from iotdb_cluster.cluster.multiraft.group import RaftGroup
@@ -32,7 +32,7 @@ from iotdb_cluster.raft import Message, decode_message, encode_message
 
 VERSION = 4
 # A message that concerns many groups.
-NodeMessage: TypeAlias = CoalescedHeartbeat | HeartbeatResponse | CommitNotices | Appends | Acks | PairedRead
+type NodeMessage = CoalescedHeartbeat | HeartbeatResponse | CommitNotices | Appends | Acks | PairedRead
 _HEADER = struct.Struct(">BIQ")
 _PROGRESS = struct.Struct(">QQ")
 _MESSAGE = struct.Struct(">IIQI")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from iotdb_cluster.cluster.multiraft import RaftDriver, RaftGroup
 from iotdb_cluster.cluster.transport import Deadline
@@ -12,7 +11,6 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.data.digests import PinnedState
 from iotdb_cluster.runtime.world import Pool, Workers
 
-T = TypeVar("T")
 BARRIER_MS_MAX = 5_000  # after this long another member may be leader, so the caller should retry
 
 
@@ -43,7 +41,7 @@ async def wait_until_applied(driver: RaftDriver, group: RaftGroup, index: int, d
         ) from None
 
 
-async def read_pinned(workers: Workers, pinned: PinnedState, read: Callable[[], T]) -> T:
+async def read_pinned[T](workers: Workers, pinned: PinnedState, read: Callable[[], T]) -> T:
     """Run `read` on a worker and return its result. Release the pinned data afterwards."""
     try:
         return await workers.run(read, pool=Pool.LONG)

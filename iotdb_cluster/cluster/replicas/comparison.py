@@ -21,8 +21,6 @@ from iotdb_cluster.cluster.transport import (
     ConfirmShards,
     Deadline,
     PeerMethod,
-    RequestT,
-    ResponseT,
 )
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding, OutlierFinding
@@ -129,7 +127,7 @@ class ReplicaComparison:
                 )
                 raise CallerError(Status.QUERY_PROCESS_ERROR, text)
 
-    async def ask_followers(
+    async def ask_followers[RequestT, ResponseT](
         self, group: RaftGroup, method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
     ) -> list[ResponseT]:
         """Return the responses of all other voters of a group. Raises CallerError unless each of them responds."""

@@ -24,8 +24,6 @@ from iotdb_cluster.cluster.transport import (
     PeerMethod,
     Proposals,
     RequestIds,
-    RequestT,
-    ResponseT,
     Waits,
 )
 from iotdb_cluster.common.errors import CallerError, Status
@@ -175,7 +173,7 @@ class NodeContext:
         """Return a deadline for a short wait on other nodes, which is later if the network is slow."""
         return Deadline(self.world, self.calls.patience_ms(timeout_ms))
 
-    async def send(
+    async def send[RequestT, ResponseT](
         self,
         node: int,
         method: PeerMethod[RequestT, ResponseT],
@@ -186,11 +184,13 @@ class NodeContext:
         """Send a request to a node and return the response. Raises CallerError on failure or timeout."""
         return await self.calls.call(node, method, request, self.deadline(timeout_ms), channel)
 
-    async def poll(self, nodes: Iterable[int], method: PeerMethod[None, ResponseT], ms: float) -> dict[int, ResponseT]:
+    async def poll[ResponseT](
+        self, nodes: Iterable[int], method: PeerMethod[None, ResponseT], ms: float
+    ) -> dict[int, ResponseT]:
         """Call nodes without an argument. Return the responses that arrive by `patient_deadline(ms)`, by node."""
         return await self.calls.collect_responses(nodes, method, None, self.patient_deadline(ms))
 
-    async def send_to_leader(
+    async def send_to_leader[RequestT, ResponseT](
         self,
         group: int,
         method: PeerMethod[RequestT, ResponseT],

@@ -10,7 +10,6 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeAlias
 
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.replicas.bandwidth import Bandwidth
@@ -36,7 +35,7 @@ STALE_MS = 10_000  # a node's reported clock is ignored after this long
 APPLIED_STALE_MS = 3_000  # its list of up-to-date groups is ignored after this long: it may have restarted
 LOAD_STALE_MS = 2_500  # its client load is ignored after this long
 
-LowWaterMarks: TypeAlias = Mapping[str, tuple[int, int]]  # by group id: marks of (all, reachable) members
+type LowWaterMarks = Mapping[str, tuple[int, int]]  # by group id: marks of (all, reachable) members
 
 
 class Vitals:

@@ -23,8 +23,6 @@ from iotdb_cluster.cluster.transport import (
     Deadline,
     PeerMethod,
     PointCounts,
-    RequestT,
-    ResponseT,
 )
 from iotdb_cluster.cluster.transport.messages import ConfirmedIndex
 from iotdb_cluster.common.errors import CallerError, Status
@@ -133,7 +131,7 @@ class PointCounter:
             await cancel_and_wait(*calls)
         return dict(sorted(responses.items()))
 
-    async def call(
+    async def call[RequestT, ResponseT](
         self, node: int, method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
     ) -> ResponseT:
         """Call a node. A count may take long, so a dead node is recognized by its link instead of by a timeout."""

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import crc32c
 
@@ -42,8 +42,6 @@ from iotdb_cluster.cluster.transport import (
     OfferedShard,
     PartialOffer,
     PeerMethod,
-    RequestT,
-    ResponseT,
     messages,
 )
 from iotdb_cluster.common.errors import CallerError, CorruptData, NoRoom, Status, SystemFault
@@ -65,7 +63,6 @@ from iotdb_cluster.runtime.world import World
 from iotdb_cluster.storage import ShardId
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 
 PIECE_TIMEOUT_MS = 30_000
 QUEUED_PIECE_MS = 1_000  # added to a piece's timeout for each one ahead of it, which the member may have to sync
@@ -340,7 +337,7 @@ class SnapshotSender:
             rate = max(rate, SNAPSHOT_BYTES_PER_S_MIN)
         return min(rate, self._node.settings.snapshot_bytes_per_s)
 
-    async def _call(
+    async def _call[RequestT, ResponseT](
         self,
         transfer: _Transfer,
         method: PeerMethod[RequestT, ResponseT],
@@ -609,7 +606,7 @@ class SnapshotReceiver:
             raise CallerError(Status.WRITE_PROCESS_REJECT, "a newer transfer of this snapshot has begun")
         incoming.used_ms = self._node.world.clock.monotonic_ms()
 
-    async def _run_on_worker(self, incoming: _IncomingSnapshot, work: Callable[[], T]) -> T:
+    async def _run_on_worker[T](self, incoming: _IncomingSnapshot, work: Callable[[], T]) -> T:
         with _aborting_on_fault(incoming):
             return await self._node.world.workers.run(work)
 

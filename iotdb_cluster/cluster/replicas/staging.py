@@ -280,7 +280,7 @@ class SnapshotStage:
                 file.sync()
                 if not _matches(file, expected):  # the system can forget a write error while no one has the file open
                     raise CorruptData(f"{path} has changed since it was received")
-        except (OSError, CorruptData):  # a second sync could succeed without writing anything
+        except OSError, CorruptData:  # a second sync could succeed without writing anything
             self._complete.discard(expected)
             self._files.remove(path)
             raise

@@ -11,7 +11,6 @@ from contextlib import ExitStack
 from functools import partial
 from itertools import accumulate
 from operator import methodcaller
-from typing import TypeVar
 
 import numpy as np
 
@@ -58,7 +57,6 @@ from iotdb_cluster.storage.read.live_devices import has_many_devices, is_empty, 
 from iotdb_cluster.storage.rows.device_names import sorted_union
 from iotdb_cluster.tables.layout import ROW_MARKER
 
-T = TypeVar("T")
 REFERENCE_BYTES = 80  # memory per device in the sets and lists of a search, excluding its name
 UNMERGED_BATCHES_MAX = 512
 PAGE_DEVICES_MAX, PAGE_CHARS = 100_000, 8 << 20  # limits of a response; each further page repeats the search
@@ -136,7 +134,7 @@ class CensusServing:
         finally:
             account.close()
 
-    async def _read(self, request: ShardsRequest, compute: Callable[[Mapping[int, ShardReader]], T]) -> T:
+    async def _read[T](self, request: ShardsRequest, compute: Callable[[Mapping[int, ShardReader]], T]) -> T:
         """Call `compute` on a worker, with the readers of this replica's open shards by key."""
         node = self._node
         data = node.machines[request.group].data

@@ -13,7 +13,6 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, nullcontext
 from functools import partial
-from typing import TypeAlias
 
 import numpy as np
 
@@ -49,9 +48,9 @@ from iotdb_cluster.tables.layout import REMAINDER
 from iotdb_cluster.tables.line_protocol.stored_rows import compare, compare_values, is_new, only_empty_cells
 from iotdb_cluster.tables.writes.reversions import reverted_cells, without_occupied_cells
 
-_Method: TypeAlias = PeerMethod[memoryview, list[int]]
+type _Method = PeerMethod[memoryview, list[int]]
 _INSERTS = INSERT_COMPARED, INSERT_GUARDED
-_Decoded: TypeAlias = tuple[EntryHeader, list[Block], frozenset[str]]
+type _Decoded = tuple[EntryHeader, list[Block], frozenset[str]]
 
 GAP_MS = 600_000  # a longer period without rows is worth a separate read
 INLINE_ROWS_MAX = 5_000  # more are checked on a worker thread even if all of them are new

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import FRAGMENT_THREADS, MIB
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from iotdb_cluster.table_sql.execute.engine import Engine
     from iotdb_cluster.table_sql.execute.fragment_execution import FragmentExecution
 
-T = TypeVar("T")
 
 MODULES = ("iotdb_cluster.table_sql.execute.fragment_execution",)
 ENGINE_MEMORY_BYTES = 32 * MIB  # a fragment does not spill: it repeats the run with fewer rows
@@ -93,7 +92,7 @@ class FragmentServing:
             else:
                 self._spare.append(engine)
 
-    async def _submit(self, call: Callable[[], T]) -> T:
+    async def _submit[T](self, call: Callable[[], T]) -> T:
         return await self._node.world.workers.run(call, pool=Pool.FRAGMENT)
 
 

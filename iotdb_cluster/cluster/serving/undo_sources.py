@@ -41,7 +41,7 @@ _END = SourcePage(is_end=True)
 
 @dataclass(slots=True)
 class _Cursor:
-    pages: Generator[SourcePage, None, None]
+    pages: Generator[SourcePage]
     pins: ExitStack
     group: int  # 0 for a copy
     used_ms: float
@@ -72,7 +72,7 @@ class UndoSources:
     async def _open_copies(self, keys: list[CopyKey], _: Deadline) -> SourceCursor:
         return self._add(self._copy_pages(keys), ExitStack(), 0)
 
-    def _copy_pages(self, keys: Sequence[CopyKey]) -> Generator[SourcePage, None, None]:
+    def _copy_pages(self, keys: Sequence[CopyKey]) -> Generator[SourcePage]:
         files = self._node.world.files
         copies = [StoredCopy(files, self._directory, key) for key in keys]
         for copy in copies:
@@ -97,7 +97,7 @@ class UndoSources:
             raise read_error(self._node, source.group, error) from None
         return self._add(_shard_pages(iter(readers.values()), source), pins, source.group)
 
-    def _add(self, pages: Generator[SourcePage, None, None], pins: ExitStack, group: int) -> SourceCursor:
+    def _add(self, pages: Generator[SourcePage], pins: ExitStack, group: int) -> SourceCursor:
         if len(self._cursors) >= CURSORS_MAX:
             self._end(min(self._cursors, key=lambda number: self._cursors[number].used_ms))
         number = self._node.world.random.getrandbits(62)
@@ -145,12 +145,12 @@ class UndoSources:
         self._end_where(lambda cursor: not cursor.is_busy and cursor.used_ms < oldest_ms)
 
 
-def _schema_pages(schema: TreeSnapshot | None) -> Generator[SourcePage, None, None]:
+def _schema_pages(schema: TreeSnapshot | None) -> Generator[SourcePage]:
     if schema is not None:
         yield from (SourcePage(series=series) for series in schema.declared_series(PathPattern.parse("root")))
 
 
-def _shard_pages(readers: Iterator[ShardReader], source: StoredSource) -> Generator[SourcePage, None, None]:
+def _shard_pages(readers: Iterator[ShardReader], source: StoredSource) -> Generator[SourcePage]:
     selection = Tombstone(NO_POSITION, source.pattern, source.low, source.high)
     for reader in readers:
         yield from (SourcePage(buffers=[encode_tablets(tablet)]) for tablet in selected_tablets([reader], selection))

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from iotdb_cluster.cluster.multiraft import ApplyOutcome, RaftGroup
 from iotdb_cluster.cluster.replicas import (
@@ -40,8 +40,7 @@ from iotdb_cluster.runtime.group_commit import GroupCommit, Round
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.storage import ShardReader
 
-T = TypeVar("T")
-_Proposer: TypeAlias = Callable[[int, Sequence[bytes], Deadline], Awaitable[Outcomes]]
+type _Proposer = Callable[[int, Sequence[bytes], Deadline], Awaitable[Outcomes]]
 RETIRED_POLL_MS = 200  # interval of the check that the schema slot is still here, while waiting for a delete
 RETIRING_POLL_MS = 10  # interval of the check whether a delete of series has ended
 CATCH_UP_MS_MAX = 1_000  # a deposed leader may never apply the end of its log
@@ -302,7 +301,7 @@ class WriteServing:
         await barrier_at_leader(self._node.driver, group.id, "strong", deadline)
         return lookup if version() == seen else await self._after_deletes(group.id, look_up, wait_until)
 
-    async def _after_deletes(self, group: int, look_up: Callable[[DataGroup], T], deadline: Deadline) -> T:
+    async def _after_deletes[T](self, group: int, look_up: Callable[[DataGroup], T], deadline: Deadline) -> T:
         """Look series up, after waiting until none of them is being deleted."""
         while True:
             try:

@@ -245,7 +245,7 @@ class MoveSource:
                 if data.store.uses_shared_files(shard):
                     raise NotReady(f"shard {shard} has no files of its own yet")
                 pinned_shards.append((shard, data.store.pin_files(shard)))
-        except (CorruptData, NotReady):
+        except CorruptData, NotReady:
             for _, pinned in pinned_shards:
                 pinned.release()
             raise

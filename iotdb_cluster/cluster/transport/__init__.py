@@ -18,7 +18,7 @@ from iotdb_cluster.cluster.transport.copy_messages import COPY_ROOM, STALLED_COP
 from iotdb_cluster.cluster.transport.failures import failure_of
 from iotdb_cluster.cluster.transport.introductions import ANY_MEMBER, INCARNATIONS_MAX, Introduction, wrong_peer_error
 from iotdb_cluster.cluster.transport.leaders import Leaders
-from iotdb_cluster.cluster.transport.methods import PeerMethod, RequestT, ResponseT, encode_body
+from iotdb_cluster.cluster.transport.methods import PeerMethod, encode_body
 from iotdb_cluster.cluster.transport.pacing import Pacer
 from iotdb_cluster.cluster.transport.peers import NodePeers
 from iotdb_cluster.cluster.transport.proposals import (
@@ -138,8 +138,6 @@ __all__ = [
     "RemainsOffer",
     "ReplicaCensus",
     "RequestIds",
-    "RequestT",
-    "ResponseT",
     "RestoredShard",
     "RestoredShardsRequest",
     "ResultFate",

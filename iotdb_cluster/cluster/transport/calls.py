@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from iotdb_cluster.cluster.multiraft import Channel
 from iotdb_cluster.cluster.transport.messages import RELAY, RelayedCall
-from iotdb_cluster.cluster.transport.methods import PeerMethod, RequestT, ResponseT, encode_body
+from iotdb_cluster.cluster.transport.methods import PeerMethod, encode_body
 from iotdb_cluster.common.errors import CallerError, CorruptData, OutcomeUnknown, Status
 from iotdb_cluster.common.packing import Buffer
 from iotdb_cluster.meta import ALL_FEATURES, Features
@@ -31,7 +31,7 @@ WAIT_MS_MIN = 20.0  # shorter waits are not recorded
 PATIENCE_ROUND_TRIPS = 5  # enough to open a connection with TLS and a secret, and to make a call
 _RELAYED_CHANNELS = (Channel.DATA, Channel.SNAPSHOT)  # the others carry the calls that test a link
 _NOT_UNDERSTOOD = (Status.UNSUPPORTED_OPERATION, Status.INTERNAL_SERVER_ERROR)  # codes for an unknown request
-Handler: TypeAlias = Callable[[memoryview, "Deadline"], Awaitable[Buffer]]
+type Handler = Callable[[memoryview, "Deadline"], Awaitable[Buffer]]
 
 
 class Waits:
@@ -144,7 +144,7 @@ class Calls:
         """Return a short timeout, extended by the time that a few round trips currently take."""
         return timeout_ms + PATIENCE_ROUND_TRIPS * self.round_trip_ms
 
-    def serve(
+    def serve[RequestT, ResponseT](
         self,
         method: PeerMethod[RequestT, ResponseT],
         handler: Callable[[RequestT, Deadline], Awaitable[ResponseT | Buffer]],
@@ -163,7 +163,7 @@ class Calls:
             raise CallerError(Status.PARTITION_NOT_READY, "the node is still starting, try again")
         return await handler(body, deadline)
 
-    async def call(
+    async def call[RequestT, ResponseT](
         self,
         node: int,
         method: PeerMethod[RequestT, ResponseT],
@@ -180,7 +180,7 @@ class Calls:
         finally:
             deadline.waits.record_call(node, method.name, began_ms - deadline.left_ms)
 
-    async def _call(
+    async def _call[RequestT, ResponseT](
         self,
         node: int,
         method: PeerMethod[RequestT, ResponseT],
@@ -223,10 +223,12 @@ class Calls:
     async def _relay(self, call: RelayedCall, deadline: Deadline) -> memoryview:
         return await self._peers.call(call.node, Channel(call.channel), call.method, call.buffers[0], deadline.left_ms)
 
-    def _decode_response(self, method: PeerMethod[RequestT, ResponseT], response: memoryview) -> Awaitable[ResponseT]:
+    def _decode_response[RequestT, ResponseT](
+        self, method: PeerMethod[RequestT, ResponseT], response: memoryview
+    ) -> Awaitable[ResponseT]:
         return run_by_cost(self._workers, len(response) / INLINE_MESSAGE_BYTES_MAX, method.decode_response, response)
 
-    async def call_each(
+    async def call_each[RequestT, ResponseT](
         self, nodes: Sequence[int], method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
     ) -> list[ResponseT | CallerError]:
         """Call several nodes concurrently, and return the response or the error of each."""
@@ -239,7 +241,7 @@ class Calls:
 
         return list(await asyncio.gather(*(call_node(node) for node in nodes)))
 
-    async def collect_responses(
+    async def collect_responses[RequestT, ResponseT](
         self, nodes: Iterable[int], method: PeerMethod[RequestT, ResponseT], request: RequestT, deadline: Deadline
     ) -> dict[int, ResponseT]:
         """Call several nodes concurrently and return their responses by node, omitting those that fail or time out."""

@@ -6,7 +6,6 @@ import asyncio
 import math
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.transport.calls import Deadline
 from iotdb_cluster.common.backoff import Backoff
@@ -15,8 +14,7 @@ from iotdb_cluster.common.limits import FORWARD_HOPS_MAX
 from iotdb_cluster.data.outcomes import NotReady
 from iotdb_cluster.runtime.world import World
 
-T = TypeVar("T")
-LivenessProbe: TypeAlias = Callable[[int, float], Awaitable[object]]
+type LivenessProbe = Callable[[int, float], Awaitable[object]]
 
 _BACKOFF = Backoff(first_ms=5, longest_ms=200)
 _RETRYABLE_CODES = (
@@ -153,7 +151,7 @@ class Leaders:
         """Return whether a node is unreachable and its group may have elected a new leader unnoticed by this node."""
         return node in self._suspects and not self._local_leader(group) and len(self.members(group)) > 2
 
-    async def _attempt(
+    async def _attempt[T](
         self,
         node: int,
         call: Callable[[int, Deadline], Awaitable[T]],
@@ -193,7 +191,7 @@ class Leaders:
         """Advance `guess` to the next member, after the guessed node proved not to be the leader and gave no hint."""
         self._hints[group] = self._next_candidate(group, self.guess(group))
 
-    async def run(
+    async def run[T](
         self,
         group: int,
         attempt: Callable[[int, Deadline], Awaitable[T]],
@@ -279,7 +277,7 @@ class Leaders:
     def _record_wait(self, deadline: Deadline, reason: str, since_ms: float) -> None:
         deadline.waits.add(reason, self._world.clock.monotonic_ms() - since_ms)
 
-    async def nearest(self, group: int, attempt: Callable[[int, Deadline], Awaitable[T]], deadline: Deadline) -> T:
+    async def nearest[T](self, group: int, attempt: Callable[[int, Deadline], Awaitable[T]], deadline: Deadline) -> T:
         """Run a read, `attempt(node, deadline)`, on the group's fastest member, falling back to the others."""
         failures = 0
         while True:

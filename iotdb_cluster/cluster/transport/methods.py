@@ -6,18 +6,13 @@ A body is a packed message (`packing`): JSON, followed by the buffers if the typ
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 import msgspec
 
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.packing import Buffer, join, split
 from iotdb_cluster.meta import Features
-
-RequestT = TypeVar("RequestT")
-ResponseT = TypeVar("ResponseT")
-_Request_contra = TypeVar("_Request_contra", contravariant=True)
-_Response_co = TypeVar("_Response_co", covariant=True)
 
 
 class PeerMessage(msgspec.Struct, frozen=True):
@@ -33,7 +28,7 @@ class WithBuffers(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
     buffers: Sequence[Any] = msgspec.field(default_factory=list)  # the items are `Buffer`s
 
 
-class PeerMethod(Generic[_Request_contra, _Response_co]):
+class PeerMethod[Request_contra, Response_co]:
     """The declaration of a call between nodes: its name, request type and response type.
 
     The type `memoryview` means raw bytes, and `object` means any JSON value.
@@ -46,8 +41,8 @@ class PeerMethod(Generic[_Request_contra, _Response_co]):
     def __init__(
         self,
         name: str,
-        request: type[_Request_contra],
-        response: type[_Response_co],
+        request: type[Request_contra],
+        response: type[Response_co],
         *,
         read: bool = False,
         needs: Callable[[Features], bool] | None = None,
@@ -71,9 +66,9 @@ class PeerMethod(Generic[_Request_contra, _Response_co]):
         """Decode a request for this method. Raises CorruptData if it is invalid."""
         return self._request_decoder.read(body)
 
-    def decode_response(self, body: memoryview) -> _Response_co:
+    def decode_response(self, body: memoryview) -> Response_co:
         """Decode a response of this method. Raises CorruptData if it is invalid."""
-        response: _Response_co = self._response_decoder.read(body)
+        response: Response_co = self._response_decoder.read(body)
         return response
 
 

@@ -14,7 +14,7 @@ from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.failures import error_response, success_response, unwrap_response
 from iotdb_cluster.cluster.transport.introductions import ANY_MEMBER, Introduction
 from iotdb_cluster.cluster.transport.messages import OPEN_TO_NON_MEMBERS
-from iotdb_cluster.cluster.transport.methods import PeerMethod, RequestT, ResponseT, encode_body
+from iotdb_cluster.cluster.transport.methods import PeerMethod, encode_body
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.common.packing import Buffer
@@ -191,7 +191,7 @@ class NodePeers:
         counters.connected = peer is not None and peer.connected
         return counters
 
-    async def call_address(
+    async def call_address[RequestT, ResponseT](
         self, address: NodeAddress, method: PeerMethod[RequestT, ResponseT], request: RequestT, timeout_ms: float
     ) -> ResponseT:
         """Call the node at an address whose node id is not known yet.

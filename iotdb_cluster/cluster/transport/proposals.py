@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from random import Random
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.cluster.transport.calls import Calls, Deadline
 from iotdb_cluster.cluster.transport.failures import error_of
@@ -21,15 +21,13 @@ from iotdb_cluster.common.errors import CallerError, Moved, NotLeader, OutcomeUn
 from iotdb_cluster.common.limits import REQUESTS_AHEAD_MAX
 from iotdb_cluster.common.packing import pack
 from iotdb_cluster.common.request_ids import RequestId
-from iotdb_cluster.data.bodies import EntryBody, Outcome_co
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.entries import EntryHeader, encode
 from iotdb_cluster.data.outcomes import NotReady, Retiring
 
-Outcomes: TypeAlias = list[tuple[Any, CallerError | None]]  # (value, error) for each entry
-BlocksByShard: TypeAlias = Sequence[Sequence[Block]]
-LocalProposer: TypeAlias = Callable[
-    [int, Sequence[bytes], Sequence[BlocksByShard], Deadline], Awaitable[Outcomes | None]
-]
+type Outcomes = list[tuple[Any, CallerError | None]]  # (value, error) for each entry
+type BlocksByShard = Sequence[Sequence[Block]]
+type LocalProposer = Callable[[int, Sequence[bytes], Sequence[BlocksByShard], Deadline], Awaitable[Outcomes | None]]
 GROUP_PREFIX = struct.Struct(">I")  # in front of a proposed entry
 _BACKOFF = Backoff(first_ms=5, longest_ms=100)
 # the status of an entry that has not been proposed yet
@@ -139,15 +137,15 @@ class Proposals:
         self._random = random
         self.propose_locally: LocalProposer | None = None  # fast path for inserts if this node leads; set by `serving`
 
-    async def propose_body(
-        self, group: int, header: EntryHeader, body: EntryBody[Outcome_co], deadline: Deadline
-    ) -> Outcome_co:
+    async def propose_body[Outcome](
+        self, group: int, header: EntryHeader, body: EntryBody[Outcome], deadline: Deadline
+    ) -> Outcome:
         """Propose an entry that is safe to apply twice, as in `propose_when_ready`, and return its outcome."""
         return body.read_outcome(await self.propose_when_ready(lambda: group, encode(header, body), deadline))
 
-    async def propose_body_once(
-        self, group: int, body: EntryBody[Outcome_co], deadline: Deadline, database_id: int = 0
-    ) -> Outcome_co:
+    async def propose_body_once[Outcome](
+        self, group: int, body: EntryBody[Outcome], deadline: Deadline, database_id: int = 0
+    ) -> Outcome:
         """Propose an entry that belongs to no slot, as in `propose_once`, and return its outcome."""
         entry = ProposedEntry(lambda request: encode(EntryHeader(request, database_id), body))
         return body.read_outcome(await self.propose_once(lambda: group, entry, deadline))
@@ -216,7 +214,7 @@ class Proposals:
         async def attempt(node: int, attempt_deadline: Deadline) -> Any:
             try:
                 return await self._calls.call(node, method, body, attempt_deadline)
-            except (OutcomeUnknown, asyncio.CancelledError):  # cancelled: another node has taken over leadership
+            except OutcomeUnknown, asyncio.CancelledError:  # cancelled: another node has taken over leadership
                 doubt.is_set = True
                 raise
 

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from types import NoneType
-from typing import TypeAlias
 
 from iotdb_cluster.cluster.transport.methods import PeerMessage, PeerMethod
 from iotdb_cluster.data.change_tracking import ChangeTracker
 
-RefreshTicket: TypeAlias = tuple[int, int, int]  # a leader's node and start number, and the refreshes that it had begun
+type RefreshTicket = tuple[int, int, int]  # a leader's node and start number, and the refreshes that it had begun
 
 
 class ReadTracker(PeerMessage, frozen=True):

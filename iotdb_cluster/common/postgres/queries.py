@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -11,7 +11,7 @@ from iotdb_cluster.common.postgres.types import COLUMN_TYPES, PostgresType
 from iotdb_cluster.common.value_types import ClientType
 
 SESSION_VIEWS = frozenset(("pg_stat_activity", "pg_stat_gssapi", "pg_stat_ssl", "pg_prepared_statements", "pg_cursors"))
-ViewRow: TypeAlias = Mapping[str, str | int | None]  # by column; times are in microseconds, and omitted columns null
+type ViewRow = Mapping[str, str | int | None]  # by column; times are in microseconds, and omitted columns null
 
 
 class PostgresSession(NamedTuple):

@@ -46,7 +46,7 @@ def unquote(token: str) -> str:
     try:
         unescaped = _ESCAPE.sub(_unescape, token[2:-1].encode()).decode(errors="surrogatepass")
         content = unescaped.encode("utf-16", "surrogatepass").decode("utf-16")  # joins surrogate pairs
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise LexicalError(f"the escapes in {token:.200} are not valid UTF-8", "22021") from None
     if "\0" in content:
         raise LexicalError(f"{token:.200} must not contain a zero byte", "22021")

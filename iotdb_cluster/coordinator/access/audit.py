@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import structs
 
@@ -18,7 +18,6 @@ from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.sql.ast.statements import AlterTimeseries, CreateSeries, CreateTimeseries, Insert, Statement
 
 logger = logging.getLogger("iotdb_cluster.audit")
-T = TypeVar("T")
 _UNAUDITED_STATEMENTS = (Insert, CreateTimeseries, CreateSeries, AlterTimeseries)
 
 
@@ -49,14 +48,14 @@ class AuditLog:
     def log_nodetool_denial(self, user: str, client: str, command: str, reason: str) -> None:
         self._log("denied", user, client, call=f"nodetool {command}", reason=reason)
 
-    async def run_statement(self, session: Session, statement: Statement, work: Awaitable[T]) -> T:
+    async def run_statement[T](self, session: Session, statement: Statement, work: Awaitable[T]) -> T:
         """Await a statement's execution and log its outcome, unless it inserts rows or creates or alters series."""
         if isinstance(statement, _UNAUDITED_STATEMENTS):
             return await work
         fields = {name: value for name, value in structs.asdict(statement).items() if name != "password"}
         return await self.run_operation(session.user, session.client, statement.operation, fields, work)
 
-    async def run_operation(
+    async def run_operation[T](
         self,
         user: str,
         client: str,
@@ -81,7 +80,7 @@ class AuditLog:
 
         return await _report_outcome(work, log, has_values=has_values)
 
-    async def run_for_users(
+    async def run_for_users[T](
         self, session: Session, operation: str, details: Mapping[str, Any], users: Sequence[str], work: Awaitable[T]
     ) -> T:
         """Await an operation on many accounts, and log its outcome in as many records as their names need."""
@@ -105,7 +104,7 @@ class AuditLog:
         logger.info("%s", text, extra={"facts": truncated})
 
 
-async def _report_outcome(work: Awaitable[T], report: Callable[[str], None], *, has_values: bool = False) -> T:
+async def _report_outcome[T](work: Awaitable[T], report: Callable[[str], None], *, has_values: bool = False) -> T:
     outcome = "ended"
     try:
         result = await work

@@ -6,13 +6,12 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Hashable, Sequence
 from contextlib import asynccontextmanager
-from typing import TypeAlias
 
 from iotdb_cluster.auth import AuthState, GroupedPrivilege
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.rpc.client_records import ClientInterface
 
-_Groups: TypeAlias = OrderedDict[Hashable, "_Groups"]  # in the order of their turns; the innermost keys are waiters
+type _Groups = OrderedDict[Hashable, "_Groups"]  # in the order of their turns; the innermost keys are waiters
 
 
 class HashingQueue:

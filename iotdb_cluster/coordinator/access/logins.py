@@ -13,7 +13,7 @@ import asyncio
 import logging
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable
-from typing import NoReturn, TypeAlias
+from typing import NoReturn
 
 from iotdb_cluster.auth.passwords import (
     DEFAULT_PASSWORD,
@@ -52,7 +52,7 @@ BEGUN_PER_TURN = 32  # logins of one interface; a barrier can release thousands 
 
 
 WRONG_PASSWORDS_KEPT = 4  # per user and address
-_UserAndHost: TypeAlias = tuple[str, str]  # user and address
+type _UserAndHost = tuple[str, str]  # user and address
 _PAUSED_SCREEN = (
     "the link of this screen is paused, because the cluster was restored from a backup: "
     "ask its owner to resume it under Screens, or with ALTER SCREEN"

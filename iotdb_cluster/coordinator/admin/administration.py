@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, messages
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.admin.activity import ClusterActivity
 from iotdb_cluster.coordinator.admin.cluster_wide import call_members
@@ -68,7 +68,9 @@ class Administration:
         node.calls.serve(messages.TRACING, self._serve_tracing)
         node.calls.serve(messages.SCHEMA_SNAPSHOT, self._serve_snapshot)
 
-    async def _call_all_nodes(self, method: PeerMethod[RequestT, None], request: RequestT, deadline: Deadline) -> None:
+    async def _call_all_nodes[RequestT](
+        self, method: PeerMethod[RequestT, None], request: RequestT, deadline: Deadline
+    ) -> None:
         """Call all registered nodes."""
         await self._node.meta.barrier(deadline)
         members = [node for node in self._node.meta.state.nodes if node.registered]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, messages
 from iotdb_cluster.common.cache import clear_caches
 from iotdb_cluster.common.errors import CallerError, OutcomeUnknown, Status
 from iotdb_cluster.meta import NodeRecord, commands
@@ -13,7 +13,7 @@ from iotdb_cluster.meta import NodeRecord, commands
 WAKE_UP_MS = 1_000
 
 
-async def call_members(
+async def call_members[RequestT](
     node: NodeContext,
     members: Sequence[NodeRecord],
     method: PeerMethod[RequestT, object],
@@ -68,7 +68,9 @@ class ClusterMaintenance:
     async def clear_caches(self, deadline: Deadline) -> None:
         await self._call_all_nodes(messages.CLEAR_CACHE, None, deadline)
 
-    async def _call_all_nodes(self, method: PeerMethod[RequestT, None], request: RequestT, deadline: Deadline) -> None:
+    async def _call_all_nodes[RequestT](
+        self, method: PeerMethod[RequestT, None], request: RequestT, deadline: Deadline
+    ) -> None:
         calls, nodes = self._node.calls, self._node.registered
         responses = dict(zip(nodes, await calls.call_each(nodes, method, request, deadline), strict=True))
         # The first request after a node has lost power goes to its old connection. These requests can be repeated.

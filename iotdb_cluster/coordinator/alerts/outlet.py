@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from iotdb_cluster.alerts.message_facts import AlertFacts, Episode
 from iotdb_cluster.alerts.messages import Composer
@@ -19,8 +19,6 @@ from iotdb_cluster.runtime.world import Pool
 LEFTOVERS_MAX = 64
 LEFTOVER_KEPT_MS = DAY_MS
 RETRY_AFTER_MS_MAX = 3_600_000
-
-T = TypeVar("T")
 
 
 class Task(NamedTuple):
@@ -66,7 +64,7 @@ class Outlet:
     async def check_url(self) -> None:
         self.recipients = (await self._node.world.messenger.check(self._url)).recipients
 
-    async def _compose(self, compose: Callable[[Composer], T]) -> T:
+    async def _compose[T](self, compose: Callable[[Composer], T]) -> T:
         return await self._node.world.workers.run(compose, composer_for(self._node, self.receiver), pool=Pool.LONG)
 
     async def _send(self, message: Message, recipients: Sequence[str]) -> tuple[str, ...]:

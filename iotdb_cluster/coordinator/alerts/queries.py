@@ -7,7 +7,6 @@ from contextlib import closing
 from dataclasses import replace
 from datetime import tzinfo
 from functools import partial
-from typing import TypeVar
 
 import pyarrow as pa
 
@@ -30,8 +29,6 @@ from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope
 from iotdb_cluster.table_sql.views.tolerance import null_on_error
 from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListForm
-
-T = TypeVar("T")
 
 
 def job_session(alert: Table, user: str, zone: str = "Z") -> Session:
@@ -80,14 +77,14 @@ class AlertQueries:
         keys = {tag.id: own for tag, own in zip(self._source.tags, table.tags, strict=True)}
         return _RecurringReader(self.node, self._session, now_ms, table, keys, scope)
 
-    async def scan(self, table: Table, scope: GroupScope, steps: Callable[[ScopedReader], Steps[T]]) -> T:
+    async def scan[T](self, table: Table, scope: GroupScope, steps: Callable[[ScopedReader], Steps[T]]) -> T:
         """Run the steps that a function returns for a reader of the devices in a scope."""
         executor = self._services.executor
         return await run_steps(
             executor, self._call(self._text), lambda now_ms: steps(self._reader(table, scope, now_ms))
         )
 
-    async def select(
+    async def select[T](
         self,
         query: str,
         table: Table,
@@ -98,7 +95,7 @@ class AlertQueries:
         """Run a query on the rows of a table in a scope and a time range, and `convert` its result on a worker."""
         return await self._select(query, lambda now_ms: self._reader(table, scope, now_ms), times, convert)
 
-    async def evaluate(
+    async def evaluate[T](
         self, query: str, table: Table, rows: pa.Table, convert: Callable[[list[RowBatch]], T]
     ) -> tuple[T, CallerError | None]:
         """Compute expressions for the given rows of a system table, and `convert` the result on a worker.
@@ -117,7 +114,7 @@ class AlertQueries:
                 raise
             return await run(null_on_error), error
 
-    async def _select(
+    async def _select[T](
         self,
         query: str,
         reader_at: Callable[[int], ScopedReader],

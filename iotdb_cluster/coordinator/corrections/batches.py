@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from hashlib import sha256
-from typing import TypeAlias
 
 from msgspec import UNSET, structs
 
@@ -47,9 +46,9 @@ RETRY_MS = 100
 SKIPPED_PER_TURN = 200
 _SELECT = re.compile(r"\bselect\b", re.IGNORECASE)
 
-StatementRunner: TypeAlias = Callable[[str], Awaitable[CallerError | None]]
-_Change: TypeAlias = st.Update | st.Delete | st.TableInsertStatement  # an INSERT only if it has a query
-_ReceiptsByTable: TypeAlias = Mapping[DatabaseRef, Sequence[Receipt]]
+type StatementRunner = Callable[[str], Awaitable[CallerError | None]]
+type _Change = st.Update | st.Delete | st.TableInsertStatement  # an INSERT only if it has a query
+type _ReceiptsByTable = Mapping[DatabaseRef, Sequence[Receipt]]
 
 
 @dataclass(slots=True)

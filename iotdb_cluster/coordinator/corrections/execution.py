@@ -33,7 +33,7 @@ from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import current_definition
 from iotdb_cluster.coordinator.views.health import time_text
-from iotdb_cluster.data.bodies import EntryBody, Outcome_co
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.correction_entries import (
     BeginCorrection,
     CorrectionSource,
@@ -233,7 +233,7 @@ class CorrectionParts:
     def deadline(self) -> Deadline:
         return self._node.deadline(self._node.settings.write_timeout_ms + self._open_steps * STEP_WAIT_MS)
 
-    async def _propose(self, body: EntryBody[Outcome_co], deadline: Deadline) -> Outcome_co:
+    async def _propose[Outcome](self, body: EntryBody[Outcome], deadline: Deadline) -> Outcome:
         return await self._catalog.propose_at_schema_slot(self._storage, body, deadline)
 
     async def begin(self, source: CorrectionSource, changes: SchemaChanges) -> CorrectionStart:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from msgspec import UNSET
 
@@ -23,7 +22,7 @@ logger = logging.getLogger(__name__)
 
 PROPOSAL_TIMEOUT_MS = 5_000
 
-RowChanger: TypeAlias = Callable[[RowChange, Sequence[Block], Deadline], Awaitable[set[int]]]
+type RowChanger = Callable[[RowChange, Sequence[Block], Deadline], Awaitable[set[int]]]
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from functools import partial
 from itertools import chain
-from typing import TypeAlias
 from weakref import WeakValueDictionary
 
 from msgspec import structs
@@ -34,8 +33,8 @@ STEP_BYTES_MAX = ENTRY_BYTES_MAX // STEPS_PER_ENTRY - KIB
 RENEWAL_MS = STATEMENT_LEASE_MS / 5
 STEP_WAIT_MS = 100  # added to the write timeout for each step
 
-StepPlanner: TypeAlias = Callable[[], AsyncIterator[Iterable[StatementStep]]]
-TurnCheck: TypeAlias = Callable[[int], Awaitable[None]]  # takes a statement's number, and may refuse the statement
+type StepPlanner = Callable[[], AsyncIterator[Iterable[StatementStep]]]
+type TurnCheck = Callable[[int], Awaitable[None]]  # takes a statement's number, and may refuse the statement
 
 
 def _with_record(step: StatementStep, undo: int, is_watched: bool) -> StatementStep:

@@ -137,7 +137,7 @@ class KnownLines:
                 return cached_table
         try:
             target, table = request.find(name := measurement.decode())
-        except (CallerError, UnicodeDecodeError):
+        except CallerError, UnicodeDecodeError:
             return None  # reported with line numbers when the lines are parsed and fitted
         if table is None or not target.is_claimed or table.name != name.lower():
             return None

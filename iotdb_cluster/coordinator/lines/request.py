@@ -7,7 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import numpy as np
 
@@ -37,7 +37,6 @@ from iotdb_cluster.tables.rows import TableRows
 from iotdb_cluster.tables.senders import ANY_SENDER
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 
 ATTEMPTS_MAX = 12  # to fit lines to a table that other requests are changing
 CONCURRENT_TABLES_MAX = 16  # tables of one request that are written concurrently
@@ -52,7 +51,7 @@ def _is_final(error: CallerError) -> bool:
 class ParseRunner(Protocol):
     """Runs a step of parsing on the thread that suits the size of the request."""
 
-    async def __call__(self, step: Callable[..., T], /, *arguments: object) -> T: ...
+    async def __call__[T](self, step: Callable[..., T], /, *arguments: object) -> T: ...
 
 
 class LineRequest:
@@ -124,7 +123,7 @@ class LineRequest:
                     self.record(lines.numbers[lines.accepted], [WriteFailure(0, None, error)])
             await next_turn()  # a refused table never yields to the event loop by itself
 
-    def _compute(self, lines: Lines, compute: Callable[[], T]) -> Awaitable[T]:
+    def _compute[T](self, lines: Lines, compute: Callable[[], T]) -> Awaitable[T]:
         return run_by_cost(self._node.world.workers, len(lines.values) / INLINE_CONVERTED_MAX, compute)
 
     def _is_truncated(self, lines: Lines, indexes: Array) -> bool:

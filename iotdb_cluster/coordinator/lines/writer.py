@@ -6,7 +6,7 @@ import asyncio
 import importlib
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from iotdb_cluster.coordinator.lines.known_lines import KnownLines
     from iotdb_cluster.tables.line_protocol.parser import LineTimeRules
 
-T = TypeVar("T")
 
 INLINE_BODY_BYTES_MAX = 16 * KIB  # longer bodies are parsed on a worker thread
 SEGMENT_BYTES = 4 * MIB  # this much of a body is parsed and written at a time, to bound memory
@@ -90,7 +89,7 @@ class LineWriter:
             raise InvariantViolation("no line has been read yet")
         return self._fast_path.clock(request)
 
-    async def _run(self, body_bytes: int, step: Callable[..., T], /, *arguments: object) -> T:
+    async def _run[T](self, body_bytes: int, step: Callable[..., T], /, *arguments: object) -> T:
         if fits_inline(body_bytes / INLINE_BODY_BYTES_MAX):
             return step(*arguments)
         if body_bytes > SEGMENT_BYTES:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from itertools import accumulate
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from iotdb_cluster.links import messages
 from iotdb_cluster.links.messages import BUNDLED_REQUESTS_MAX, Compare, Repair, Response
@@ -13,7 +13,7 @@ from iotdb_cluster.links.request_sizes import RequestSizes
 from iotdb_cluster.runtime.channels import RequestTooLarge
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 
-Step: TypeAlias = Callable[[], Coroutine[Any, Any, object]]
+type Step = Callable[[], Coroutine[Any, Any, object]]
 
 
 class _UnsentRequest(NamedTuple):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from msgspec import UNSET, structs
 
@@ -37,8 +36,6 @@ HELLO_TIMEOUT_MS = 15_000
 RESPONSE_TIMEOUT_MS = 90_000
 REQUEST_OVERHEAD_BYTES = 600  # of HTTP, TLS and TCP
 REPETITIONS_MAX = 8  # of a request, each on a new connection; after that, the link starts again from its trackers
-
-T = TypeVar("T", bound=Response)
 
 
 class LinkSuperseded(Exception):
@@ -180,7 +177,7 @@ class CenterConnection:
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
-    async def request(self, request: Request, expected: type[T]) -> tuple[T, int]:
+    async def request[T: Response](self, request: Request, expected: type[T]) -> tuple[T, int]:
         """Return the response to a request, and the request's size. Raises ChannelError or TableRefused.
 
         The request may take effect more than once. Only a step of `bundler` may send `Compare` and `Repair`.
@@ -263,7 +260,7 @@ def _is_divisible(request: Request) -> bool:
     return isinstance(request, messages.Bundle)
 
 
-def _expected_response(request: Request, response: Response, expected: type[T]) -> T:
+def _expected_response[T: Response](request: Request, response: Response, expected: type[T]) -> T:
     """Return a response of the expected type, or raise the error that any other one stands for."""
     if isinstance(response, Oversized) and isinstance(request, Compare | Repair):
         raise SliceTooLarge(response.extent)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from urllib.parse import unquote
 
 import msgspec
@@ -36,7 +36,7 @@ DEVICE_SLICES_MAX = tunable(8, tests=(0,))  # deleted devices that are compared 
 CELLS_PER_SELECTION = 1_024
 SCOPE_ROWS_BYTES_MAX = 2 * MIB  # in memory; a slice with more selected rows is divided
 
-Columns: TypeAlias = tuple[str, ...] | None  # by their names at the center; None for whole rows
+type Columns = tuple[str, ...] | None  # by their names at the center; None for whole rows
 
 
 class _Condition(NamedTuple):

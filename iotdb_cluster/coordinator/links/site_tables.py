@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 import numpy as np
 
@@ -46,7 +45,7 @@ COMPARISON_WAIT_MS = 500  # a longer wait would delay the site's new rows
 INLINE_ROWS_BYTES_MAX = 256 * KIB
 APPENDED_BYTES = 8 * MIB  # of decoded rows, from which they are written before more are decoded
 
-CurrentSite: TypeAlias = Callable[[], Site]  # raises CallerError once the request's connection has been replaced
+type CurrentSite = Callable[[], Site]  # raises CallerError once the request's connection has been replaced
 
 
 class _Refused(Exception):

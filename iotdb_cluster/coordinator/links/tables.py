@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
-from typing import TypeVar
 
 from iotdb_cluster.cluster.maintenance import source_databases
 from iotdb_cluster.cluster.replicas import confirm_databases
@@ -36,8 +35,6 @@ from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.offload import INLINE_ITEMS_MAX, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.layout import attribute_key
-
-T = TypeVar("T")
 
 INLINE_BYTES_MAX = MIB  # of rows that are converted to tablets on the event loop
 COPIES = 2  # of written rows: as tablets, and as log entries
@@ -95,7 +92,7 @@ class TableRowStore:
         databases = [record.id for record in source_databases(self._node.meta.state, mapping.table)]
         await confirm_databases(self._node, databases, *reads.local_range(mapping, low, high))
 
-    async def _query(self, mapping: TableMapping, steps: Callable[[], Steps[T]]) -> T:
+    async def _query[T](self, mapping: TableMapping, steps: Callable[[], Steps[T]]) -> T:
         services = self._services
 
         async def run(runner: QueryStepRunner) -> T:

@@ -25,7 +25,7 @@ from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.data.blocks import decode_blocks
-from iotdb_cluster.data.bodies import EntryBody, Outcome_co
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.link_buffers import BufferedRows as BufferedRows
 from iotdb_cluster.data.link_tracking import (
     CELL_MS,
@@ -93,7 +93,7 @@ class LinkTrackers:
         times = tuple((table, replace(kept[table], selections=())) for table in tables)
         return ReleaseLinkChanges(self._link, claim.id, times, tuple(selections))
 
-    async def _propose(self, group: int, body: EntryBody[Outcome_co]) -> Outcome_co:
+    async def _propose[Outcome](self, group: int, body: EntryBody[Outcome]) -> Outcome:
         return await self._node.proposals.propose_body_once(group, body, self._node.deadline(CALL_TIMEOUT_MS))
 
     async def buffered(self, group: int, after: int | None, keep_ms: float) -> BufferedRows:

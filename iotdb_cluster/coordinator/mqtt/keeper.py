@@ -174,7 +174,7 @@ class MessageKeeper:
             async with self._node.deadline(LISTING_MS_MAX).timeout():
                 count = sum(row[0] for row in await self._table.select("count(*)", condition))
             subject = count_of(count, "kept MQTT messages") if count else ""
-        except (CallerError, TimeoutError):  # the account is gone, so its statement must succeed
+        except CallerError, TimeoutError:  # the account is gone, so its statement must succeed
             subject = "any kept MQTT messages"
         return WarningText(f"{subject} of {user} will keep waiting: {AFTER_DROP}" if subject else "")
 
@@ -186,7 +186,7 @@ class MessageKeeper:
         try:
             async with self._node.deadline(LISTING_MS_MAX).timeout():
                 findings = await self._causes()
-        except (CallerError, TimeoutError):  # the last count is still worth reporting
+        except CallerError, TimeoutError:  # the last count is still worth reporting
             if self.quotas.messages:
                 summary = f"{count_of(self.quotas.messages, 'MQTT messages')} waiting"
                 findings.append(Finding.problem(summary, f"see SHOW MQTT REJECTIONS, then {_REMEDY}"))

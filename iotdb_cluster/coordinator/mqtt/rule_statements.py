@@ -8,7 +8,7 @@ from typing import Any
 from msgspec import structs
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, messages
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.mqtt_rules import MqttRule, RuleMessage
@@ -117,7 +117,7 @@ class MqttStatements:
 
         return await node.world.workers.run(build, pool=Pool.SHORT)
 
-    async def _collect(self, method: PeerMethod[None, list[ResponseT]]) -> list[ResponseT]:
+    async def _collect[ResponseT](self, method: PeerMethod[None, list[ResponseT]]) -> list[ResponseT]:
         node = self._node
         responses = await node.poll(node.registered, method, COLLECT_TIMEOUT_MS)
         return [item for response in responses.values() for item in response]

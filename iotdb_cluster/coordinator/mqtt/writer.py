@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from typing import TypeAlias
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -53,7 +52,7 @@ from iotdb_cluster.tables.senders import ANY_SENDER, Sender
 INLINE_BYTES_MAX = 16 * KIB  # longer payloads are converted on a worker thread
 ATTEMPTS_MAX = 12  # to fit messages to a table that others are changing
 CLOCK_WAIT_S_MAX = 1.0
-Errors: TypeAlias = list[CallerError | None]
+type Errors = list[CallerError | None]
 _zone_named = cached("mqtt_zones", RULES_MAX)(zone_info)
 
 

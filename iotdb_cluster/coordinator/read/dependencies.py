@@ -184,5 +184,5 @@ class DependencyRecorder:
         self._complete = len(self.shards) < RECORDED_DEPENDENCIES_MAX
         try:
             self.shards[database_id, key] = ShardVersion.of(self._node, self.schemas[database_id], key, location)
-        except (CallerError, CorruptData):  # this node has no readable replica
+        except CallerError, CorruptData:  # this node has no readable replica
             self._complete = False

@@ -6,10 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from iotdb_cluster.cluster.replicas import ConfirmedReads, NodeContext
-from iotdb_cluster.cluster.transport import Deadline, PeerMethod, ResponseT, encode_body, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, encode_body, messages
 from iotdb_cluster.common.errors import CallerError, StaleSchema, Status
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.table_paths import is_table_path
@@ -28,7 +27,6 @@ from iotdb_cluster.tables.layout import INTERNAL_SERIES, field_series
 DEVICES_PER_LOOKUP = tunable(1_000, tests=(3,))
 ENCODED_INLINE_MAX = tunable(20_000, tests=(2,))  # devices of a request that is encoded on the event loop
 
-T = TypeVar("T")
 
 MID_TIMEOUT_MS = 1_000  # at consistency `mid`, other members are read if no leader is found within this time
 SHORTAGE_PAUSES_MS = (20, 50, 100, 200, 400, 800, 1_600)  # delays between retries while a node lacks memory
@@ -97,14 +95,14 @@ class GroupReader:
         """Return the read index to send with a request to a group, if the statement has one."""
         return None if self._indexes is None else self._indexes.required_of(owner)
 
-    async def read_nearby(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
+    async def read_nearby[T](self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
         """Run a read like `read`, but on this node's replica if that is up to date."""
         if self._indexes is not None and self._indexes.is_current(owner):
             with suppress(CallerError):  # the leader has the final word, for example on a slot that is moving
                 return await attempt(self._node.id, self.deadline, "strong")
         return await self.read(owner, attempt)
 
-    async def read(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
+    async def read[T](self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
         """Run a read on the leader of group `owner`, or on another member if the consistency level allows it.
 
         At `weak` the fastest member responds from its applied state. At `mid` that happens only if there is no leader.
@@ -129,7 +127,7 @@ class GroupReader:
 
         return await self._node.leaders.nearest(owner, read_any, self.deadline)
 
-    async def read_points(
+    async def read_points[ResponseT](
         self, target: OwnedShards, method: PeerMethod[messages.ReadPoints, ResponseT], request: PointRequest
     ) -> tuple[int, ResponseT]:
         """Send a point request to the owner of the shards. Return the node that responded, and its response."""
@@ -155,7 +153,7 @@ class GroupReader:
                 )
             raise
 
-    async def read_with_memory_retries(self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
+    async def read_with_memory_retries[T](self, owner: int, attempt: Callable[[int, Deadline, str], Awaitable[T]]) -> T:
         """Run a read like `read`, retrying a few times while the serving node is short of query memory."""
         for pause_ms in SHORTAGE_PAUSES_MS:
             try:

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from functools import partial
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -50,7 +50,6 @@ OVERHEAD_BYTES = 2_000  # estimated size of a result without its values
 COLUMN_BYTES = 600  # estimated overhead per column
 SHARD_BYTES = 300  # estimated overhead per shard read
 
-T = TypeVar("T")
 
 PLANS_MAX = 3  # attempts to plan one statement while schemas keep changing
 SLICE_MS = 2  # after this long, a query lets other tasks run before its next request or step
@@ -105,7 +104,7 @@ def _plan_and_fetch(statement: Statement, context: QueryContext, rows: int) -> S
     return plan, batch
 
 
-class LocalStatement(NamedTuple, Generic[T]):
+class LocalStatement[T](NamedTuple):
     """A statement for the fast path. `plan` returns its steps, and is called again if a schema changes meanwhile."""
 
     text: str
@@ -117,7 +116,7 @@ class LocalStatement(NamedTuple, Generic[T]):
     rows_read: RowsRead
 
 
-class _Attempt(Generic[T]):
+class _Attempt[T]:
     """One attempt to run a statement on the fast path."""
 
     def __init__(self, steps: Steps[T], reads: LocalReads, privileges: QueryPrivileges, clock: Clock) -> None:
@@ -194,7 +193,7 @@ class LocalQueries:
             try:
                 if await self._is_valid(cached, indexes):
                     return BufferedResult(cached.header, cached.rows)
-            except (CallerError, CorruptData):
+            except CallerError, CorruptData:
                 return None  # the distributed path retries, or reports the error
             self._results.pop(key)
         steps = partial(_plan_and_fetch, statement, context, rows)
@@ -207,7 +206,7 @@ class LocalQueries:
             self._results.add(key, statement, dependencies, header, first)
         return BufferedResult(header, first)
 
-    async def try_run(self, local: LocalStatement[T], indexes: ReadIndexes) -> tuple[T, DependencyRecorder] | None:
+    async def try_run[T](self, local: LocalStatement[T], indexes: ReadIndexes) -> tuple[T, DependencyRecorder] | None:
         """Run a statement's steps. Return their result and what they read, or None if they need the other path."""
         shape = local.user, _LITERAL.sub("#", local.text)
         if self._slow.should_skip(shape):
@@ -222,7 +221,7 @@ class LocalQueries:
             self._slow.record_failure(shape)
         except SystemFault as fault:
             logger.warning("a read failed, and is tried again: %s", fault)
-        except (CallerError, FastPathUnavailable, RecursionError):
+        except CallerError, FastPathUnavailable, RecursionError:
             pass  # the distributed path retries, or reports the error
         return None
 
@@ -254,7 +253,7 @@ class LocalQueries:
         await indexes.wait_until_current(unconfirmed)
         return cached.dependencies.are_valid_at(node)
 
-    async def _attempt(self, local: LocalStatement[T], indexes: ReadIndexes) -> tuple[T, DependencyRecorder] | None:
+    async def _attempt[T](self, local: LocalStatement[T], indexes: ReadIndexes) -> tuple[T, DependencyRecorder] | None:
         """Try to run the statement locally. Return its result, or None if a schema changed meanwhile.
 
         Raises `Abandoned` if it takes too long or has too many rows.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import InvariantViolation
@@ -32,7 +32,7 @@ class _CachedMatch(NamedTuple):
     result: list[list[SeriesInfo]] | DeviceSelection
 
 
-MatchCache: TypeAlias = Cache[tuple[MatchSeries | MatchSets, str], _CachedMatch]  # by request and reader
+MatchCache = Cache[tuple[MatchSeries | MatchSets, str], _CachedMatch]  # by request and reader
 
 
 class LocalReads:

@@ -7,7 +7,7 @@ Schemas are read earlier, so that one round confirms all groups; `is_unchanged` 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from msgspec import structs
 
@@ -30,8 +30,7 @@ from iotdb_cluster.runtime.cancellation import interruption_point
 from iotdb_cluster.runtime.offload import NO_WORKERS, Offloader
 from iotdb_cluster.storage import ScanCounters, ShardReader
 
-T = TypeVar("T")
-LocalShards: TypeAlias = list[tuple[int, int, SlotLocation]]  # (database id, shard key, location), in time order
+type LocalShards = list[tuple[int, int, SlotLocation]]  # (database id, shard key, location), in time order
 
 CURSOR_SHARDS = tunable(4, tests=(1,))  # number of shards that a cursor opens at a time
 FILTERED_DEVICES_PER_PIECE = 10
@@ -92,7 +91,7 @@ class LocalTransport:
 
     # --- schema -------------------------------------------------------------------------------------------------------
 
-    async def read_schemas(self, databases: Sequence[DatabaseRef], read: SchemaRead[T]) -> list[T]:
+    async def read_schemas[T](self, databases: Sequence[DatabaseRef], read: SchemaRead[T]) -> list[T]:
         schemas, results = [], []
         for database in databases:
             schema = SchemaVersion.read(self._node, database, self._catalog.schema_location(database))
@@ -137,7 +136,9 @@ class LocalTransport:
         if self.unconfirmed:
             raise BarrierNeeded
 
-    async def read_points(self, calls: Sequence[tuple[LocalShards, SingleRead]], merge: Callable[[list[Any]], T]) -> T:
+    async def read_points[T](
+        self, calls: Sequence[tuple[LocalShards, SingleRead]], merge: Callable[[list[Any]], T]
+    ) -> T:
         self._admit(sum([len(shards) * _device_cost(request) for shards, request in calls]))
         return merge([self._execute(self._open(shards), _limit_page_size(request)) for shards, request in calls])
 

@@ -5,17 +5,16 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import chain, repeat
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, messages
 from iotdb_cluster.cluster.transport.messages import ClientConnection, PartitionSize
 from iotdb_cluster.common.postgres.queries import BackendActivity
 from iotdb_cluster.common.shard_keys import key_partition
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
 
-T = TypeVar("T")
 COLLECT_TIMEOUT_MS = 5_000  # a node that does not respond within this time is left out
 
 
@@ -76,7 +75,7 @@ class NodeListings:
         return await self._node.world.workers.run(measure, pool=Pool.SHORT)
 
 
-async def collect_listing(
+async def collect_listing[RequestT, T](
     node: NodeContext, method: PeerMethod[RequestT, list[T]], request: RequestT, deadline: Deadline
 ) -> list[tuple[int, T]]:
     """Return the entries of each node that responds, with its id."""

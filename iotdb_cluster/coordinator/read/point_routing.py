@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 from msgspec import structs
@@ -35,8 +35,8 @@ from iotdb_cluster.query.requests import (
 )
 from iotdb_cluster.runtime.world import Pool
 
-Routes: TypeAlias = list[tuple[int, ShardRoute, DeviceSubset]]  # each with its database id and devices
-Division: TypeAlias = list[tuple[Any, DeviceSubset]]  # each target of the transport, with the devices that it may hold
+type Routes = list[tuple[int, ShardRoute, DeviceSubset]]  # each with its database id and devices
+type Division = list[tuple[Any, DeviceSubset]]  # each target of the transport, with the devices that it may hold
 
 ROUTED_INLINE_MAX = tunable(10_000, tests=(2,))  # up to this many devices are routed on the event loop
 PART_WEIGHT = 50  # the cost of routing a part, in devices

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import TypeAlias
 
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError, SystemFault
@@ -26,7 +25,7 @@ logger = logging.getLogger(__name__)
 ROUNDS_MAX = 2  # a second one is needed if the first reveals a shard in another group
 TURN_MS = 2  # of programs in one turn of the event loop, after which writes get theirs
 
-ProgramCall: TypeAlias = Callable[[ProgramReads], tuple[ResultHeader, RowBatch]]
+type ProgramCall = Callable[[ProgramReads], tuple[ResultHeader, RowBatch]]
 """Binds a statement to the node's present state and runs it."""
 
 
@@ -65,7 +64,7 @@ class ProgramRunner:
             self._slow.record_failure(shape)
         except SystemFault as fault:
             logger.warning("a read failed, and is tried again: %s", fault)
-        except (NotAProgram, CallerError, RecursionError):
+        except NotAProgram, CallerError, RecursionError:
             return None
         return None
 

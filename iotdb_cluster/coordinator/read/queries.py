@@ -8,7 +8,7 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import tzinfo
 from functools import partial
-from typing import Any, Protocol, TypeAlias, TypeVar
+from typing import Any, Protocol
 
 from iotdb_cluster.cluster.config import NodeAddress
 from iotdb_cluster.cluster.transport import Deadline
@@ -74,7 +74,6 @@ from iotdb_cluster.runtime.world import Pool, World
 from iotdb_cluster.sql.ast.queries import Explain, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, Statement
 
-T = TypeVar("T")
 _Submit = Callable[[Callable[[], Any]], Awaitable[tuple[bool, Any]]]
 
 REPLANS_MAX = 5  # attempts to plan a statement while slots are moving or series are being deleted
@@ -106,7 +105,7 @@ class StatementCall:
 
 
 # `ResendGuard.protect_insert`, which is in a higher layer.
-InsertProtection: TypeAlias = Callable[[StatementCall], AbstractContextManager[Callable[[str], Awaitable[None]]]]
+type InsertProtection = Callable[[StatementCall], AbstractContextManager[Callable[[str], Awaitable[None]]]]
 
 
 class RowSource(Protocol):
@@ -121,9 +120,9 @@ class RowSource(Protocol):
     async def fetch(self, rows: int) -> RowBatch: ...
 
 
-QueryStarter: TypeAlias = Callable[["QueryStepRunner"], Awaitable[tuple[RowSource, RowBatch]]]
+type QueryStarter = Callable[["QueryStepRunner"], Awaitable[tuple[RowSource, RowBatch]]]
 """A function that plans a query and reads its first rows. It is called again, with a new runner, if data moved."""
-LocalStarter: TypeAlias = Callable[[ReadIndexes], Awaitable[BufferedResult | None]]
+type LocalStarter = Callable[[ReadIndexes], Awaitable[BufferedResult | None]]
 """A function that returns the whole result of a query from the fast path, or None."""
 
 
@@ -261,7 +260,7 @@ class QueryExecutor:
         finally:
             self.latencies.add(deadline.elapsed_ms)
 
-    async def compute(self, call: StatementCall, work: Callable[[QueryStepRunner], Awaitable[T]]) -> T:
+    async def compute[T](self, call: StatementCall, work: Callable[[QueryStepRunner], Awaitable[T]]) -> T:
         """Run a part of another statement as a query: it is listed, can be killed, and may be restarted."""
         timeout_ms = self._timeout_ms(call)
         entry, deadline = self._register(call, timeout_ms), Deadline(self._world, timeout_ms)
@@ -404,7 +403,7 @@ class QueryExecutor:
         if duration_ms >= QUANTUM_MS:  # cheap queries hardly wait, and would hide how long the others take
             self.queue.patience.record_duration(duration_ms)
 
-    async def _start_with_retries(
+    async def _start_with_retries[T](
         self,
         statement: Statement,
         entry: ActiveQuery,
@@ -442,7 +441,7 @@ class QueryExecutor:
             await asyncio.sleep(pause_ms / 1000)
             entry.resume()
 
-    async def _attempt(
+    async def _attempt[T](
         self,
         statement: Statement,
         entry: ActiveQuery,
@@ -524,7 +523,7 @@ class QueryStepRunner:
     def start_ms(self) -> int:
         return self.query.info.start_ms
 
-    async def run(self, steps: Steps[T], *, inline: bool = True) -> T:
+    async def run[T](self, steps: Steps[T], *, inline: bool = True) -> T:
         """Run a generator to completion and return its result. Raises 701 at the deadline.
 
         With `inline`, the first step may run on the event loop.
@@ -534,14 +533,14 @@ class QueryStepRunner:
         finally:
             steps.close()
 
-    async def run_unbounded(self, steps: Steps[T], *, inline: bool = False, submit: _Submit | None = None) -> T:
+    async def run_unbounded[T](self, steps: Steps[T], *, inline: bool = False, submit: _Submit | None = None) -> T:
         """Run a generator like `run`, from within `with_timeout`. If `submit` is given, it executes every step."""
         try:
             return await self._run(steps, inline, submit)
         finally:
             steps.close()
 
-    async def fetch(self, work: Callable[[], Awaitable[T]], timeout_ms: float) -> T:
+    async def fetch[T](self, work: Callable[[], Awaitable[T]], timeout_ms: float) -> T:
         """Run the work of one fetch under a new deadline, so that the time between fetches does not count."""
         if (left_ms := self.query.worked_ms_max - self.query.worked_ms) <= 0:
             raise query_time_error(self.query.worked_ms_max)
@@ -563,7 +562,7 @@ class QueryStepRunner:
         finally:
             await self.reads.close()
 
-    async def with_timeout(self, work: Callable[[], Awaitable[T]]) -> T:
+    async def with_timeout[T](self, work: Callable[[], Awaitable[T]]) -> T:
         """Await `work` under the query's deadline. Raises 701 on timeout, and 411 if the query is killed."""
         try:
             async with self._deadline.timeout() as self.query.scope:
@@ -580,7 +579,7 @@ class QueryStepRunner:
         finally:
             self.query.scope = None
 
-    async def _run(self, steps: Steps[T], inline: bool, submit: _Submit | None = None) -> T:
+    async def _run[T](self, steps: Steps[T], inline: bool, submit: _Submit | None = None) -> T:
         text_cost = len(self.query.info.statement) / INLINE_STATEMENT_CHARS_MAX
         ended, value = await self._advance(steps, None, text_cost if inline else UNBOUNDED_COST, submit)
         while not ended:
@@ -627,7 +626,7 @@ class QueryStepRunner:
             self.query.trace.record_request(request, response, self._world.clock.monotonic_ms() - began_ms)
         return response
 
-    async def _advance(self, steps: Steps[T], result: Any, cost: float, submit: _Submit | None) -> tuple[bool, Any]:
+    async def _advance[T](self, steps: Steps[T], result: Any, cost: float, submit: _Submit | None) -> tuple[bool, Any]:
         """Run one step: on a worker if its `cost` is high, or if the query holds enough rows to make any step long."""
         if submit is not None:
             return await submit(partial(self.account.run, advance, steps, result))
@@ -654,7 +653,7 @@ def _item_count(result: Any) -> int:
     return sum(len(item) if isinstance(item, list) else 1 for item in result)
 
 
-def _throw(steps: Steps[T], error: BaseException) -> tuple[bool, Any]:
+def _throw[T](steps: Steps[T], error: BaseException) -> tuple[bool, Any]:
     try:
         return False, steps.throw(error)
     except StopIteration as stop:

@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import count
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec import Raw
 
@@ -30,8 +30,6 @@ from iotdb_cluster.runtime.offload import INLINE_MESSAGE_BYTES_MAX, Offloader, r
 from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool
-
-T = TypeVar("T")
 
 PARTS_INLINE_MAX = tunable(50, tests=(1,))  # responses with more parts are decoded on a worker
 
@@ -57,7 +55,7 @@ class RemoteTransport:
         self.counters: Counter[str] = Counter()
         self.recorder: DependencyRecorder | None = None  # set while the result may still be cached
 
-    async def read_schemas(self, databases: Sequence[DatabaseRef], read: SchemaRead[T]) -> list[T]:
+    async def read_schemas[T](self, databases: Sequence[DatabaseRef], read: SchemaRead[T]) -> list[T]:
         by_owner: dict[int, list[tuple[int, str, int, int]]] = {}
         for database in databases:
             location = self._catalog.schema_location(database)
@@ -112,7 +110,9 @@ class RemoteTransport:
                 for key, slot, _ in target.shards:
                     recorder.record_shard(target.database.id, key, self._catalog.location_of(slot))
 
-    async def read_points(self, calls: Sequence[tuple[OwnedShards, SingleRead]], merge: Callable[[list[Any]], T]) -> T:
+    async def read_points[T](
+        self, calls: Sequence[tuple[OwnedShards, SingleRead]], merge: Callable[[list[Any]], T]
+    ) -> T:
         await self._record_versions(calls)
         sent = await asyncio.gather(
             *(self._group_reader.read_points(target, messages.POINTS, request) for target, request in calls)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
@@ -16,11 +16,8 @@ from iotdb_cluster.query.requests import OpenScan, SingleRead
 from iotdb_cluster.runtime.offload import Offloader, run_by_cost
 from iotdb_cluster.runtime.world import Pool
 
-T = TypeVar("T")
-Target = TypeVar("Target")
 
-
-class ReadTransport(Protocol[Target]):
+class ReadTransport[Target](Protocol):
     """Executes the reads that the router has divided. A `Target` is a set of shards that one call can read."""
 
     @property
@@ -31,7 +28,7 @@ class ReadTransport(Protocol[Target]):
     def counters(self) -> Mapping[str, int]:
         """Statistics on the data that the data groups have read and skipped."""
 
-    async def read_schemas(self, databases: Sequence[DatabaseRef], read: SchemaRead[T]) -> list[T]:
+    async def read_schemas[T](self, databases: Sequence[DatabaseRef], read: SchemaRead[T]) -> list[T]:
         """Run a schema read in each database, and return the results in the same order."""
 
     def directory(self, database_id: int) -> ShardDirectory:
@@ -40,7 +37,7 @@ class ReadTransport(Protocol[Target]):
     def targets(self, database_id: int, route: ShardRoute) -> list[Target]:
         """Split the shards of a non-empty route into targets that one call each can read."""
 
-    async def read_points(self, calls: Sequence[tuple[Target, SingleRead]], merge: Callable[[list[Any]], T]) -> T:
+    async def read_points[T](self, calls: Sequence[tuple[Target, SingleRead]], merge: Callable[[list[Any]], T]) -> T:
         """Execute the calls, of which there may be none, and return `merge` of their results."""
 
     async def open_cursors(self, calls: Sequence[tuple[Target, OpenScan]]) -> Sequence[int]:
@@ -90,14 +87,14 @@ class RoutingContext:
         """Return a function that maps a device to its oldest timestamp that has not expired."""
         return self.node.valid_from_by_device(self._now_ms, database)
 
-    def compute(self, work: Callable[[], T], *, cost: float, pool: Pool = Pool.LONG) -> Awaitable[T]:
+    def compute[T](self, work: Callable[[], T], *, cost: float, pool: Pool = Pool.LONG) -> Awaitable[T]:
         return run_by_cost(self.transport.workers, cost, work, pool=pool)
 
     def require_complete_data(self) -> None:
         """Raise a retryable CallerError during a full restore, when a search for series or devices would miss some."""
         self.node.meta.state.check_admits_writers()
 
-    async def read_schemas(self, read: SchemaRead[T]) -> list[tuple[DatabaseRef, T]]:
+    async def read_schemas[T](self, read: SchemaRead[T]) -> list[tuple[DatabaseRef, T]]:
         """Run a read in each database in which its patterns can match. The results are sorted by database."""
         self.require_complete_data()
         patterns, by_path = read.scope, dict[str, DatabaseRef]()

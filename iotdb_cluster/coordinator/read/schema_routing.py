@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence, Sized
 from operator import attrgetter
-from typing import TypeVar
 
 from msgspec import structs
 
@@ -33,8 +32,6 @@ from iotdb_cluster.schema.globs import glob_at_level, is_glob_node, prefix_globs
 DEVICES_INLINE_MAX = 30_000  # devices of measurement sets that are merged on the event loop, in about 2 ms
 SET_WEIGHT = 300  # the cost of a set or a TTL rule, in devices
 _PATH = attrgetter("path")
-
-R = TypeVar("R")
 
 
 def _describer(routing: RoutingContext, database: DatabaseRef) -> Callable[[Series], SeriesInfo]:
@@ -91,7 +88,7 @@ def _globs(pattern: str, exact: bool, *, prefix_stars: bool = True) -> list[str]
     return [pattern] if exact else prefix_globs(PathPattern.parse(pattern, prefix_stars=prefix_stars))
 
 
-async def _read_merged(
+async def _read_merged[R](
     routing: RoutingContext, read: schema_reads.MergeableRead[R], globs: Sequence[str], *known: R
 ) -> R:
     """Run a read for each glob in place of its own pattern, and merge the results with the `known` ones."""

@@ -6,13 +6,13 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
-from typing import Any, TypeAlias, overload
+from typing import Any, overload
 
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema import Series
 
-DescribedSeries: TypeAlias = tuple[Series, SeriesInfo]
+type DescribedSeries = tuple[Series, SeriesInfo]
 
 
 @dataclass(frozen=True, slots=True)

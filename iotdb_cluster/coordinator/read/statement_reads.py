@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.cluster.replicas import ConfirmedReads, NodeContext
@@ -54,8 +54,6 @@ from iotdb_cluster.query.requests import (
 from iotdb_cluster.rpc.handler import Session
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql.times import too_deep
-
-T = TypeVar("T")
 
 TABLE_LISTINGS_BYTES_MAX = 64 * MIB  # enough to cache about 300,000 devices of tables
 TABLE_LISTINGS_MAX = 4_096
@@ -211,7 +209,7 @@ async def _describe_cluster(node: NodeContext) -> ClusterInfo:
     )
 
 
-def advance(steps: Steps[T], result: Any) -> tuple[bool, Any]:
+def advance[T](steps: Steps[T], result: Any) -> tuple[bool, Any]:
     """Send a result into a generator. Return (True, its return value) or (False, its next request)."""
     try:
         return False, steps.send(result)
@@ -221,7 +219,7 @@ def advance(steps: Steps[T], result: Any) -> tuple[bool, Any]:
         raise too_deep() from None
 
 
-async def read_schema(
+async def read_schema[T](
     services: ReadServices, session: Session, timeout_ms: int, steps: Steps[T], *, latest: bool = False
 ) -> T:
     """Run a computation that requests only the schema, as the session's user. A timeout of 0 means the default."""

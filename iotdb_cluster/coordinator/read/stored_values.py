@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -25,9 +25,6 @@ from iotdb_cluster.query.metadata.schema_reads import HasTag
 from iotdb_cluster.query.metadata.table_listing import split_lines
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.tasks import gather_all
-
-T = TypeVar("T")
-_Shard = TypeVar("_Shard", tuple[int, int], "_ShardRows")  # it begins with its key and slot
 
 LISTED_DEVICES_MAX = tunable(20_000, tests=(2,))  # of one data group; if it has more, rows are compared instead
 INLINE_CELLS_MAX = 50_000  # more are divided and encoded on a worker thread
@@ -128,16 +125,16 @@ class StoredValues:
                 shards += [_ShardRows(key, slot, rows) for rows in by_partition.get(key_partition(key), ())]
         return shards
 
-    async def _call_owners(
+    async def _call_owners[Shard: (tuple[int, int], _ShardRows), T](
         self,
-        shards: Sequence[_Shard],
-        call: Callable[[int, list[tuple[int, int, int]], Sequence[_Shard], Deadline], Awaitable[T]],
+        shards: Sequence[Shard],
+        call: Callable[[int, list[tuple[int, int, int]], Sequence[Shard], Deadline], Awaitable[T]],
     ) -> list[T]:
         """Call each group that owns some of these shards, with their keys, slots and epochs, and the shards."""
         results: list[T] = []
 
-        async def call_all(some: Sequence[_Shard], deadline: Deadline) -> list[T]:
-            by_group: dict[int, tuple[list[tuple[int, int, int]], list[_Shard]]] = {}
+        async def call_all(some: Sequence[Shard], deadline: Deadline) -> list[T]:
+            by_group: dict[int, tuple[list[tuple[int, int, int]], list[Shard]]] = {}
             for shard in some:
                 location = self._catalog.location_of(shard[1])
                 places, members = by_group.setdefault(location.group, ([], []))

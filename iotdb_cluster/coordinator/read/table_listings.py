@@ -7,7 +7,7 @@ from bisect import bisect_right
 from collections.abc import Hashable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -29,7 +29,7 @@ LISTING_PAGE_CHARS = 4 * MIB
 SAMPLE_CHARS = 1_000  # a listing ends with a whole page of the schema's index
 _NODE_BYTES = 100  # an estimate for a tag value in a key of the cache
 
-TableListings: TypeAlias = Cache[Hashable, TableListing]
+type TableListings = Cache[Hashable, TableListing]
 
 
 async def list_live_devices(

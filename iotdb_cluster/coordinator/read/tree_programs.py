@@ -84,7 +84,7 @@ class TreePrograms:
             try:
                 program = TreeProgram(query, parts.shape, context, partial(self._match, schema, parts.device))
                 size += COLUMN_BYTES * (len(program.header.columns) + len(program.names))
-            except (NotAProgram, CallerError):
+            except NotAProgram, CallerError:
                 program = "none"
             self._programs.put(key, program, size)
         if isinstance(program, str):

@@ -12,7 +12,6 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from functools import cache, partial
 from itertools import chain, filterfalse
-from typing import TypeAlias
 from weakref import WeakValueDictionary
 
 from iotdb_cluster.cluster.replicas import NodeContext
@@ -62,8 +61,8 @@ QUEUED_DEVICES_MIN = 200  # a database's batches with this many devices are reso
 QUEUED_MS_MAX = 1_000  # longest wait of such a batch for its turn
 
 # The type of a new series by measurement, or None if the write has no value for it, so that it is not created.
-RequestedColumns: TypeAlias = Mapping[str, ClientType | None]
-Refusals: TypeAlias = dict[str, CallerError]  # by device
+type RequestedColumns = Mapping[str, ClientType | None]
+type Refusals = dict[str, CallerError]  # by device
 
 
 class AutoCreation:

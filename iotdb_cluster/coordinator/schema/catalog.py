@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, messages
@@ -17,14 +17,12 @@ from iotdb_cluster.coordinator.schema.set_requests import (
     lookup_after_creation,
     split_into_entries,
 )
-from iotdb_cluster.data.bodies import EntryBody, Outcome_co
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.entries import EnsureSets, EntryHeader, encode
 from iotdb_cluster.data.schema_outcomes import SetLookup
 from iotdb_cluster.meta import DatabaseRecord, commands
 from iotdb_cluster.query.requests import SeriesInfo
 from iotdb_cluster.schema import Glob, PathPattern, Series, database_for, split_path
-
-T = TypeVar("T")
 
 
 class SlotLocation(NamedTuple):
@@ -98,7 +96,7 @@ class SchemaCatalog:
         """Wait a limited time for this node's slot table to become newer than version `seen`."""
         await self._node.meta.wait_for_slot_table(seen, deadline)
 
-    async def retry_on_move(self, attempt: Callable[[], Awaitable[T]], deadline: Deadline) -> T:
+    async def retry_on_move[T](self, attempt: Callable[[], Awaitable[T]], deadline: Deadline) -> T:
         """Run `attempt`, and retry it whenever a slot has moved. It must look up slot locations on every call."""
         while True:
             seen = self.slots_version
@@ -189,9 +187,9 @@ class SchemaCatalog:
         """Propose one log entry that creates missing series. `entry` must come from `split_into_entries`."""
         return await self.propose_at_schema_slot(database, EnsureSets.of(database.path, entry), deadline, waits=waits)
 
-    async def propose_at_schema_slot(
-        self, database: DatabaseRef, body: EntryBody[Outcome_co], deadline: Deadline, *, waits: bool = True
-    ) -> Outcome_co:
+    async def propose_at_schema_slot[Outcome](
+        self, database: DatabaseRef, body: EntryBody[Outcome], deadline: Deadline, *, waits: bool = True
+    ) -> Outcome:
         """Propose an entry at a database's schema slot and return its result.
 
         Without `waits`, this may raise `Retiring` or `NotReady`.

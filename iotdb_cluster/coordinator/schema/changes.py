@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass
 from itertools import compress, count, islice
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import structs
 
@@ -53,7 +53,6 @@ from iotdb_cluster.schema import (
 from iotdb_cluster.schema.client_declarations import with_alignment
 from iotdb_cluster.schema.globs import ANY, ANY_DEPTH, is_glob_node
 
-T = TypeVar("T")
 ITEMS_PER_STEP = 1_000  # series or devices that are handled without yielding the event loop
 ERRORS_SHOWN_MAX = 20  # messages in the error of a delete that spans many databases
 PATTERNS_PER_DELETE = 100  # patterns per delete intent; each takes about 0.1 ms to apply
@@ -454,7 +453,7 @@ class SchemaChanges:
         matches = await self.read_schema(database, FindSeries(tuple(patterns), limit, choice), deadline)
         return [[series.path for series in matching] for matching in matches]
 
-    async def read_schema(self, database: DatabaseRef, read: SchemaRead[T], deadline: Deadline) -> T:
+    async def read_schema[T](self, database: DatabaseRef, read: SchemaRead[T], deadline: Deadline) -> T:
         """Run a read at the leader of a database's schema slot."""
 
         async def send() -> T:

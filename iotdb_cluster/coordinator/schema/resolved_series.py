@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from iotdb_cluster.common.blocks import Block
 from iotdb_cluster.common.errors import CallerError, Status
@@ -15,7 +15,6 @@ from iotdb_cluster.dialects import CURRENT_DIALECT, DEFAULT_DIALECT, Dialect
 from iotdb_cluster.schema import accepts_type
 from iotdb_cluster.schema.text_conversion import becomes_text
 
-T = TypeVar("T")
 _CLIENT_TYPES: dict[int | None, ClientType] = {int(kind): kind for kind in ClientType}
 WRITE_FAILED = 507  # the generic code for 1.0+ clients
 
@@ -253,7 +252,7 @@ def alignment_error(device: str, aligned: bool | None, options: WriteOptions) ->
     return CallerError(Status.METADATA_ERROR, text)
 
 
-def merge_by_device(
+def merge_by_device[T](
     left: Mapping[str, Mapping[str, T]], right: Mapping[str, Mapping[str, T]]
 ) -> dict[str, Mapping[str, T]]:
     """Merge maps by device and measurement. Devices that share both inner maps share the result."""
@@ -268,7 +267,7 @@ def merge_by_device(
     return result
 
 
-def _union(parts: Iterable[Mapping[str, T]]) -> dict[str, T]:
+def _union[T](parts: Iterable[Mapping[str, T]]) -> dict[str, T]:
     union: dict[str, T] = {}
     for part in parts:
         union.update(part)

@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 from enum import IntEnum
 from functools import cache
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.value_types import ClientType, Compressor, Encoding
@@ -24,8 +24,6 @@ from iotdb_cluster.sql.request_names import (
     parse_path,
     parse_series_path,
 )
-
-Code = TypeVar("Code", bound=IntEnum)
 
 
 def parse_request(request: SeriesRequest, dialect: Dialect) -> SeriesRequest:
@@ -66,7 +64,7 @@ def _supported_codes(codes: type[IntEnum], dialect: Dialect) -> dict[int, Any]:
     return {code.value: code for code in codes if code <= dialect.highest_codes[codes]}
 
 
-def _parse_code(codes: type[Code], label: str, number: int, path: str, dialect: Dialect) -> Code:
+def _parse_code[Code: IntEnum](codes: type[Code], label: str, number: int, path: str, dialect: Dialect) -> Code:
     supported: dict[int, Code] = _supported_codes(codes, dialect)
     if number in supported:
         return supported[number]

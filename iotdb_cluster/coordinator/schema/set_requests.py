@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
-from typing import TypeAlias
 
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.errors import CallerError
@@ -21,7 +20,7 @@ SERIES_PER_ENTRY = 250  # for an entry that lists each series separately
 CHARACTERS_PER_ENTRY = 250_000  # applies separately to device names and to measurement names
 
 # measurements, and the devices that must have them
-SetCreation: TypeAlias = tuple[Mapping[str, SeriesDeclaration], Sequence[str]]
+type SetCreation = tuple[Mapping[str, SeriesDeclaration], Sequence[str]]
 
 
 def split_into_entries(creations: Iterable[SetCreation], series_max: int) -> Iterator[list[SetCreation]]:

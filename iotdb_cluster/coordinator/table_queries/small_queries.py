@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeAlias, TypeVar
 
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import CallerError
@@ -35,8 +34,7 @@ from iotdb_cluster.table_sql.plan.programs import TableProgram
 from iotdb_cluster.table_sql.plan.scans import SystemRows
 from iotdb_cluster.table_sql.planner import Translation
 
-T = TypeVar("T")
-ExecutionFactory: TypeAlias = Callable[[EngineConnection, int, Read | None], Execution]
+type ExecutionFactory = Callable[[EngineConnection, int, Read | None], Execution]
 """Creates an execution from its connection, the start of the statement in ms, and the function that reads."""
 
 PLANNING_THREADS = 2
@@ -186,7 +184,7 @@ def _may_be_small(query: Translation) -> bool:
     )
 
 
-def _requests_of(reads: Reads[T]) -> Steps[T]:
+def _requests_of[T](reads: Reads[T]) -> Steps[T]:
     """Run the steps of each read in turn."""
     response = None
     while True:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
-from typing import TypeAlias
 
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.cache import Cache
@@ -25,7 +24,7 @@ ENTRY_BYTES = 64 * KIB  # about 500 values, which are applied in a few milliseco
 COMPARED_BYTES = 512 * KIB
 DEVICES_PER_READ = 2_000
 
-AttributeValues: TypeAlias = dict[str, dict[str, str | None]]  # by attribute key and device
+type AttributeValues = dict[str, dict[str, str | None]]  # by attribute key and device
 
 
 @dataclass(slots=True)

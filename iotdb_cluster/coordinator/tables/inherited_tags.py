@@ -7,7 +7,6 @@ may belong to another tag, whose values would select other customers' rows.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from typing import TypeAlias
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.auth.table_privileges import ObjectName
@@ -21,7 +20,7 @@ from iotdb_cluster.tables.changes import GrantedTags
 from iotdb_cluster.tables.errors import semantic_error
 
 GRANTS_PER_TURN = 200
-_Names: TypeAlias = tuple[str, ...]
+type _Names = tuple[str, ...]
 
 
 def _grants_on(grants: TagGrants | None, scope: ObjectName) -> Iterator[TagGrant]:

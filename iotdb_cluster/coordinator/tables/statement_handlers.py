@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from iotdb_cluster.common.errors import UnhandledStatement, check
 from iotdb_cluster.coordinator.read.queries import StatementCall
@@ -12,8 +12,7 @@ from iotdb_cluster.rpc.handler import Completion, ResultSet
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables.statements import TableStatement
 
-StatementT = TypeVar("StatementT", bound=TableStatement)
-StatementResult: TypeAlias = ResultSet | Completion | None
+type StatementResult = ResultSet | Completion | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +53,7 @@ class StatementHandlers:
         for executor in executors:
             executor.add_handlers(self)
 
-    def add(
+    def add[StatementT: TableStatement](
         self,
         kind: type[StatementT],
         run: Callable[[StatementCall, StatementT], Awaitable[StatementResult]],
@@ -63,7 +62,7 @@ class StatementHandlers:
         """Add a handler. The audit log records the statement's text, so one with a password needs `describe`."""
         self.add_with_context(kind, lambda call, statement, _: run(call, statement), describe)
 
-    def add_with_context(
+    def add_with_context[StatementT: TableStatement](
         self,
         kind: type[StatementT],
         run: Callable[[StatementCall, StatementT, ParseContext], Awaitable[StatementResult]],

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -23,8 +23,6 @@ from iotdb_cluster.dialects.write_outcomes import outcome_of
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import Table, TableColumn
-
-T = TypeVar("T")
 
 PATIENCE_MS = 60_000  # for one call that keeps failing
 SENTENCES_MAX = 8
@@ -89,7 +87,7 @@ class Progress:
     problems: Sentences = field(default_factory=Sentences)
     notes: Sentences = field(default_factory=Sentences)
 
-    async def patiently(self, call: Callable[[Deadline], Awaitable[T]]) -> T:
+    async def patiently[T](self, call: Callable[[Deadline], Awaitable[T]]) -> T:
         """Repeat an idempotent call while it fails for a reason that may pass, such as an election."""
         node = self.services.node
         limit = node.deadline(PATIENCE_MS)

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterat
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from typing import TypeVar
 
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError
@@ -30,10 +29,8 @@ from iotdb_cluster.schema.series_declaration import DeclaredSeries
 from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.layout import ROW_MARKER
 
-T = TypeVar("T")
 
-
-def _batches(items: Iterable[T], size: int) -> Iterator[list[T]]:
+def _batches[T](items: Iterable[T], size: int) -> Iterator[list[T]]:
     remaining = iter(items)
     while batch := list(islice(remaining, size)):
         yield batch

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import chain
-from typing import TypeAlias, TypeVar
 
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.request_ids import NO_REQUEST
@@ -24,11 +23,10 @@ from iotdb_cluster.data.undo_entries import (
 )
 from iotdb_cluster.runtime.tasks import gather_all
 
-T = TypeVar("T")
-_Slots: TypeAlias = tuple[tuple[int, int], ...]  # with their epochs
+type _Slots = tuple[tuple[int, int], ...]  # with their epochs
 
 
-async def _propose_at_owners(
+async def _propose_at_owners[T](
     progress: Progress, database: DatabaseRef, slots: Iterable[int], body: Callable[[_Slots], EntryBody[T]]
 ) -> list[T]:
     """Propose an entry in each group that owns some of these slots, and return the outcomes."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import islice
-from typing import TypeVar
 
 from iotdb_cluster.common.columns import RowBatch
 from iotdb_cluster.common.errors import Status
@@ -21,14 +20,12 @@ from iotdb_cluster.runtime.tasks import gather_all
 from iotdb_cluster.table_sql.views.differences import RowDifferences
 from iotdb_cluster.tables.catalog import Table
 
-T = TypeVar("T")
-
 FETCH_ROWS = 100_000
 COPIES = 3  # of the rows, at the peak of their comparison
 DELETES_RUNNING_MAX = 8  # concurrent deletes share their log syncs
 
 
-async def run_steps(executor: QueryExecutor, call: StatementCall, steps: Callable[[int], Steps[T]]) -> T:
+async def run_steps[T](executor: QueryExecutor, call: StatementCall, steps: Callable[[int], Steps[T]]) -> T:
     """Run the steps that a function returns for the current time, as a query at strong consistency."""
 
     async def search(runner: QueryStepRunner) -> T:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import RowBatch
@@ -24,8 +23,8 @@ FIRST_SPAN_MS = 3_600_000
 SPAN_GROWTH = 16
 CHOICES_CHARS_MAX = 20_000  # a tag with a longer list of values does not narrow a search
 
-_Device: TypeAlias = tuple[str | None, ...]
-_DeviceTimes: TypeAlias = dict[_Device, int]
+type _Device = tuple[str | None, ...]
+type _DeviceTimes = dict[_Device, int]
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,6 @@ from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from itertools import accumulate
-from typing import TypeAlias
 
 import numpy as np
 
@@ -34,7 +33,7 @@ CLOSING_MS = 180_000  # after which a window that is neither the current nor the
 DELAY_MEMORY_MS = 3_600_000  # for which a delay is expected again after it has cost all states twice
 ADDED_CUTS_MAX = 64  # of one window, because each part adds to the cost of every refresh
 
-WindowCache: TypeAlias = Cache[Hashable, SettledStates | list[RowBatch]]
+type WindowCache = Cache[Hashable, SettledStates | list[RowBatch]]
 
 
 @dataclass(slots=True)

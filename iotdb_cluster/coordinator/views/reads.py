@@ -6,7 +6,6 @@ import logging
 from collections.abc import Callable, Collection
 from contextlib import closing
 from functools import partial
-from typing import TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -58,7 +57,6 @@ from iotdb_cluster.tables.scans.interface import DeviceFilter, ListForm
 
 logger = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 SAMPLED_KEYS_MAX = 20_000  # of each table, from which the bounds of parts are chosen
 NAMED_GROUPS_MAX = 2_000  # that are looked up for the devices of one change
@@ -375,5 +373,5 @@ class RollupReads:
         samples = [await self._run(partial(sample, table)) for table in (self._binding.source, self._binding.view)]
         return await self._node.world.workers.run(spaced, samples, pool=Pool.LONG)
 
-    async def _run(self, steps: Callable[[int], Steps[T]]) -> T:
+    async def _run[T](self, steps: Callable[[int], Steps[T]]) -> T:
         return await run_steps(self._executor, self._call(), steps)

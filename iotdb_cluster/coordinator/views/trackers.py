@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.transport import READ_TRACKER, ReadTracker, TrackerRe
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, subtract, unite
 from iotdb_cluster.coordinator.views.changes import ViewChanges
-from iotdb_cluster.data.bodies import EntryBody, Outcome_co
+from iotdb_cluster.data.bodies import EntryBody
 from iotdb_cluster.data.change_tracking import ChangeTracker, ClaimChanges, ReleaseChanges, TrackedSource
 from iotdb_cluster.data.changed_devices import DeviceChange, add_change
 from iotdb_cluster.runtime.tasks import gather_all
@@ -103,7 +103,7 @@ class TrackerClient:
             if self._node.meta.state.group(group) is not None
         )
 
-    async def _propose(self, group: int, body: EntryBody[Outcome_co]) -> Outcome_co:
+    async def _propose[Outcome](self, group: int, body: EntryBody[Outcome]) -> Outcome:
         return await self._node.proposals.propose_body_once(
             group, body, self._node.deadline(CALL_TIMEOUT_MS), self._view
         )

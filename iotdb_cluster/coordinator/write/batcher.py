@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from operator import attrgetter
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline
@@ -20,9 +20,6 @@ from iotdb_cluster.runtime.group_commit import GroupCommit
 from iotdb_cluster.runtime.held_writes import held_ns
 
 GATHER_ROUNDS = 1  # clients send their next call soon after the response
-K = TypeVar("K", bound=Hashable)
-T = TypeVar("T")
-R = TypeVar("R")
 
 
 class StartPolicy(Enum):
@@ -44,14 +41,14 @@ class WriteSize(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Call(Generic[K, T, R]):
+class _Call[K: Hashable, T, R]:
     writes: Sequence[tuple[K, T, WriteSize]]
     deadline: Deadline
     results: list[asyncio.Future[R]]
 
 
 @dataclass(slots=True)
-class _Batch(Generic[T, R]):
+class _Batch[T, R]:
     """The writes with the same key that are combined into one."""
 
     items: list[T] = field(default_factory=list)
@@ -61,7 +58,7 @@ class _Batch(Generic[T, R]):
     blocks: int = 0
 
 
-class WriteBatcher(Generic[K, T, R]):
+class WriteBatcher[K: Hashable, T, R]:
     """Combines concurrent writes that have the same key.
 
     `write(key, items, deadline)` performs a combined write and returns a result per item.

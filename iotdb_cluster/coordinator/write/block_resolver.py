@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain, islice, pairwise
-from typing import TypeAlias
 
 import numpy as np
 
@@ -23,7 +22,7 @@ from iotdb_cluster.runtime.turns import TurnBudget
 from iotdb_cluster.schema.text_conversion import converted_column
 
 # The rows of a block for one database: the converted block, their indexes in the original, and their resolution.
-RoutedRows: TypeAlias = tuple[Block, RowSelection, ResolvedColumns]
+type RoutedRows = tuple[Block, RowSelection, ResolvedColumns]
 _UNKNOWN = -1
 _CACHE_BATCH_DEVICES = 200  # devices cached in one step; each may need a new profile
 

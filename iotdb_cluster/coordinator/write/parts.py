@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
 import numpy as np
 
@@ -137,4 +136,4 @@ def split_into_waves(parts: Sequence[WritePart]) -> Iterator[list[WritePart]]:
         yield wave
 
 
-PartOutcomes: TypeAlias = list[tuple[WritePart, CallerError | None]]  # each part with its error or None
+PartOutcomes = list[tuple[WritePart, CallerError | None]]  # each part with its error or None

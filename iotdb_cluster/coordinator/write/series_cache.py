@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import filterfalse, islice
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from iotdb_cluster.common.blocks import Shape
@@ -34,8 +34,8 @@ _DEVICE_BYTES = 100  # estimated memory per device, besides its name
 DATABASES_MAX = 10_000
 FITS_MAX = 50_000  # results of `DeviceProfile.fit` in all profiles together
 _EVICTION_BATCH = 4_096
-_Column: TypeAlias = tuple[str, ClientType]
-_Conversions: TypeAlias = frozenset[tuple[_Column, _Column]]
+type _Column = tuple[str, ClientType]
+type _Conversions = frozenset[tuple[_Column, _Column]]
 
 
 class ShapeFit(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry
@@ -32,9 +32,9 @@ CONCURRENT_CALLS_MAX = 4  # per insert and data group, to leave log capacity for
 SPLIT_INLINE_NAMES, SPLIT_INLINE_BLOCKS = 15_000, 1_000  # larger parts are split on a worker thread
 _UNDIVIDED_SLOT = -1  # replaces the slot of a shard that is the only one of its partition
 
-ShardRef: TypeAlias = tuple[DatabaseRef, int]  # database and shard key
-LocatedParts: TypeAlias = list[tuple[WritePart, SlotLocation]]
-_Outcomes: TypeAlias = dict[ShardRef, Any]  # the response to each shard's entry, or its CallerError
+type ShardRef = tuple[DatabaseRef, int]  # database and shard key
+type LocatedParts = list[tuple[WritePart, SlotLocation]]
+type _Outcomes = dict[ShardRef, Any]  # the response to each shard's entry, or its CallerError
 
 
 class _OpenShard(NamedTuple):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import chain
-from typing import TypeAlias
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.cluster.transport import Deadline, ProposedEntry, RetryStep, step_after
@@ -28,8 +27,8 @@ WAITING_BYTES_MAX = 512 * KIB  # limit for the points that share an entry; a lar
 SINGLE_NODE_BYTES_MAX = 64 * KIB  # limit for a call on a single node, where an entry costs no messages
 WAITING_BLOCKS_MAX = 1_000  # limit for the blocks that share an entry, which is applied without yielding
 MARKED_ENTRIES_MAX = 100  # proposed together; each queues a copy, and a leader checks its backlog only beforehand
-LocatedParts: TypeAlias = Sequence[tuple[WritePart, SlotLocation]]
-OpenShardCallback: TypeAlias = Callable[[WritePart, Deadline], Awaitable[None]]
+type LocatedParts = Sequence[tuple[WritePart, SlotLocation]]
+type OpenShardCallback = Callable[[WritePart, Deadline], Awaitable[None]]
 
 
 class SharedEntries:

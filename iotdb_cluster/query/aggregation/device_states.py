@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cached_property
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import numpy as np
 
@@ -35,7 +35,7 @@ SORTED_KEYS_MAX = 1 << 16  # numpy sorts 16-bit integers in linear time
 UNREDUCED_BYTES = tunable(4 << 20, tests=(2_000,))  # states are collected up to this size before they are first reduced
 PIECE_BYTES = 1_000  # the Python objects of one piece
 
-StatesByKind: TypeAlias = dict[StateKind, States]
+type StatesByKind = dict[StateKind, States]
 """Aggregation states by data type and needed statistics. The keys within each `States` ascend strictly."""
 
 

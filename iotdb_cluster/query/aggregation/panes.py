@@ -7,7 +7,6 @@ combines at most two nodes of each level. Time and memory are O(w log w), howeve
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeAlias, TypeVar
 
 import numpy as np
 
@@ -15,8 +14,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.query.budget import Reservation
 from iotdb_cluster.runtime.cancellation import interruption_point
 
-State = TypeVar("State")
-Reduce: TypeAlias = Callable[[Sequence[State], Int64Array | None, Int64Array, int], State]
+type Reduce[State] = Callable[[Sequence[State], Int64Array | None, Int64Array, int], State]
 """A function that merges states into one per window, with the signature of `Fold.reduce`."""
 
 NODE_BYTES = 150  # working memory for each tree node that a window uses
@@ -47,7 +45,7 @@ class Panes:
         shifts = np.arange(count)[:, None] * len(self)
         return Panes((shifts + self._first).ravel(), (shifts + self._stop - 1).ravel())
 
-    def combine(self, state: State, reduce: Reduce[State]) -> State:
+    def combine[State](self, state: State, reduce: Reduce[State]) -> State:
         """Return the states of the windows, given those of the panes."""
         if not self.overlap:
             return state

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta, tzinfo
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 import numpy as np
 
@@ -15,7 +15,7 @@ from iotdb_cluster.query.errors import query_error
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.sql.ast.statements import GroupByTime
 
-WindowBounds: TypeAlias = tuple[Int64Array, Int64Array, Int64Array]
+type WindowBounds = tuple[Int64Array, Int64Array, Int64Array]
 RUN_GROWTH = 8
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -126,7 +126,7 @@ def add_months(time: int, months: int, zone: tzinfo, precision: str = "ms") -> i
         days = (following - datetime(year, month, 1)).days
         moved = local.replace(year=year, month=month, day=min(local.day, days), fold=0)
         return (moved.astimezone(UTC) - _EPOCH) // timedelta(seconds=1) * PER_SECOND[precision] + fraction
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         raise query_error(f"Time {time} plus {months} months is out of the supported date range") from None
 
 

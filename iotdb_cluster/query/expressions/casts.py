@@ -168,7 +168,7 @@ def _parse_strings(column: Column, target: ValueKind, precision: str, *, strict:
     for row, (text, is_present) in enumerate(zip(string_cells(column), column.mask().tolist(), strict=True)):
         try:
             cells.append(parse(text) if is_present else 0)
-        except (ValueError, CallerError):
+        except ValueError, CallerError:
             if valid is not None and not strict:
                 cells.append(0)
                 valid[row] = False

@@ -89,7 +89,7 @@ def convert_constant(constant: Constant, kind: ValueKind, code: int) -> Any:
         if kind == BOOLEAN:
             return {"true": True, "false": False}[text.lower()]
         return float(text) if kind.name in ("FLOAT", "DOUBLE") else int(kind.type.dtype.type(int(text)))
-    except (ValueError, KeyError, OverflowError):
+    except ValueError, KeyError, OverflowError:
         raise invalid_query(f'"{text}" cannot be cast to [{kind.name}]', code) from None
 
 

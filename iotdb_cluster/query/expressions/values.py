@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -46,7 +46,7 @@ TIMESTAMP, DATE, BLOB, STRING = (
 )
 KINDS = {kind.name: kind for kind in (BOOLEAN, INT32, INT64, FLOAT, DOUBLE, TEXT, TIMESTAMP, DATE, BLOB, STRING)}
 
-Leaf: TypeAlias = Hashable
+type Leaf = Hashable
 """An input of a compiled expression: a series, an aggregation or a call of a series function."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from types import EllipsisType
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol
 
 from msgspec import structs
 
@@ -18,9 +18,9 @@ from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression
 from iotdb_cluster.sql.times import integer_of
 from iotdb_cluster.storage.statistics.states import Partials
 
-Options: TypeAlias = tuple[Any, ...]
+type Options = tuple[Any, ...]
 """The values of a call's constant arguments, then of its attributes, in the order of the definition."""
-Transform: TypeAlias = Callable[[RowBatch, bool], tuple[RowBatch, RowBatch | None]]
+type Transform = Callable[[RowBatch, bool], tuple[RowBatch, RowBatch | None]]
 """One step of a series function: (batch, is it the last) -> (results, rows to prepend to the next batch)."""
 
 

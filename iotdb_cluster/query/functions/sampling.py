@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
@@ -24,9 +24,9 @@ from iotdb_cluster.query.functions.definitions import (
     parse_number,
 )
 
-SampledPoints: TypeAlias = tuple[Int64Array, Column]
-Array: TypeAlias = np.ndarray[tuple[int], np.dtype[np.float64]]
-Distance: TypeAlias = Callable[[Array, Array, Int64Array], Array]
+type SampledPoints = tuple[Int64Array, Column]
+type Array = np.ndarray[tuple[int], np.dtype[np.float64]]
+type Distance = Callable[[Array, Array, Int64Array], Array]
 """A function from (times, values, the bucket of each row) to an outlier score for each row."""
 
 ROWS_MAX = 1 << 62  # bucket sizes are clamped to it

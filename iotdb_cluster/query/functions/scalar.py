@@ -94,7 +94,7 @@ def _parse_constant(text: str, kind: ValueKind) -> Any:
             return read_date(text)
         with np.errstate(over="ignore"):
             return kind.type.dtype.type(float(text) if kind.type.dtype.kind == "f" else int(text))
-    except (OverflowError, ValueError, CallerError):
+    except OverflowError, ValueError, CallerError:
         raise invalid_query(f'attribute "value" of CONST must be a valid {kind.name}, not "{text[:100]}"') from None
 
 

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Sequence
 from itertools import groupby, islice
 from operator import itemgetter
-from typing import Any, ClassVar, Generic, TypeAlias, TypeVar, get_args
+from typing import Any, ClassVar, get_args
 
 import msgspec
 
@@ -33,15 +33,14 @@ from iotdb_cluster.schema import (
     split_path,
 )
 
-R = TypeVar("R")
-SeriesTable: TypeAlias = tuple[list[str], list[int], list[Any]]
+type SeriesTable = tuple[list[str], list[int], list[Any]]
 
 NODES_INLINE_MAX = 500  # tree nodes that one pattern may visit on the event loop, which takes about 3 ms
 PATTERNS_INLINE_MAX = 200
 PATHS_PER_STRING = 10_000  # splitting one string holds the GIL for a millisecond
 
 
-class SchemaRead(msgspec.Struct, Generic[R], frozen=True, tag=True, omit_defaults=True):
+class SchemaRead[R](msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A read of one database's schema, with a result of type `R`. Equal schema `version`s imply equal content."""
 
     decoded_inline_bytes: ClassVar[int] = 256 * KIB  # a longer result is decoded on a worker
@@ -70,7 +69,7 @@ class SchemaRead(msgspec.Struct, Generic[R], frozen=True, tag=True, omit_default
         return _decode(data, result_type)  # type: ignore[no-any-return]
 
 
-def _decode(data: msgspec.Raw, result_type: type[R]) -> R:
+def _decode[R](data: msgspec.Raw, result_type: type[R]) -> R:
     try:
         return msgspec.json.decode(data, type=result_type)
     except msgspec.MsgspecError as error:
@@ -162,7 +161,7 @@ class HasTag(SchemaRead[bool], frozen=True):
 # --- by one glob ------------------------------------------------------------------------------------------------------
 
 
-class _GlobRead(SchemaRead[R], frozen=True):
+class _GlobRead[R](SchemaRead[R], frozen=True):
     pattern: str
     choice: SeriesFilter
 
@@ -174,7 +173,7 @@ class _GlobRead(SchemaRead[R], frozen=True):
         return tree.selection(Glob.parse(self.pattern), self.choice)
 
 
-class MergeableRead(_GlobRead[R], frozen=True):
+class MergeableRead[R](_GlobRead[R], frozen=True):
     """A read whose results for several databases, or for disjoint globs, can be merged into one."""
 
     def merge(self, results: Sequence[R]) -> R:
@@ -292,7 +291,7 @@ class PrefixAliases(SchemaRead[list[str]], frozen=True):
         return tree.paths_matched_by_alias(self.parse(self.pattern))
 
 
-TreeSchemaRead: TypeAlias = (
+type TreeSchemaRead = (
     FindSeries
     | FindSets
     | HasTag

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -33,7 +33,6 @@ from iotdb_cluster.sql.names import display_node, display_path
 
 SERIES_PER_REQUEST = 1_000  # series per request that counts their points or reads their latest ones
 
-T = TypeVar("T")
 ShowRows = list[tuple[Any, ...]]
 # A series with its declaration, which prefix patterns do not return.
 DescribedSeries = tuple[SeriesSpec | None, SeriesInfo]
@@ -77,7 +76,7 @@ def _page_end(statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths)
     return None if statement.limit is None else min(statement.offset + statement.limit, INT64_MAX)
 
 
-def _page(items: Sequence[T], statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> Sequence[T]:
+def _page[T](items: Sequence[T], statement: st.ShowTimeseries | st.ShowDevices | st.ShowChildPaths) -> Sequence[T]:
     return items[statement.offset : _page_end(statement)]
 
 

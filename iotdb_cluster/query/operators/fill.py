@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
@@ -36,7 +36,7 @@ from iotdb_cluster.sql.times import integer_of
 
 BUFFERED_BYTES_MAX = 32 * MIB  # limit for rows that wait for a gap to end; a second read finds the end of longer gaps
 
-Reread: TypeAlias = Callable[[int, int, Sequence[int]], Operator]
+type Reread = Callable[[int, int, Sequence[int]], Operator]
 """A function that opens a second read of the remaining rows: (rows read, time of the last, columns) -> operator."""
 
 

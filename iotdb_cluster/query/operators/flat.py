@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import numpy as np
 
@@ -24,7 +24,7 @@ class FlatArguments(NamedTuple):
     windows: WindowBounds
 
 
-FlatStep: TypeAlias = Callable[[RowBatch, FlatArguments], RowBatch]
+type FlatStep = Callable[[RowBatch, FlatArguments], RowBatch]
 
 
 @dataclass(slots=True)

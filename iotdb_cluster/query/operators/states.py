@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeAlias
 
 import numpy as np
 
@@ -21,9 +20,7 @@ STATES_MAX = 100_000  # states (series times windows) of one request
 WINDOWS_MAX = 10_000  # windows of one request
 STATE_COPIES = 2  # copies of a request's states that exist at once: encoded and merged
 
-StateReader: TypeAlias = Callable[
-    [Sequence[SeriesInfo], Sequence[Needs], Int64Array, Int64Array], Steps[list[Partials]]
-]
+type StateReader = Callable[[Sequence[SeriesInfo], Sequence[Needs], Int64Array, Int64Array], Steps[list[Partials]]]
 """A function that reads aggregation states, like `read_states`, for merged or in-memory series."""
 
 

@@ -11,7 +11,6 @@ from dataclasses import replace
 from enum import Enum
 from functools import cache
 from itertools import pairwise, takewhile
-from typing import TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.tunables import tunable
@@ -36,7 +35,7 @@ PREFIXES_MIN = tunable(4, tests=(2,))  # a statement that names fewer devices on
 # A statement with a path that matches this many series is planned by set if possible.
 WIDE_SERIES_MIN = tunable(250, tests=(4,))
 
-SchemaMatch: TypeAlias = DeviceMatch | SeriesByPattern
+type SchemaMatch = DeviceMatch | SeriesByPattern
 
 
 def dialect_for(query: Query, dialect: Dialect) -> Dialect:

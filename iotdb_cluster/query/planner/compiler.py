@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field, replace
 from itertools import product
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
@@ -73,10 +73,10 @@ from iotdb_cluster.sql.ast.expressions import (
 )
 from iotdb_cluster.sql.source import QUOTED_DATE
 
-NamedSeries: TypeAlias = tuple[SeriesInfo, str]
-SeriesFinder: TypeAlias = Callable[[str], Sequence[NamedSeries]]
+type NamedSeries = tuple[SeriesInfo, str]
+type SeriesFinder = Callable[[str], Sequence[NamedSeries]]
 """A function that returns the series that a path matches, each with its name in results."""
-NameMerger: TypeAlias = Callable[[SeriesInfo, str], str]
+type NameMerger = Callable[[SeriesInfo, str], str]
 """A function that returns a series' name in a merged aggregation, given the series and the path as written."""
 
 _PRECEDENCE = {"|": 20, "&": 30, "+": 70, "-": 70, "*": 80, "/": 80, "%": 80} | dict.fromkeys(arithmetic.RELATIONS, 60)

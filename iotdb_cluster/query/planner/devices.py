@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TypeAlias
 
 import numpy as np
 from msgspec import structs
@@ -68,7 +67,7 @@ from iotdb_cluster.sql.ast.queries import OrderKey, Query
 from iotdb_cluster.sql.ast.statements import GroupByTime, is_full_path
 from iotdb_cluster.sql.intervals import time_intervals_of
 
-OtherDeviceSeries: TypeAlias = Mapping[str, Sequence[SeriesInfo]]
+type OtherDeviceSeries = Mapping[str, Sequence[SeriesInfo]]
 """By path, the series of other devices that WHERE tests."""
 
 

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from heapq import nsmallest
 from itertools import islice, repeat, takewhile
 from operator import add, attrgetter, lt
-from typing import TypeAlias
 
 import numpy as np
 from msgspec import structs
@@ -36,7 +35,7 @@ _PLAIN_BYTES = bytes(code for code in range(128) if chr(code).isalnum()) + b"_.\
 _FROM_SLASH = bytes(range(ord("/"), 256))
 _QUOTED_NODE = re.compile(r"\.([0-9]+(?=[.\n])|[A-Za-z0-9_\u2e80-\u9fff]*+[^.\n]++)")
 
-SeriesByPattern: TypeAlias = dict[str, Sequence[SeriesInfo]]
+type SeriesByPattern = dict[str, Sequence[SeriesInfo]]
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeAlias
 
 from iotdb_cluster.common.columns import Column, RowBatch, TextColumn
 from iotdb_cluster.common.errors import CallerError
@@ -62,7 +61,7 @@ class ResultPart:
         return [*(column.value for column in self.columns), *self.keys]
 
 
-ColumnKey: TypeAlias = tuple[int, str]
+type ColumnKey = tuple[int, str]
 """Identifies a result column: (position of its expression in the select list, name)."""
 END_TIME_KEY: ColumnKey = (-1, END_TIME)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.limits import MATCHED_SERIES_CACHED_MAX, SELECT_LISTS_BYTES_MAX
@@ -18,7 +18,7 @@ END_TIME = "__endTime"
 LIST_BYTES = 1_500  # estimated memory of a cached list, ...
 ITEM_BYTES = 800  # ... and of each of its patterns and compiled columns
 
-_SelectKey: TypeAlias = tuple[tuple[SelectItem, ...], tuple[str, ...]]  # the select list and FROM
+type _SelectKey = tuple[tuple[SelectItem, ...], tuple[str, ...]]  # the select list and FROM
 
 
 @dataclass(slots=True)

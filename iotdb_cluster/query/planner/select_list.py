@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.query.budget import Reservation
@@ -17,8 +16,6 @@ from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.schema import join_path, split_path
 from iotdb_cluster.sql.ast.expressions import Call, Constant, Expression, Path
 from iotdb_cluster.sql.ast.queries import Query, SelectItem
-
-T = TypeVar("T")
 
 COLUMN_BYTES = 600  # one compiled column
 MATCH_BYTES = 100  # one series that an item matches, before SLIMIT
@@ -60,7 +57,7 @@ def too_many_series(context: QueryContext) -> CallerError:
     )
 
 
-def apply_slimit(query: Query, columns: Sequence[T], *, strict: bool = False) -> list[T]:
+def apply_slimit[T](query: Query, columns: Sequence[T], *, strict: bool = False) -> list[T]:
     """Apply SLIMIT and SOFFSET. With `strict`, an SOFFSET that leaves no column is an error."""
     if strict and columns and query.soffset >= len(columns):
         raise invalid_query(

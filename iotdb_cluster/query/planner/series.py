@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TypeAlias
 
 from msgspec import structs
 
@@ -391,7 +390,7 @@ def has_call(node: Expression | None) -> bool:
     return node is not None and (isinstance(node, Call) or any(map(has_call, children_of(node))))
 
 
-CompiledSelect: TypeAlias = tuple[PlanHeader, list[ResultColumn]]
+type CompiledSelect = tuple[PlanHeader, list[ResultColumn]]
 
 
 def _compile_select(

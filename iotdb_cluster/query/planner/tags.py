@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TypeAlias
 
 import numpy as np
 from msgspec import structs
@@ -45,7 +44,7 @@ TAGGED_SERIES_MAX = 200_000  # tags belong to single series, so the planner hold
 MERGED_SERIES_MIN = tunable(8, tests=(2,))  # fewer series are aggregated faster one by one
 MISSING = "NULL"  # shown for a tag that a series does not have
 
-TagGroups: TypeAlias = dict[tuple[str, ...], dict[str, list[SeriesInfo]]]
+type TagGroups = dict[tuple[str, ...], dict[str, list[SeriesInfo]]]
 """The series by the values of their tags, then by the path of the statement that matches them."""
 
 

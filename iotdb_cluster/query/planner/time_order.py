@@ -6,7 +6,6 @@ The ranges are disjoint and each is sorted completely, so estimates only affect 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TypeAlias
 
 import numpy as np
 
@@ -30,7 +29,7 @@ from iotdb_cluster.query.requests import AggregateOutput, DevicePart, Latest, Ne
 GROWTH = 8  # factor by which the time range grows from one read to the next
 TEXT_DEVICES_FIRST = tunable(8, tests=(1,))  # devices in the first read of strings, whose length is still unknown
 
-SelectionReader: TypeAlias = Callable[[DeviceSelection, RowDemand], Operator]
+type SelectionReader = Callable[[DeviceSelection, RowDemand], Operator]
 """A function that returns an operator for the demanded rows of a selection, device by device."""
 
 

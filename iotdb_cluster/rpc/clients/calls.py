@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import SESSIONS_PER_CONNECTION_MAX
@@ -27,7 +27,6 @@ from iotdb_cluster.runtime.tasks import resumed
 from iotdb_cluster.runtime.turns import paced
 from iotdb_cluster.runtime.world import Workers
 
-T = TypeVar("T")
 PROTOCOL_V3 = 2
 ADMINISTRATOR = "root"
 TIMED_OUT = "Current query is time out, please check your statement or modify timeout parameter."
@@ -148,7 +147,7 @@ def success_status(result: Completion | None = None) -> Any:
     return status(Status.SUCCESS, with_warnings(message, result.warnings))
 
 
-async def with_query_timeout(timeout_ms: int, call: Coroutine[Any, Any, T]) -> T:
+async def with_query_timeout[T](timeout_ms: int, call: Coroutine[Any, Any, T]) -> T:
     """Await a call, and raise the client's query timeout error if it takes too long.
 
     The timer starts when the call first waits, so a call that completes at once needs none.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.common.columns import Column, RowBatch, TextColumn, decode_blobs
 from iotdb_cluster.common.errors import CallerError, Status, check
@@ -23,8 +23,6 @@ from iotdb_cluster.rpc.codec.idl import client
 from iotdb_cluster.rpc.handler import ResultHeader, ResultSet, Session
 from iotdb_cluster.runtime.offload import run_by_cost
 from iotdb_cluster.runtime.world import Workers
-
-T = TypeVar("T")
 
 
 def fetch_rows(requested: int | None) -> int:
@@ -97,7 +95,7 @@ class ClientCursor:
         packed = await self._fetch_packed(count, pack_ts_block)
         return ([], False) if packed is None else ([packed], True)
 
-    async def _fetch_packed(self, count: int, pack: Callable[[RowBatch], T]) -> T | None:
+    async def _fetch_packed[T](self, count: int, pack: Callable[[RowBatch], T]) -> T | None:
         """Fetch the next rows and return them encoded by `pack`, or None at the end of the result."""
         capacity = self._capacity - self._header_bytes
         self._header_bytes = 0

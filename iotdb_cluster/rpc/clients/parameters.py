@@ -48,7 +48,7 @@ def decode_parameters(data: bytes) -> tuple[BoundParameter, ...]:
         for _ in range(count):
             parameter, position = _read_parameter(data, position)
             parameters.append(parameter)
-    except (struct.error, IndexError, ValueError):
+    except struct.error, IndexError, ValueError:
         reason = f"parameter {len(parameters) + 1} is incomplete, has an unknown type, or is a string that is not UTF-8"
         raise CallerError(Status.ILLEGAL_PARAMETER, reason) from None
     if position != len(data):

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.common.addresses import client_host, plain_ip
 from iotdb_cluster.common.budget_accounts import BudgetAccount, unlimited_account
@@ -76,7 +76,6 @@ from iotdb_cluster.runtime.tls import Tls, is_encrypted
 from iotdb_cluster.runtime.world import ListeningServer, Pool, World
 
 _log = logging.getLogger(__name__)
-T = TypeVar("T")
 CANCEL_BYTES_MAX = 256  # a cancelOperation is never longer
 REPLACEABLE_IDLE_S = 300  # on a full port, a new connection may replace one that has been idle for this long
 DRAIN_POLL_MS = 1_000
@@ -431,7 +430,7 @@ class ClientService:
             received, sent = received + connection.received_bytes, sent + connection.sent_bytes
         return received, sent
 
-    async def track_call(self, method: str, session: Session, work: Awaitable[T]) -> T:
+    async def track_call[T](self, method: str, session: Session, work: Awaitable[T]) -> T:
         """Await a call that arrived on another port, and record its duration and errors under `method`.
 
         The name must not be chosen by a client, because each name gets its own statistics.

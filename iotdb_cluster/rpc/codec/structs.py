@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from functools import cache
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from thriftpy2.protocol.compact import TCompactProtocol
 from thriftpy2.protocol.cybin import TCyBinaryProtocol  # type: ignore[attr-defined]
@@ -38,9 +38,8 @@ from iotdb_cluster.rpc.codec.wire import (
 )
 
 BYTES = 18  # thriftpy2's type of `binary` in a declaration
-T = TypeVar("T")
 
-_Reader: TypeAlias = Callable[[Buffer, int, int], tuple[Any, int]]  # (frame, offset, depth) -> (value, next offset)
+type _Reader = Callable[[Buffer, int, int], tuple[Any, int]]  # (frame, offset, depth) -> (value, next offset)
 _FORMATS = {BOOL: ">?", BYTE: ">b", I16: ">h", I32: ">i", I64: ">q"}
 
 # Each field has a case that stores its value, clears its bit in `missing` and continues the loop. The rest of the loop
@@ -177,7 +176,7 @@ def _map_reader(wire: Wire, declared: Any) -> _Reader:
     return read
 
 
-def decode(wire: Wire, struct_type: type[T], frame: Buffer, offset: int) -> T:
+def decode[T](wire: Wire, struct_type: type[T], frame: Buffer, offset: int) -> T:
     """Validate and decode the struct at `offset`. Raises MalformedMessage if it is invalid."""
     try:
         value: T = _struct_reader(wire, struct_type)(frame, offset, 0)[0]  # type: ignore[arg-type]

@@ -13,16 +13,15 @@ from __future__ import annotations
 import struct
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import ClassVar, Protocol, TypeAlias, TypeVar
+from typing import ClassVar, Protocol
 
 import msgspec
 import numpy as np
 
 from iotdb_cluster.common.limits import NESTING_DEPTH_MAX
 
-Buffer: TypeAlias = bytes | bytearray
-Extent: TypeAlias = tuple[int, int]  # [start, stop) within the frame
-T = TypeVar("T")
+type Buffer = bytes | bytearray
+type Extent = tuple[int, int]  # [start, stop) within the frame
 
 STOP, BOOL, BYTE, DOUBLE, I16, I32, I64, STRING, STRUCT, MAP, SET, LIST = 0, 2, 3, 4, 6, 8, 10, 11, 12, 13, 14, 15
 TRUE_FIELD, FALSE_FIELD = 33, 34
@@ -81,7 +80,7 @@ class Wire(Protocol):
     def fixed(self, kind: int) -> int: ...
 
 
-def read_checked(read: Callable[[], T]) -> T:
+def read_checked[T](read: Callable[[], T]) -> T:
     """Return `read()`, converting reads beyond the frame and invalid UTF-8 into `MalformedMessage`."""
     try:
         return read()

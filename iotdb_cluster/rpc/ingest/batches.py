@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import compress, pairwise, repeat
-from typing import Any, NamedTuple, TypeAlias, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
@@ -36,7 +36,7 @@ _WIDTHS[NULL] = 0
 _STEPS = _WIDTHS + 1  # from one type byte of a record to the next, without a string's contents
 _IS_TEXT = np.zeros(256, np.bool_)
 _IS_TEXT[list(ClientType)] = [kind.stored_type is DataType.TEXT for kind in ClientType]
-_NameLists: TypeAlias = Sequence[tuple[str, ...]]
+type _NameLists = Sequence[tuple[str, ...]]
 
 
 class RecordLists(NamedTuple):

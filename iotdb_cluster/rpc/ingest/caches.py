@@ -6,18 +6,16 @@ Unlike `common.cache.Cache`, a lookup takes no lock and is not counted, because 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from iotdb_cluster.common.cache import grown, register
 from iotdb_cluster.rpc.codec.wire import Buffer
 
-K = TypeVar("K")
-V = TypeVar("V")
-Reader: TypeAlias = Callable[[Buffer, int], tuple[Any, int]]
+type Reader = Callable[[Buffer, int], tuple[Any, int]]
 _BUCKET_MAX = 64
 
 
-class ComputedCache(dict[K, V]):
+class ComputedCache[K, V](dict[K, V]):
     """A dict that computes missing values, so that `map(cache.__getitem__, keys)` runs no Python code for hits.
 
     `cost_max` is its size on a node of 1 GiB.

@@ -11,7 +11,7 @@ from array import array
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import accumulate, chain, compress, count, pairwise
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -34,8 +34,8 @@ _SUMMARY = struct.Struct("=4q")
 _NUMBERS = count()  # unique ids for families and layouts
 _TYPES = frozenset(map(int, ClientType))
 # The measurements of a row, and the type code of each. NULL marks a cell that is to be ignored.
-LayoutKey: TypeAlias = tuple[tuple[str, ...], Sequence[int]]
-_Series: TypeAlias = tuple[str, int]
+type LayoutKey = tuple[tuple[str, ...], Sequence[int]]
+type _Series = tuple[str, int]
 
 
 class _Family:

@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from iotdb_cluster.common.addresses import format_host_ports
 from iotdb_cluster.common.backoff import Backoff
@@ -45,7 +45,7 @@ from iotdb_cluster.runtime.tasks import cancel_and_wait
 from iotdb_cluster.runtime.world import World
 
 _log = logging.getLogger(__name__)
-Body: TypeAlias = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
+type Body = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
 _BACKOFF = Backoff(first_ms=20, longest_ms=PEER_BACKOFF_MS_MAX)
 _TIMER_ERROR_MS = 5  # a timer may fire this much too early
 _CHECK_DNS = "check that name's record, and the name servers of this machine"

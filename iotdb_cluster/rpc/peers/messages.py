@@ -152,7 +152,7 @@ def match_call(frame: Buffer) -> tuple[MessageHead, str, memoryview] | None:
         method, start = frame[_CALL.size : end].decode(), end + _FIELD.size
         if _FIELD.unpack_from(frame, end) != (_BODY_FIELD, len(frame) - start - 1) or frame[-1]:
             return None
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return None
     return MessageHead(MessageKind.CALL, "call", seqid, _CALL.size - _FIELD.size), method, memoryview(frame)[start:-1]
 

@@ -6,7 +6,6 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
-from typing import TypeAlias
 
 from iotdb_cluster.common.errors import CallerError, InvariantViolation, Status
 from iotdb_cluster.common.limits import FRAME_BYTES_MAX, MIB, PEER_CALLS_MAX, PEER_OUTPUT_BYTES_MAX
@@ -34,8 +33,8 @@ from iotdb_cluster.runtime.world import ListeningServer, World
 
 _log = logging.getLogger(__name__)
 
-PeerResponse: TypeAlias = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
-PeerHandler: TypeAlias = Callable[[PeerIdentity, memoryview], Awaitable[PeerResponse]]
+type PeerResponse = bytes | bytearray | memoryview | Sequence[bytes | bytearray | memoryview]
+type PeerHandler = Callable[[PeerIdentity, memoryview], Awaitable[PeerResponse]]
 _FRAME_BYTES_BEFORE_HELLO_MAX = MIB // 16
 REFUSAL_LOG_INTERVAL_MS = 60_000  # minimum interval between log lines about refused connections
 

@@ -6,7 +6,6 @@ import math
 import re
 from collections.abc import Awaitable, Callable, Hashable
 from functools import partial
-from typing import TypeVar
 
 from aiohttp import web
 
@@ -27,8 +26,6 @@ from iotdb_cluster.server.http.transfers import (
     take_small_body,
     too_large,
 )
-
-T = TypeVar("T")
 
 SMALL_WRITES_PER_REQUEST = 32  # a client may run this many for each of web_max_requests, so that they share batches
 # A write takes a permit for each of these. More bytes at a time would add no throughput, but make each write slow, so
@@ -101,7 +98,7 @@ class HttpAdmission:
         self._large_writes = RequestPool(WEB_LARGE_BODIES_MAX, WEB_LARGE_BODIES_MAX - 1, on_wait)
         self._large_others = RequestPool(2, 1, on_wait)
 
-    async def write(
+    async def write[T](
         self, request: web.Request, store: Callable[[bytes], Awaitable[T]], rules: UploadRules = DEFAULT_UPLOAD
     ) -> T:
         """Call `store` with the decompressed body when the write may run. Raises HttpError."""
@@ -119,7 +116,7 @@ class HttpAdmission:
             finally:
                 self.leave(permit)
 
-    async def _small_write(
+    async def _small_write[T](
         self, connection: HttpConnection, body: bytes, store: Callable[[bytes], Awaitable[T]], rules: UploadRules
     ) -> T:
         """Run a small write. Unless it must wait, it needs no `Permit`, which would add to its cost."""

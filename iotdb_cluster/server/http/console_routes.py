@@ -6,7 +6,7 @@ import asyncio
 import json
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 import msgspec
 from aiohttp import web
@@ -37,7 +37,7 @@ OVERVIEW_REQUESTS: tuple[nodetool.Request[Any], ...] = (
     nodetool.GetPlacement(),
     nodetool.GetSnapshotTransfers(),
 )
-Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
+type Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class _FirstRows(JsonColumnEncoder):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
-from typing import Protocol, TypeAlias, TypeVar
+from typing import Protocol
 from urllib.parse import parse_qsl
 
 import msgspec
@@ -24,8 +24,7 @@ from iotdb_cluster.server.http.rest.calls import CallService
 from iotdb_cluster.server.http.transfers import UploadRules
 from iotdb_cluster.tables.errors import PartialWrite, RejectedLines, TableStatus
 
-T = TypeVar("T")
-Handler: TypeAlias = Callable[[web.Request], Awaitable[web.StreamResponse]]
+type Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 QUERY_BYTES_MAX = 16 * KIB
 QUERY_STRINGS_MAX, CACHED_QUERY_CHARS_MAX = 1_000, 256
@@ -74,13 +73,13 @@ class Site(Protocol):
 
     async def session(self, request: web.Request, authorization: str | None) -> Session: ...
 
-    def admit_write(
+    def admit_write[T](
         self, request: web.Request, store: Callable[[bytes], Awaitable[T]], rules: UploadRules = ...
     ) -> Awaitable[T]: ...
 
     def count_rejection(self, interface: WriteInterface, request: web.Request, error: CallerError) -> None: ...
 
-    async def change(self, path: str, session: Session, work: Callable[[CallService], Awaitable[T]]) -> T: ...
+    async def change[T](self, path: str, session: Session, work: Callable[[CallService], Awaitable[T]]) -> T: ...
 
 
 def add_influx_api(router: web.UrlDispatcher, site: Site) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from aiohttp import web
 
@@ -14,8 +14,6 @@ from iotdb_cluster.server.http.connections import HttpConnections
 from iotdb_cluster.server.http.rest.bodies import HttpError
 from iotdb_cluster.server.http.rest.calls import CallService
 from iotdb_cluster.server.http.transfers import UploadRules
-
-T = TypeVar("T")
 
 _UPLOAD = UploadRules(REQUEST_BYTES_MAX, may_be_slow=True)
 
@@ -29,13 +27,13 @@ class LinkPort(Protocol):
 
     async def session(self, request: web.Request, authorization: str | None) -> Session: ...
 
-    async def on_node(self, work: Coroutine[object, object, T]) -> T: ...
+    async def on_node[T](self, work: Coroutine[object, object, T]) -> T: ...
 
-    def admit_write(
+    def admit_write[T](
         self, request: web.Request, store: Callable[[bytes], Awaitable[T]], rules: UploadRules
     ) -> Awaitable[T]: ...
 
-    async def change(self, path: str, session: Session, work: Callable[[CallService], Awaitable[T]]) -> T: ...
+    async def change[T](self, path: str, session: Session, work: Callable[[CallService], Awaitable[T]]) -> T: ...
 
 
 async def serve_link(port: LinkPort, request: web.Request) -> web.Response:

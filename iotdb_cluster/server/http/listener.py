@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from aiohttp import web
 
@@ -59,7 +59,6 @@ from iotdb_cluster.server.port_threads import STOP_S_MAX, NodeLoop, PortThread
 from iotdb_cluster.tables.errors import RejectedLines
 
 logger = logging.getLogger(__name__)
-T = TypeVar("T")
 
 ZONE_HEADER = "IoTDB-Time-Zone"
 ZONES_CACHED_MAX = 1_000
@@ -261,13 +260,13 @@ class _Site:
             body=json.dumps(rules).encode(), headers={"Content-Type": _JSON, "Cache-Control": "no-store"}
         )
 
-    def admit_write(
+    def admit_write[T](
         self, request: web.Request, store: Callable[[bytes], Awaitable[T]], rules: UploadRules = DEFAULT_UPLOAD
     ) -> Awaitable[T]:
         """Call `store` with the body of a write when it may run."""
         return self._admission.write(request, store, rules)
 
-    async def change(self, path: str, session: Session, work: Callable[[CallService], Awaitable[T]]) -> T:
+    async def change[T](self, path: str, session: Session, work: Callable[[CallService], Awaitable[T]]) -> T:
         """Run a change on the node's loop, counted under `path`. It is completed even if the client disconnects."""
         clients = self.clients()
 
@@ -285,7 +284,7 @@ class _Site:
                 Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, f"serving {path}")
             ) from None
 
-    async def on_node(self, work: Coroutine[Any, Any, T], *, is_query: bool = False) -> T:
+    async def on_node[T](self, work: Coroutine[Any, Any, T], *, is_query: bool = False) -> T:
         """Run a cancellable coroutine on the node's loop."""
         try:
             return await self._node_loop.run(work, is_query=is_query)
@@ -382,7 +381,7 @@ class _Site:
         transfer, leave = Transfer(permit.client), partial(self._admission.leave, permit)
         try:
             return await QueryResponse(request, transfer, self._resources, call.make_encoder, leave).respond(run)
-        except (CallerError, ConnectionError):
+        except CallerError, ConnectionError:
             raise
         except Exception as error:
             text = clients.report_unexpected(error, f"serving {path}")
@@ -410,7 +409,7 @@ class _Site:
                 Status.INTERNAL_SERVER_ERROR, clients.report_unexpected(error, f"serving {path}")
             ) from None
 
-    def _parse(self, read: Callable[[bytes], T], body: bytes) -> Awaitable[T]:
+    def _parse[T](self, read: Callable[[bytes], T], body: bytes) -> Awaitable[T]:
         """Parse a JSON body. Large bodies are parsed one at a time."""
         return run_by_cost(self._resources.json_workers(len(body)), len(body) / SMALL_REQUEST_BYTES, read, body)
 

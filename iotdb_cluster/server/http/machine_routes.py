@@ -92,5 +92,5 @@ class MachineRoutes:
         try:
             async with session.get(url, params=request.query, raise_for_status=True) as response:
                 return await response.text("utf-8")
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             return None

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from iotdb_cluster.runtime.messengers import DeliveryError, Destination, FailureKind, Message
 from iotdb_cluster.runtime.tasks import completes_within
@@ -21,10 +21,8 @@ SERVICE_SEND_S_MAX = 300.0
 THREADS_MAX = 128
 THREADS_PER_URL_MAX = 8  # so that a receiver that never ends its responses cannot take the threads of the others
 
-T = TypeVar("T")
 
-
-class _Call(threading.Thread, Generic[T]):
+class _Call[T](threading.Thread):
     """One blocking call for a receiver. It runs to its end even if its caller no longer waits."""
 
     value: T
@@ -88,7 +86,7 @@ class ServiceSender:
             first = max(errors.values(), key=lambda error: (error.retry_after_ms, error.kind is FailureKind.PASSING))
             raise _with_accepted(first, frozenset(recipients).difference(errors))
 
-    async def _run(self, url: str, work: Callable[[], T]) -> T:
+    async def _run[T](self, url: str, work: Callable[[], T]) -> T:
         receiver = f"{url.partition('://')[0].lower()}://"
         self._calls = [other for other in self._calls if not other.ended.is_set()]
         if sum(other.url == url for other in self._calls) >= THREADS_PER_URL_MAX:

@@ -58,7 +58,7 @@ def _pause_ms(retry_after: str) -> float:
         return float(retry_after) * 1000
     try:
         return max(0, (parsedate_to_datetime(retry_after).timestamp() - time.time()) * 1000)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 0
 
 

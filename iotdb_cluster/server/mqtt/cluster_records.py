@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.kept_messages import UnstoredValues
@@ -14,13 +14,11 @@ from iotdb_cluster.rpc.mqtt_clients import MqttClientStore, Resumption, Retained
 from iotdb_cluster.server.mqtt.ingest import Errors, MqttNode, is_line_protocol
 from iotdb_cluster.server.mqtt.packets import BRIDGE_STATE_PREFIX, Publish
 
-T = TypeVar("T")
-
 
 class NodeThread(Protocol):
     """The node's event loop, as seen from the port's. Calls reach it in the order in which they are made."""
 
-    async def run(self, work: Coroutine[Any, Any, T]) -> T: ...
+    async def run[T](self, work: Coroutine[Any, Any, T]) -> T: ...
 
     def notify(self, callback: Callable[[], object]) -> None: ...
 

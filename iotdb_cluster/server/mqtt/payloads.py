@@ -102,7 +102,7 @@ def _plain_rows(payload: bytes) -> list[TextRow] | None:
         else:
             names = list(map(_cached_names.__getitem__, map(bytes, name_lists)))
         values = _decode_values(value_lists)
-    except (msgspec.MsgspecError, ValueError, RecursionError):  # `_read_object` reports what is wrong
+    except msgspec.MsgspecError, ValueError, RecursionError:  # `_read_object` reports what is wrong
         return None
     is_complete = list(map(len, names)) == list(map(len, values))
     return list(map(TextRow, devices, names, values, times)) if is_complete else None

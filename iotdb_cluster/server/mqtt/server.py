@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
-from typing import Generic, Protocol, TypeVar
+from typing import Protocol
 
 from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.rpc.port_limits import FILE_LIMIT, RESERVED_CONNECTIONS, SMALL_REQUEST_BYTES, LimitLog, SessionLimit
@@ -34,10 +34,7 @@ class Connection(Protocol):
         ...
 
 
-C = TypeVar("C", bound=Connection)
-
-
-class MqttServer(Generic[C]):
+class MqttServer[C: Connection]:
     """The state that the connections of one port share.
 
     `allowance` is given the number of open connections, and returns how many the open file limit allows.

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections import OrderedDict
 from dataclasses import dataclass
 from hashlib import blake2b
-from typing import Generic, TypeVar
 
 from iotdb_cluster.server.mqtt.packets import Publish, Reason
 
@@ -16,7 +15,6 @@ IDLE_SESSIONS_MAX = 10_000  # with unreleased messages; the account with the mos
 UNRELEASED_GUARANTEED = 100  # QoS 2 messages that every session can remember
 UNRELEASED_SHARED_MAX = 150_000  # further ones, of all sessions; beyond it, a session forgets its oldest
 _DIGEST_BYTES = 16
-T = TypeVar("T")
 
 
 def _digest(data: bytes) -> bytes:
@@ -84,7 +82,7 @@ class UnreleasedMessages:
 
 
 @dataclass(slots=True)
-class MqttSessionState(Generic[T]):
+class MqttSessionState[T]:
     """One connection's use of a client identifier."""
 
     key: tuple[str, bytes]  # account, and digest of the client identifier
@@ -92,7 +90,7 @@ class MqttSessionState(Generic[T]):
     unreleased: UnreleasedMessages
 
 
-class MqttSessions(Generic[T]):
+class MqttSessions[T]:
     """Sessions by account and client identifier, so that one user cannot disconnect the clients of another."""
 
     def __init__(self) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from msgspec import Struct
 
@@ -76,7 +76,7 @@ class ExpressionCell(NamedTuple):
     numbers: list[int]
 
 
-InsertCell: TypeAlias = TextValue | ParameterCell | ExpressionCell
+type InsertCell = TextValue | ParameterCell | ExpressionCell
 
 
 class InsertRows(SessionCommand, frozen=True):

@@ -31,7 +31,7 @@ def bind_parameters(bind: BindMessage, types: Sequence[PostgresType]) -> list[Bo
     for number, (kind, is_binary, data) in enumerate(zip(types, bind.formats, bind.values, strict=True), 1):
         try:
             text = None if data is None else _decode_binary(kind, data) if is_binary else decode_text(data)
-        except (struct.error, ValueError):
+        except struct.error, ValueError:
             reason = f"parameter ${number} is not a valid {kind.sql_name} in binary format"
             raise PostgresError(SqlState.INVALID_BINARY, reason) from None
         except OverflowError:

@@ -83,7 +83,7 @@ class PipelinedInserts:
         try:
             async with asyncio.timeout(portal.environment.timeout_ms / 1000 or None):
                 await self._add(run, data, portal, command, rows)
-        except (CallerError, TimeoutError):  # the repetition that is at fault reports it
+        except CallerError, TimeoutError:  # the repetition that is at fault reports it
             self._failed_until = position + run.size
             spool.truncate(counts)
             return 0

@@ -107,7 +107,7 @@ class QueryProtocol:
                 await self._dispatch(kind, body)
             if kind in b"QS" and self._must_write():
                 await self._run_statement(_COMMIT_METHOD, self._executor.writes.commit)
-        except (FatalError, ConnectionError):
+        except FatalError, ConnectionError:
             raise
         except CallerError as error:
             self._fail(error)

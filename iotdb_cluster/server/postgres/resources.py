@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from functools import partial
-from typing import TypeVar
 
 from iotdb_cluster.common.budget_accounts import BudgetAccount
 from iotdb_cluster.common.limits import KIB
@@ -15,8 +14,6 @@ from iotdb_cluster.runtime.offload import Offloader, fits_inline
 from iotdb_cluster.runtime.turns import next_turn
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
-
-T = TypeVar("T")
 
 INLINE_BODY_BYTES = 2 * KIB  # longer messages are decoded on a worker thread
 LISTINGS_MAX = 8  # one per client
@@ -53,7 +50,7 @@ class SessionResources:
         """Return a context for collecting the rows of a session view, whose size is not known in advance."""
         return self._port.listings.permit(self._client)
 
-    async def decode(self, size: int, decode: Callable[[], T]) -> T:
+    async def decode[T](self, size: int, decode: Callable[[], T]) -> T:
         """Return the result of a function that decodes `size` bytes. For many, it runs on a worker."""
         if fits_inline(size / INLINE_BODY_BYTES):
             return decode()

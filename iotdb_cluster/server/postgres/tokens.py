@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterator
-from typing import TypeVar
 
 from iotdb_cluster.common.limits import STATEMENT_TOKENS_MAX
 from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.common.postgres.tokens import SqlToken, tokenize
 from iotdb_cluster.runtime.cancellation import interruptible, interruption_point
 from iotdb_cluster.server.postgres.errors import PostgresError, SqlState
-
-T = TypeVar("T")
 
 
 def split_statements(text: str) -> Iterator[TokenStream]:
@@ -88,14 +85,14 @@ class TokenStream:
     def name(self) -> str:
         return self.take("word", "quoted")
 
-    def separated(self, read: Callable[[], T], separator: str = ",") -> list[T]:
+    def separated[T](self, read: Callable[[], T], separator: str = ",") -> list[T]:
         items = [read()]
         while self.accept(separator):
             interruption_point()
             items.append(read())
         return items
 
-    def parenthesized(self, read: Callable[[], T]) -> list[T]:
+    def parenthesized[T](self, read: Callable[[], T]) -> list[T]:
         """Read a list in parentheses if one comes next."""
         if not self.accept("("):
             return []

@@ -45,7 +45,7 @@ class ProcessInventory:
         """Return whether the process has ever been a member of a cluster."""
         try:
             identity = read_identity(RealFileSystem(), directory_of(self.machine, self.machine.wal_path, number))
-        except (CorruptData, OSError):  # the process reports it when it starts
+        except CorruptData, OSError:  # the process reports it when it starts
             return True
         return identity is not None and identity.identifier != 0
 

@@ -121,7 +121,7 @@ class _SharedServer:
     def _accept(self) -> None:
         try:
             connection, _ = self._inbox.accept()
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             return
         task = self._loop.create_task(self._start(connection))
         self._starting.add(task)

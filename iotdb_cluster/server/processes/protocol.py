@@ -7,7 +7,6 @@ closes, the supervisor has died.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TypeAlias
 
 import msgspec
 
@@ -66,7 +65,7 @@ class Ping(msgspec.Struct, tag=True):
     """A liveness check that the supervisor sends and the process's event loop returns."""
 
 
-Message: TypeAlias = Listening | Serving | Reload | Ping
+type Message = Listening | Serving | Reload | Ping
 _DECODER: msgspec.json.Decoder[Message] = msgspec.json.Decoder(Message)
 
 

@@ -117,7 +117,7 @@ class SharedPort:
             return
         try:
             connection, peer = self._listener.accept()
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             return
         except OSError as error:
             logger.error("port %d is not accepting connections for %.0f s: %s", self._address[1], ACCEPT_PAUSE_S, error)

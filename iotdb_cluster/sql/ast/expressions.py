@@ -7,7 +7,6 @@ A `Path` holds a suffix path, or a full one in WHERE, in the form of `schema.pat
 from __future__ import annotations
 
 from enum import Enum
-from typing import TypeAlias
 
 import msgspec
 
@@ -123,7 +122,7 @@ class Untyped(msgspec.Struct, frozen=True):
     child: Expression
 
 
-Expression: TypeAlias = (
+Expression = (
     Constant | Path | TimeOperand | Unary | Binary | Between | Member | IsNull | Match | Case | Cast | Call | Untyped
 )
 

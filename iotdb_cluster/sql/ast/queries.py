@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import ClassVar, TypeAlias
+from typing import ClassVar
 
 import msgspec
 
@@ -56,7 +56,7 @@ class ByCount(msgspec.Struct, frozen=True):
     ignore_null: bool = True
 
 
-Grouping: TypeAlias = GroupByTime | ByVariation | BySession | ByCondition | ByCount
+type Grouping = GroupByTime | ByVariation | BySession | ByCondition | ByCount
 
 
 class Fill(msgspec.Struct, frozen=True):

@@ -6,7 +6,7 @@ precision; the parser has resolved dates and now().
 
 from __future__ import annotations
 
-from typing import ClassVar, TypeAlias
+from typing import ClassVar
 
 import msgspec
 
@@ -16,7 +16,7 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import ClientType, Compressor, DataType, Encoding
 from iotdb_cluster.schema import Cell
 
-Pairs: TypeAlias = tuple[tuple[str, str], ...]
+type Pairs = tuple[tuple[str, str], ...]
 
 
 def is_full_path(path: str) -> bool:
@@ -169,7 +169,7 @@ class AlterUpsert(msgspec.Struct, frozen=True):
     attributes: Pairs = ()
 
 
-AlterChange: TypeAlias = AlterRename | AlterSet | AlterDrop | AlterAddTags | AlterAddAttributes | AlterUpsert
+type AlterChange = AlterRename | AlterSet | AlterDrop | AlterAddTags | AlterAddAttributes | AlterUpsert
 
 
 class AlterTimeseries(Statement, frozen=True):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, NoReturn, TypeAlias
+from typing import Any, NoReturn
 
 from lark.lexer import Token
 
@@ -11,7 +11,7 @@ from iotdb_cluster.common.password_masking import masked_excerpt
 from iotdb_cluster.sql.names import check_unquoted_names
 from iotdb_cluster.sql.source import SOURCE, syntax_error
 
-Clause: TypeAlias = dict[str, Any]  # the fields of a statement that one clause sets
+type Clause = dict[str, Any]  # the fields of a statement that one clause sets
 
 
 def raise_syntax_error(token: Any = None) -> NoReturn:

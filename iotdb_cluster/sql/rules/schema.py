@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Any, TypeVar
+from typing import Any
 
 from lark.lexer import Token
 
@@ -19,7 +19,6 @@ from iotdb_cluster.sql.rules.common import Clause, check_names, fields_of, raise
 from iotdb_cluster.sql.source import SOURCE
 from iotdb_cluster.sql.times import int64_of, is_duration, semantic_error, ttl_of
 
-Code = TypeVar("Code", bound=IntEnum)
 _REMOVED_NAMES = ("PLAIN_DICTIONARY", "LZO", "SDT", "PAA", "PLA")  # names that 1.0 dropped
 _COMPRESSOR_KEYS = ("compressor", "compression")
 _PROPERTIES = ("loss", "compdev", "compmintime", "compmaxtime", "max_point_number")
@@ -32,7 +31,7 @@ def require_no_wildcard(path: str) -> str:
     return path
 
 
-def _parse_enum(codes: type[Code], description: str, name: str) -> Code:
+def _parse_enum[Code: IntEnum](codes: type[Code], description: str, name: str) -> Code:
     member = codes.__members__.get(name.upper())
     if member is None or (name.upper() in _REMOVED_NAMES and not SOURCE.get().grammar.legacy_keywords):
         raise semantic_error(f"Unsupported {description}: {name.upper()}")

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.common import cache
 from iotdb_cluster.common.columns import Column
 from iotdb_cluster.common.limits import MIB, PAGE_CACHE_BYTES
 from iotdb_cluster.common.sparse_columns import SparseColumn
 
-T = TypeVar("T")
 SEEN_PAGES_MAX = 8_192  # keys of pages that were decoded once, some 200 bytes each
 PAGE_OVERHEAD_BYTES = 400  # memory of a cache entry besides its values
 NAME_BLOCKS_BYTES_MAX = 16 * MIB  # decoded blocks of device names, about 200,000 names
@@ -63,7 +62,7 @@ class FileCache:
         self.identity = object()  # stands for this cache in the keys of others, without keeping it alive
         self._size_max = max(1, bytes_max)
 
-    def get(self, key: Hashable, load: Callable[[], tuple[T, int]]) -> T:
+    def get[T](self, key: Hashable, load: Callable[[], tuple[T, int]]) -> T:
         """Return a cached value, calling `load` for (value, size in bytes) on a miss."""
         value: T | None = self._sections.get(key)
         if value is None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from enum import IntEnum
 from functools import cached_property
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import numpy as np
 
@@ -22,8 +22,6 @@ from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.statistics.blocks import BLOCK, block_states, has_exact_sums, unpack_blocks
 from iotdb_cluster.storage.statistics.states import Needs, Partials, state_kind
 from iotdb_cluster.storage.statistics.sums import normalized_sums
-
-T = TypeVar("T")
 
 
 class SegmentField(IntEnum):
@@ -73,7 +71,7 @@ class Summaries(Protocol):
         ...
 
 
-def _cached(pages: PageReader, offset: int, size: int, load: Callable[[], T]) -> T:
+def _cached[T](pages: PageReader, offset: int, size: int, load: Callable[[], T]) -> T:
     """Return what `load` decodes from an offset of a file, which takes `size` bytes of memory."""
     decoded: T | None = pages.cache.summaries.get((pages.path, offset))
     if decoded is None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import struct
 from enum import IntEnum
-from typing import TypeAlias
 
 from iotdb_cluster.common.errors import CorruptData
 
@@ -26,7 +25,7 @@ class Codec(IntEnum):
     LINES = 9  # only in chunk files of version 4 or later
 
 
-Encoded: TypeAlias = tuple[Codec, bytes]
+type Encoded = tuple[Codec, bytes]
 NESTED = struct.Struct("<BBxxI")  # codec, its version, bytes
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import TypeAlias
 
 import numpy as np
 
@@ -47,7 +46,7 @@ HASH_FACTOR = np.uint64(0x9E3779B97F4A7C15)
 BUCKET_BITS = tunable(13, tests=(1,))  # hashes that differ in this many leading bits are numbered without a sort
 _BYTE_CODECS = Codec.LZ4, Codec.ZSTD
 
-StringPage: TypeAlias = tuple[int, int, bytes, int]  # the codec, its version, the bytes and the number of strings
+type StringPage = tuple[int, int, bytes, int]  # the codec, its version, the bytes and the number of strings
 
 
 def encode_strings(strings: TextColumn, level: int, *, byte_codes: bool = False) -> Encoded:

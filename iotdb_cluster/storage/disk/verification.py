@@ -15,7 +15,7 @@ from iotdb_cluster.storage.types import FileInfo
 STEP_BYTES = MIB
 
 
-def verify_chunk_file(files: FileSystem, info: FileInfo) -> Generator[int, None, None]:
+def verify_chunk_file(files: FileSystem, info: FileInfo) -> Generator[int]:
     """Read a file from the disk in steps, yielding the bytes of each. For a part, that is the whole shared file.
 
     Raises CorruptData if its size or checksum is wrong, and SystemFault if it cannot be read.

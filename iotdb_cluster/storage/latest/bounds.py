@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from iotdb_cluster.common.columns import Int64Array
-
-Times = TypeVar("Times", int, Int64Array)
 
 
 class SearchBounds(NamedTuple):
@@ -16,7 +14,7 @@ class SearchBounds(NamedTuple):
     high: int
     earliest: bool
 
-    def score(self, times: Times) -> Times:
+    def score[Times: (int, Int64Array)](self, times: Times) -> Times:
         """Map timestamps to scores, so that the best point has the highest in either direction. Its own inverse."""
         return ~times if self.earliest else times
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from operator import itemgetter
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.sparse_columns import SparseColumn
@@ -24,7 +24,7 @@ CACHED_STRING_BYTES_MAX = 1_024
 # Series are read together if there are this many for each group that a file has of their device.
 JOINT_SERIES_MIN = tunable(8, tests=(1, 2))
 
-Points: TypeAlias = dict[SeriesKey, Point]
+type Points = dict[SeriesKey, Point]
 
 
 class DeviceRead(NamedTuple):

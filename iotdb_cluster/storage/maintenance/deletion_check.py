@@ -71,7 +71,7 @@ class DeletionCheck(SteppedJob):
         """The size of the checked files."""
         return sum(file.info.bytes for member in self._members for file in member.reader.snapshot.files)
 
-    def _steps(self) -> Generator[int, None, None]:
+    def _steps(self) -> Generator[int]:
         unmatched_paths = set()
         for use in file_uses([member.reader for member in self._members]):
             if not has_values_to_erase(use):

@@ -6,7 +6,7 @@ import posixpath
 from collections.abc import Callable, Collection, Generator, Iterator, Sequence
 from datetime import tzinfo
 from functools import partial
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from iotdb_cluster.common.limits import COMPACTED_PAGE_ROWS, MIB, PAGE_ROWS
 from iotdb_cluster.common.shard_keys import key_partition
@@ -25,7 +25,6 @@ from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo, Position, ShardId, StoreOptions
 
-T = TypeVar("T")
 INTERIM_MEMTABLE_BYTES_MIN = 8 * MIB  # a smaller memtable of a finished partition has late rows rather than a load
 
 
@@ -105,7 +104,7 @@ def write_files(
             yield sum(writer.size for writer in writers)
         for path, writer in zip(paths, writers, strict=True):
             written.append(_finish_file(store, path, writer, sync_name=sync_names))
-    except (Exception, GeneratorExit):  # a restore's writes can also raise NoRoom
+    except Exception, GeneratorExit:  # a restore's writes can also raise NoRoom
         for writer in writers[len(written) :]:
             writer.abandon()
         for path in paths:
@@ -130,7 +129,7 @@ class SteppedJob:
     """Base class of jobs that run on a worker, either at once or in steps so that their rate can be limited."""
 
     def __init__(self) -> None:
-        self._work: Generator[int, None, None] | None = None
+        self._work: Generator[int] | None = None
         self._written = 0
 
     @property
@@ -157,7 +156,7 @@ class SteppedJob:
                 return False
         return True
 
-    def _steps(self) -> Generator[int, None, None]:
+    def _steps(self) -> Generator[int]:
         raise NotImplementedError
 
     def _end(self) -> None:
@@ -275,7 +274,7 @@ class FlushJob(_FileJob):
     abort = finish  # without a successful `run` the memtable stays, and the next seal creates a new job
 
 
-def run_to_completion(work: Generator[int, None, T]) -> T:
+def run_to_completion[T](work: Generator[int, None, T]) -> T:
     """Run a generator to its end and return its return value."""
     while True:
         try:
@@ -327,7 +326,7 @@ class CompactionJob(SteppedJob, _FileJob):
         """Whether the job's shard has been dropped or replaced."""
         return self._shard.dropped
 
-    def _steps(self) -> Generator[int, None, None]:
+    def _steps(self) -> Generator[int]:
         path = self.prepare_output()
         file = None
         if self._reader is not None:

@@ -54,7 +54,7 @@ class SeparationJob(SteppedJob):
         """Bytes that the job reads."""
         return sum(job.bytes for job in self._jobs)
 
-    def _steps(self) -> Generator[int, None, None]:
+    def _steps(self) -> Generator[int]:
         paths = [job.prepare_output() for job in self._jobs]
         fill = partial(split, readers=self._readers)
         unpublished = deque((yield from write_files(self._store, paths, self._level, COMPACTED_PAGE_ROWS, fill)))

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeAlias
 
 import numpy as np
 
@@ -48,7 +47,7 @@ from iotdb_cluster.storage.types import FileInfo, Position, ShardId
 
 SHARED_DATABASES_MIN = 16  # databases with small shards from which a flush shares its syncs among them
 JOB_FILES_MAX = 64  # files of one flush job
-_FileMembers: TypeAlias = Sequence[tuple[Shard, SealedMemtable]]  # sorted shards of one database and bucket
+type _FileMembers = Sequence[tuple[Shard, SealedMemtable]]  # sorted shards of one database and bucket
 
 
 @dataclass(slots=True)
@@ -279,7 +278,7 @@ class SharedCompactionJob(SteppedJob):
         """Bytes that the job reads."""
         return sum(file.info.bytes for member in self._members for file in member.files)
 
-    def _steps(self) -> Generator[int, None, None]:
+    def _steps(self) -> Generator[int]:
         store, number, written = self._store, 0, None
         if any(member.reader is not None for member in self._members):
             number, path = store.shared.new_file()
@@ -334,5 +333,5 @@ class SharedCompactionJob(SteppedJob):
     abort = finish
 
 
-AnyFlushJob: TypeAlias = FlushJob | SharedFlushJob
-AnyCompactionJob: TypeAlias = CompactionJob | SharedCompactionJob | SeparationJob | DeletionCheck
+type AnyFlushJob = FlushJob | SharedFlushJob
+type AnyCompactionJob = CompactionJob | SharedCompactionJob | SeparationJob | DeletionCheck

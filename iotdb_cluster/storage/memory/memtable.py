@@ -13,7 +13,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
@@ -53,7 +53,7 @@ BUFFERS_TRIED_MAX = 32  # existing buffers that are tried for a new shape
 # A shape whose every column is already in this many unsuitable buffers gets no further one.
 MIXED_BUFFERS_MIN = tunable(2, sparse=1)
 
-_RunRows: TypeAlias = tuple[SortedRun, RowIndex]
+type _RunRows = tuple[SortedRun, RowIndex]
 
 
 class Memtable:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from typing import TypeVar
 
 import numpy as np
 
@@ -30,15 +29,13 @@ from iotdb_cluster.storage.shards.snapshot import SnapshotReader
 from iotdb_cluster.storage.shared.parts import FilePart
 from iotdb_cluster.storage.statistics.states import Needs
 
-ReaderT = TypeVar("ReaderT", bound=SnapshotReader)
-
 
 def count_points(reader: SnapshotReader) -> int:
     """Return the number of a shard's points that are neither deleted nor overwritten. Raises CorruptData."""
     return count_by_measurement(reader).total()
 
 
-def counting_batches(readers: Iterable[ReaderT]) -> list[list[ReaderT]]:
+def counting_batches[ReaderT: SnapshotReader](readers: Iterable[ReaderT]) -> list[list[ReaderT]]:
     """Divide readers into the batches for `count_each`. Shards that have only parts join those of the same files."""
     batches: list[list[ReaderT]] = []
     sharing: list[ReaderT] = []

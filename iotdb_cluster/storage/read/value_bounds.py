@@ -6,7 +6,7 @@ import math
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import NamedTuple, TypeAlias, cast
+from typing import NamedTuple, cast
 
 import numpy as np
 
@@ -98,7 +98,7 @@ class TextFilter:
         return matches if column.valid is None else matches & column.valid
 
 
-ColumnFilter: TypeAlias = RangeFilter | TextFilter
+type ColumnFilter = RangeFilter | TextFilter
 
 
 def admitted_pages(group: MultiDeviceGroup, condition: ColumnFilter, pages: BoolArray) -> BoolArray:

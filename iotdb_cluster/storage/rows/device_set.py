@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 
@@ -15,7 +15,7 @@ from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.time_index import TimeIndex
 
-RowIndex: TypeAlias = slice | Int64Array  # a slice has a start and a stop; an array is not empty and has no row twice
+type RowIndex = slice | Int64Array  # a slice has a start and a stop; an array is not empty and has no row twice
 SORTED_RUNS_MAX = tunable(64, tiny_pages=2)  # up to this many, merging sorted runs is faster than sorting afresh
 # Ranges of this average length are read faster one by one than through the numbers of their rows.
 LONG_RANGE_ROWS = tunable(1_024, tiny_pages=2, statistics=3)
@@ -41,7 +41,7 @@ class RowRanges:
         return offsets + (self.begins - starts[:-1]).repeat(np.diff(offsets.searchsorted(starts)))
 
 
-RowSelection: TypeAlias = RowIndex | RowRanges
+type RowSelection = RowIndex | RowRanges
 
 
 class ValuedRows(NamedTuple):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Protocol, TypeAlias
+from typing import Protocol
 
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.storage.chunk.counters import ScanCounters
@@ -17,7 +17,7 @@ from iotdb_cluster.storage.shared.parts import ShardFile
 from iotdb_cluster.storage.tombstones import Tombstone
 from iotdb_cluster.storage.types import ShardId
 
-SharedRows: TypeAlias = tuple[ChunkFile, int, int]  # a shared file, and the first and last time of a shard's part
+type SharedRows = tuple[ChunkFile, int, int]  # a shared file, and the first and last time of a shard's part
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,6 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import TypeAlias
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.shard_keys import key_partition
@@ -23,8 +22,8 @@ from iotdb_cluster.storage.shared.files import SharedFiles
 from iotdb_cluster.storage.shared.parts import FilePart
 from iotdb_cluster.storage.types import ShardId
 
-AnyShard: TypeAlias = Shard | PackedShard
-Section: TypeAlias = tuple[AnyShard | None, ...]  # by the lowest bits of the shard key
+type AnyShard = Shard | PackedShard
+type Section = tuple[AnyShard | None, ...]  # by the lowest bits of the shard key
 _EMPTY_SECTION: Section = (None,) * SECTION_SHARDS
 _OFFSET_MASK = SECTION_SHARDS - 1
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import math
 from array import array
 from collections.abc import Collection, Iterator, Sequence
-from typing import TypeAlias
 
 from iotdb_cluster.storage.chunk.counters import ScanCounters
 from iotdb_cluster.storage.chunk.reader import ChunkFile
@@ -120,7 +119,7 @@ class FilePart:
             yield MemorySource(concat_row_sets(row_sets))
 
 
-ShardFile: TypeAlias = ChunkFile | FilePart
+type ShardFile = ChunkFile | FilePart
 
 
 def whole_file(file: ShardFile) -> ChunkFile:

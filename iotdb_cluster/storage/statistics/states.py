@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import IntFlag
 from itertools import pairwise
 from operator import attrgetter
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
@@ -42,7 +42,7 @@ class Needs(IntFlag):
     ENDS = 4  # first and last value
 
 
-StateKind: TypeAlias = tuple[DataType, Needs]
+type StateKind = tuple[DataType, Needs]
 """The value type and optional parts of aggregation states. Only states of the same kind can be merged."""
 
 

@@ -218,7 +218,7 @@ def _scalar_sum(parts: Sequence[float]) -> tuple[float, float] | None:
     try:
         total = math.fsum(parts)
         rest = math.fsum([*parts, -total])
-    except (OverflowError, ValueError):  # beyond the largest double; infinities of both signs
+    except OverflowError, ValueError:  # beyond the largest double; infinities of both signs
         return None
     return (total, rest) if math.isfinite(total) else None
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from datetime import UTC
-from typing import TypeVar
 
 from sqlglot import exp
 
@@ -32,7 +31,6 @@ from iotdb_cluster.table_sql.expressions.types import (
 from iotdb_cluster.table_sql.expressions.values import SqlValue, computed_value, constant, evaluate_once, widen
 from iotdb_cluster.tables.errors import semantic_error
 
-T = TypeVar("T")
 _WALL_CLOCK = Calendar(UTC, "us")
 _MONTH_OR_DAY = re.compile(r"([0-9]{4}-[0-9]{2})(-[0-9]{2})?")
 # A last character such as ~ makes an upper bound for all times that begin with the others.
@@ -57,7 +55,7 @@ def _if_unlisted(workspace: Workspace, value: SqlValue) -> SqlValue:
     return as_listed(workspace, value) if value.type in workspace.unlisted_types else value
 
 
-def combine_over_views(
+def combine_over_views[T](
     workspace: Workspace, values: Sequence[SqlValue], combine: Callable[[Sequence[SqlValue]], T]
 ) -> T:
     """Combine values outside an expression, as UNION does. If their exact types are refused, use the listed ones."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from sqlglot import exp
 
@@ -20,7 +20,7 @@ from iotdb_cluster.table_sql.expressions.types import BOOLEAN
 from iotdb_cluster.table_sql.expressions.values import ConditionFacts, SqlValue, computed_value, evaluate_once
 from iotdb_cluster.tables.errors import syntax_error
 
-_Translation: TypeAlias = Callable[[SqlCompiler, Any], SqlValue]
+type _Translation = Callable[[SqlCompiler, Any], SqlValue]
 
 
 def _row(compiler: SqlCompiler, node: exp.Expr) -> list[SqlValue]:

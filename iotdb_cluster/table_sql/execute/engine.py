@@ -518,7 +518,7 @@ class EngineConnection:
         with self._call():
             try:
                 return self._relation(sql, inputs).to_arrow_table()
-            except (duckdb.DataError, duckdb.InvalidInputException):
+            except duckdb.DataError, duckdb.InvalidInputException:
                 self._failures.clear()  # those of functions that DuckDB calls in Python
                 return None
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias, TypeVar, assert_never
+from typing import Any, NamedTuple, assert_never
 
 import numpy as np
 import pyarrow as pa
@@ -70,8 +70,6 @@ from iotdb_cluster.tables.scans.interface import (
     TableScan,
 )
 
-T = TypeVar("T")
-
 
 class ClusterRead(NamedTuple):
     """A read from the cluster, as steps for the coordinator. If `inline`, the first runs on the event loop."""
@@ -80,9 +78,9 @@ class ClusterRead(NamedTuple):
     inline: bool = False
 
 
-Reads: TypeAlias = Generator[ClusterRead, Any, T]
+type Reads[T] = Generator[ClusterRead, Any, T]
 """A computation that may call DuckDB. It yields each read from the cluster, and is sent its result."""
-Read: TypeAlias = Callable[[ClusterRead], Any]
+type Read = Callable[[ClusterRead], Any]
 """Blocks the calling thread until the event loop has carried out a read."""
 
 # Per scan, before DuckDB starts; a smaller input never makes its thread wait.

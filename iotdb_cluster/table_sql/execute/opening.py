@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -26,8 +26,6 @@ from iotdb_cluster.tables.scans.fragments import FragmentDeclinedError
 
 PROBED_LABEL_BYTES_MAX = MIB  # longer values do not narrow a scan
 LATEST_READ_AHEAD_FACTOR = 8  # for the latest values that a probe reads, which are one row for each device
-T = TypeVar("T")
-Q = TypeVar("Q")
 
 CONCURRENT_SCANS_MAX = 16  # bounds the responses that arrive before their memory is reserved
 
@@ -60,7 +58,7 @@ class InputOpener:
         try:
             while names := self._next_scans():
                 yield from self._read(names)
-        except (DeclinedScansError, SparseWindowsError, UnknownBoundError):
+        except DeclinedScansError, SparseWindowsError, UnknownBoundError:
             for opened in self._inputs.values():
                 opened.discard()
             raise
@@ -246,7 +244,7 @@ def _read_ahead(opened: OpenInput, bytes_max: float) -> Steps[bool]:
     return True
 
 
-def _interleave(
+def _interleave[Q, T](
     generators: Sequence[Generator[Q, Any, T]], combine: Callable[[list[Q]], Q]
 ) -> Generator[Q, Any, list[T]]:
     """Run generators and return their results. `combine` makes one request whose response is a list of theirs."""
@@ -267,6 +265,6 @@ def _interleave(
     return [results[index] for index in range(len(generators))]
 
 
-def _concurrently(reads: Sequence[Steps[T]]) -> Steps[list[T]]:
+def _concurrently[T](reads: Sequence[Steps[T]]) -> Steps[list[T]]:
     """Run independent reads at the same time, and return their results."""
     return _interleave(reads, Concurrent)

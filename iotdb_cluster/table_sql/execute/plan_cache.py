@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from dataclasses import replace
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError
@@ -32,7 +32,7 @@ LONG_LITERALS_MAX = 64
 SCAN_BYTES = 4 * KIB  # this and the next are estimated sizes in the cache
 STEP_BYTES = 600
 
-Lookup: TypeAlias = Callable[[str | None, str], Table]
+type Lookup = Callable[[str | None, str], Table]
 
 
 class _CachedPlan(NamedTuple):

@@ -93,7 +93,7 @@ def _finish(
         columns |= _label_columns(program, devices, np.zeros(count, np.int64) if read.owners is None else read.owners)
     try:
         result = run_operators(program.operators, OperatorRows(count, columns))
-    except (EngineNeededError, UnsuitableRowsError):
+    except EngineNeededError, UnsuitableRowsError:
         raise Abandoned from None  # its rows have been read in vain, so the shape is tried less often
     return convert(result.length, [result.columns[name] for name in program.results])
 

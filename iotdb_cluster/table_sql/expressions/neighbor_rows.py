@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import NamedTuple, Protocol
 
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.values import SqlValue
@@ -42,5 +42,5 @@ class NeighborRows(Protocol):
         ...
 
 
-NeighborForm: TypeAlias = Callable[[NeighborRows], Sql]
+type NeighborForm = Callable[[NeighborRows], Sql]
 """Returns the expression of one call over neighboring rows."""

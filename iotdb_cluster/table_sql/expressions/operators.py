@@ -7,7 +7,7 @@ import re
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.text_patterns import TextPatterns, either, like_patterns, one_of, regex_patterns, stricter
@@ -55,8 +55,6 @@ from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.scans.value_tests import COMPARISONS
 
-T = TypeVar("T")
-Bound = TypeVar("Bound", int, float)
 MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 BOUND_MAX = 1e30  # larger constants give no bounds, which must be finite as FLOAT
 LOOKUP_CANDIDATES_MIN = 10
@@ -193,7 +191,9 @@ def _string_set(*strings: str) -> frozenset[str]:
     return frozenset(strings)
 
 
-def narrow_bounds(bounds: dict[str, Late[tuple[Bound, Bound]]], name: str, span: Late[tuple[Bound, Bound]]) -> None:
+def narrow_bounds[Bound: (int, float)](
+    bounds: dict[str, Late[tuple[Bound, Bound]]], name: str, span: Late[tuple[Bound, Bound]]
+) -> None:
     bounds[name] = derive(common_range, span, bounds[name]) if name in bounds else span
 
 
@@ -355,7 +355,7 @@ def _facts_of_any(branches: Sequence[ConditionFacts]) -> ConditionFacts:
     )
 
 
-def _united(branches: Sequence[Mapping[str, Late[T]]], union: Callable[..., T]) -> dict[str, Late[T]]:
+def _united[T](branches: Sequence[Mapping[str, Late[T]]], union: Callable[..., T]) -> dict[str, Late[T]]:
     """Return the union of the constraints on each column that all branches constrain."""
     shared = [name for name in branches[0] if all(name in branch for branch in branches)]
     return {name: derive(union, *(branch[name] for branch in branches)) for name in shared}

@@ -10,13 +10,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from decimal import Decimal
 from fractions import Fraction
-from typing import TypeAlias
 
 from iotdb_cluster.table_sql.expressions.variables import Late, derive
 
-Edge: TypeAlias = int | Fraction | float
+type Edge = int | Fraction | float
 """An exact number. It is a float only if it is infinite."""
-Range: TypeAlias = tuple[Edge, Edge]
+type Range = tuple[Edge, Edge]
 
 UNLIMITED: Range = (-math.inf, math.inf)
 MAGNITUDE_MAX = 10**200  # a larger number limits nothing, and may not fit a DOUBLE

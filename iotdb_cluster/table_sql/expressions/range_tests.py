@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import date
 from decimal import Decimal
 from fractions import Fraction
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, intersect, unite
@@ -26,7 +26,7 @@ STEPS_MAX = 64  # between a time and a compared value
 TEXT_BYTES_MAX = 64  # by which strings are ranked
 RECURRING_FIELDS = 2  # the month within some years, and then the day within some months
 
-Constant: TypeAlias = float | Decimal | date | Interval | str
+type Constant = float | Decimal | date | Interval | str
 _EPOCH_DAY = date(1970, 1, 1)
 
 
@@ -46,7 +46,7 @@ class AnyBranch(NamedTuple):
     branches: Sequence[RangeTests]
 
 
-RangeTests: TypeAlias = tuple[RangeTest | AnyBranch, ...]
+type RangeTests = tuple[RangeTest | AnyBranch, ...]
 """Tests that all hold."""
 
 

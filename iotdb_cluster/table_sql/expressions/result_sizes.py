@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.limits import KIB
 
@@ -31,7 +31,7 @@ class ResultSize(NamedTuple):
     is_built: bool = True
 
 
-SizeEstimate: TypeAlias = Callable[[ArgumentSizes], ResultSize]
+type SizeEstimate = Callable[[ArgumentSizes], ResultSize]
 
 
 def _grown(length: int, added: int) -> ResultSize:

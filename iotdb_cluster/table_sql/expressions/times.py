@@ -72,7 +72,7 @@ class Calendar:
             local = (_EPOCH + timedelta(seconds=seconds)).astimezone(self.zone)
             year, month = divmod(local.year * 12 + local.month - 1 + months, 12)
             moved = local.replace(year=year, month=month + 1, day=min(local.day, monthrange(year, month + 1)[1]))
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             return None
         return (moved.replace(fold=0) - _EPOCH) // timedelta(seconds=1) * self.per_second + fraction
 

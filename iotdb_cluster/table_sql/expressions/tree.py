@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping, Sequence
 from string import Formatter
-from typing import Any, NoReturn, Protocol, TypeAlias
+from typing import Any, NoReturn, Protocol
 
 from iotdb_cluster.common.cache import cached
 from iotdb_cluster.table_sql.expressions.variables import Late, Variable, assume, current_trace, pinned
@@ -191,9 +191,9 @@ class Sql:
         return f"{type(self).__name__}({', '.join(map(repr, (self.template.replace(HOLE, '{}'), *self.operands)))})"
 
 
-SqlText: TypeAlias = Sql | str
+type SqlText = Sql | str
 """An expression, or fixed text such as a keyword or the parameter of a lambda."""
-SqlArgument: TypeAlias = Sql | HasSql | str | float
+type SqlArgument = Sql | HasSql | str | float
 
 
 def _flatten(arguments: Iterable[Any]) -> tuple[list[str], list[Sql]]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import ClassVar, NamedTuple, TypeAlias
+from typing import ClassVar, NamedTuple
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.errors import semantic_error
@@ -83,7 +83,7 @@ OBJECT_TYPES = (
     QueryType.REGROLE,
     QueryType.REGTYPE,
 )
-Type: TypeAlias = ClientType | QueryType | DecimalType | ArrayType | None  # None is the type of the literal NULL
+type Type = ClientType | QueryType | DecimalType | ArrayType | None  # None is the type of the literal NULL
 DECIMAL_DIGITS = 38
 INSTANTS = (TIMESTAMP, MICRO_TIMESTAMP)
 INTEGERS = (INT32, INT64)

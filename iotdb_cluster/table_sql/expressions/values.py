@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from operator import attrgetter
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.text_patterns import TextPatterns, in_any_case, one_of
@@ -53,7 +53,6 @@ from iotdb_cluster.table_sql.expressions.variables import Late, assume, derive, 
 from iotdb_cluster.tables.ambiguous_dates import ambiguous_date
 from iotdb_cluster.tables.errors import semantic_error
 
-T = TypeVar("T")
 SQL_CHARS_MAX = 2 * MIB  # length of the generated SQL
 
 _ERROR = EngineFunction("error", VOLATILE)
@@ -107,7 +106,7 @@ class ConditionFacts:
     def renamed(self, columns: Mapping[str, str]) -> ConditionFacts:
         """Return the facts about some columns under new names, without `range_tests`. No comparison stays whole."""
 
-        def kept(by_column: Mapping[str, T]) -> dict[str, T]:
+        def kept[T](by_column: Mapping[str, T]) -> dict[str, T]:
             return {columns[name]: fact for name, fact in by_column.items() if name in columns}
 
         ranges = kept(self.ranges)

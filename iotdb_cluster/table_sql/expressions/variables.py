@@ -12,18 +12,14 @@ import operator
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import Any, NamedTuple
 
 from iotdb_cluster.common.errors import CallerError
-
-T = TypeVar("T")
-K = TypeVar("K")
-T_co = TypeVar("T_co", covariant=True)
 
 CLOCKS = 0b11  # the bits of the first two inputs, which differ in each execution and so cannot be part of a key
 
 
-class Variable(Generic[T_co]):
+class Variable[T_co]:
     """A position among the values of a `Trace`. `sources` has a bit for each input on which it depends."""
 
     __slots__ = ("slot", "sources")
@@ -55,7 +51,7 @@ class Variable(Generic[T_co]):
         return str(self.pin())
 
 
-Late: TypeAlias = T | Variable[T]
+type Late[T] = T | Variable[T]
 """A value that may be bound at execution."""
 
 
@@ -69,7 +65,7 @@ class _Step(NamedTuple):
     is_assumed: bool
 
 
-class Replay(Generic[T]):
+class Replay[T]:
     """The steps that compute a result from new inputs. It is valid only if the pinned inputs are as recorded."""
 
     def __init__(self, values: list[Any], steps: Sequence[_Step], result: Late[T]) -> None:
@@ -93,7 +89,7 @@ class Replay(Generic[T]):
                     if is_assumed and result != values[slot]:
                         return None
                     values[slot] = result
-        except (CallerError, ArithmeticError, ValueError):  # planning again reports it, or takes another way
+        except CallerError, ArithmeticError, ValueError:  # planning again reports it, or takes another way
             return None
         return values[self._result.slot] if isinstance(self._result, Variable) else self._result
 
@@ -119,10 +115,10 @@ class Trace:
         finally:
             current_trace.reset(token)
 
-    def replay_of(self, result: Late[T]) -> Replay[T]:
+    def replay_of[T](self, result: Late[T]) -> Replay[T]:
         return Replay(self.values, [step for step in self._steps if step.sources & ~self.pins], result)
 
-    def call(self, function: Callable[..., T], arguments: Sequence[object], *, is_assumed: bool) -> Late[T]:
+    def call[T](self, function: Callable[..., T], arguments: Sequence[object], *, is_assumed: bool) -> Late[T]:
         values = self.values
         slots = []
         sources = 0
@@ -149,7 +145,7 @@ class Trace:
 current_trace: ContextVar[Trace] = ContextVar("the trace of a planning, outside which a variable has no value")
 
 
-def derive(function: Callable[..., T], *arguments: object) -> Late[T]:
+def derive[T](function: Callable[..., T], *arguments: object) -> Late[T]:
     """Call a pure function now, and again in each execution if an argument is a variable.
 
     The cache keeps the function and its result, so it must not refer to the session, and nothing may change the result.
@@ -159,23 +155,23 @@ def derive(function: Callable[..., T], *arguments: object) -> Late[T]:
     return function(*arguments)
 
 
-def assume(function: Callable[..., T], *arguments: object) -> T:
+def assume[T](function: Callable[..., T], *arguments: object) -> T:
     """Return the result of a pure function. The plan then serves only the executions that get an equal result."""
     if Variable in map(type, arguments):
         return pinned(current_trace.get().call(function, arguments, is_assumed=True))
     return function(*arguments)
 
 
-def pinned(value: Late[T]) -> T:
+def pinned[T](value: Late[T]) -> T:
     """Return a plain value, or pin a variable and return its value."""
     return value.pin() if isinstance(value, Variable) else value
 
 
-def late_tuple(items: Iterable[Late[T]]) -> Late[tuple[T, ...]]:
+def late_tuple[T](items: Iterable[Late[T]]) -> Late[tuple[T, ...]]:
     return derive(lambda *values: values, *items)
 
 
-def late_elements(items: Late[Sequence[T | None]]) -> Sequence[Late[T] | None]:
+def late_elements[T](items: Late[Sequence[T | None]]) -> Sequence[Late[T] | None]:
     """Return the elements of a sequence, assuming its length and the positions of its nulls."""
     if not isinstance(items, Variable):
         return items
@@ -185,18 +181,18 @@ def late_elements(items: Late[Sequence[T | None]]) -> Sequence[Late[T] | None]:
     ]
 
 
-def late_dict(items: Mapping[K, Late[T]]) -> Late[dict[K, T]]:
+def late_dict[K, T](items: Mapping[K, Late[T]]) -> Late[dict[K, T]]:
     keys = tuple(items)
     return derive(lambda *values: dict(zip(keys, values, strict=True)), *items.values())
 
 
-def late_record(build: Callable[..., T], /, *arguments: object, **fields: object) -> Late[T]:
+def late_record[T](build: Callable[..., T], /, *arguments: object, **fields: object) -> Late[T]:
     """Call a constructor, or a function such as `replace`, whose keyword arguments may be variables."""
     late = {name: value for name, value in fields.items() if isinstance(value, Variable)}
     return derive(lambda *values: build(*arguments, **fields | dict(zip(late, values, strict=True))), *late.values())
 
 
-class LateField(Generic[T]):
+class LateField[T]:
     """A field of a dataclass that may be set to a variable. Reading it pins the variable, whereas `vars` does not."""
 
     def __init__(self, default: Callable[[], T]) -> None:

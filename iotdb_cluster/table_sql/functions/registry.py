@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from iotdb_cluster.common.errors import check
 from iotdb_cluster.common.text_patterns import containing, ending_with, regex_patterns, starting_with
@@ -65,11 +65,10 @@ from iotdb_cluster.table_sql.functions.moving import offset_value
 from iotdb_cluster.table_sql.functions.strings import STRING_FUNCTIONS, limit_growth, string_parameter
 from iotdb_cluster.tables.scans.terms import WHOLE_DOUBLES_FROM
 
-_Function = TypeVar("_Function", bound=TableSqlFunction)
 SHARED = Parameter("x", shared=True)
 
 
-def with_traits(functions: Iterable[_Function], **traits: Any) -> tuple[_Function, ...]:
+def with_traits[Function: TableSqlFunction](functions: Iterable[Function], **traits: Any) -> tuple[Function, ...]:
     return tuple(replace(function, **traits) for function in functions)
 
 
@@ -78,10 +77,12 @@ def postgres_functions(subject: str, *functions: SqlScalarFunction) -> tuple[Sql
     return with_traits(functions, dialects=Dialects.POSTGRES, subject=subject)
 
 
-def functions_by_name(dialect: Dialects, functions: Iterable[_Function]) -> dict[str, _Function]:
+def functions_by_name[Function: TableSqlFunction](
+    dialect: Dialects, functions: Iterable[Function]
+) -> dict[str, Function]:
     """Return a dialect's functions by their names and aliases."""
-    shared: dict[str, _Function] = {}
-    own: dict[str, _Function] = {}
+    shared: dict[str, Function] = {}
+    own: dict[str, Function] = {}
     for function in functions:
         if dialect in function.dialects:
             names = own if function.dialects is dialect else shared

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from itertools import chain, product
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
@@ -84,7 +84,7 @@ EXACT_FLOAT_MAX = 1 << 24  # integers up to this are the same in every numeric t
 
 _WIDENED_TYPES = ("BIGINT", "FLOAT", "DOUBLE")
 
-_Alternatives: TypeAlias = tuple[tuple[Late[ValueTest], ...], ...]
+type _Alternatives = tuple[tuple[Late[ValueTest], ...], ...]
 
 
 class NoOperatorError(Exception):

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TypeAlias
 
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.calls import SqlAggregate
@@ -35,7 +34,7 @@ from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.scans.fragments import NeighborColumn, NeighborFunction
 
 CHAIN_NODES_MAX = 16
-_RowNode: TypeAlias = Compute | Filter | Select | Window
+type _RowNode = Compute | Filter | Select | Window
 REACH_MAX = tunable(128, tests=(1,))  # rows on either side; with more, most rows of a shard would be edges
 NEIGHBOR_COLUMNS_MAX = tunable(64, tests=(1,))
 

@@ -9,7 +9,6 @@ large table `readings (site TAG, meter TAG, kw DOUBLE)` and a small one, `alarms
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from iotdb_cluster.table_sql.optimize.columns import drop_unused_columns
 from iotdb_cluster.table_sql.optimize.conditions import (
@@ -38,7 +37,7 @@ from iotdb_cluster.table_sql.optimize.tallies import tally_similar_rows
 from iotdb_cluster.table_sql.optimize.time_bounds import resolve_time_bounds
 from iotdb_cluster.table_sql.plan.query import QueryPlan
 
-Rule: TypeAlias = Callable[[QueryPlan], None]
+type Rule = Callable[[QueryPlan], None]
 
 RULES: tuple[Rule, ...] = (
     inline_subqueries,  # rewrites only the kinds of nodes and fields that binding produces

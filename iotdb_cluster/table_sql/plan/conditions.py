@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import TypeAlias
 
 from sqlglot import exp
 
@@ -13,7 +12,7 @@ from iotdb_cluster.table_sql.expressions.range_tests import RangeTests, tested_c
 from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.values import NO_FACTS, ConditionFacts
 
-Renaming: TypeAlias = Callable[[str], Sql | None]
+type Renaming = Callable[[str], Sql | None]
 """Returns the expression over an input that has the values of an output column, or None if there is none."""
 RENAMED_CHARS_MAX = 65_536  # length of a condition in which columns were replaced with their expressions
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.query.requests import Needs
@@ -61,9 +61,7 @@ class RepeatedConstant(NamedTuple):
     type: ClientType
 
 
-ColumnSource: TypeAlias = (
-    str | WindowStart | CalendarWindow | WindowSeconds | StateMean | EndValue | RepeatedConstant | Term
-)
+type ColumnSource = str | WindowStart | CalendarWindow | WindowSeconds | StateMean | EndValue | RepeatedConstant | Term
 
 
 class SortColumn(NamedTuple):
@@ -132,9 +130,7 @@ class LimitRows:
     limit: int | None
 
 
-PhysicalOperator: TypeAlias = (
-    ProjectRows | FilterRows | RequireWholeGroups | ReduceRows | NumberRows | SortRows | LimitRows
-)
+type PhysicalOperator = ProjectRows | FilterRows | RequireWholeGroups | ReduceRows | NumberRows | SortRows | LimitRows
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.table_sql.expressions.temporal.keys import TimeKeys
@@ -23,7 +23,7 @@ PROBED_END = "probed_end"  # and of the ends of its windows
 PROBED_VALUES_MAX = tunable(10_000, tests=(3,))  # more strings do not narrow a scan, and more times only by their range
 LOOKED_UP_ROWS_MAX = tunable(50_000, tests=(3,))  # the same for lookups of one row, each with the keys of its devices
 
-Division: TypeAlias = Mapping[str, Sequence[str]]
+type Division = Mapping[str, Sequence[str]]
 """The labels by which some scans are divided, by the name of the scan. The labels in the same position are equal."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import Any
 
 import pyarrow as pa
 
@@ -242,8 +242,8 @@ class WindowStates(StateColumns):
         return not any(Needs.ENDS in needs for needs in self.fields.values())
 
 
-RowForm: TypeAlias = AllRows | AnyRows | EndRows | LimitedRows | TopRows | NearestRows | RowsWithNeighbors
-ScanForm: TypeAlias = SystemRows | RowForm | Reduction | LatestValues | WindowStates | HeldSpans
+RowForm = AllRows | AnyRows | EndRows | LimitedRows | TopRows | NearestRows | RowsWithNeighbors
+type ScanForm = SystemRows | RowForm | Reduction | LatestValues | WindowStates | HeldSpans
 """What a scan returns of the rows that pass its conditions."""
 
 

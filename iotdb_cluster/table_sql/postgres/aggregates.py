@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TypeAlias
 
 from iotdb_cluster.query.requests import Needs
 from iotdb_cluster.table_sql.errors import unsupported
@@ -69,7 +68,7 @@ from iotdb_cluster.tables.errors import semantic_error
 PART_DIGITS = 24
 _SHORT = DecimalType(20)
 _SHORT_WHOLE_DIGITS = 7  # leaves room for the sum of 10^11 values
-_Apply: TypeAlias = Callable[..., SqlValue]
+type _Apply = Callable[..., SqlValue]
 _COUNT = AGGREGATES["count"]
 
 

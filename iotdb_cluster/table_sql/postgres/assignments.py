@@ -12,7 +12,7 @@ import re
 import struct
 from datetime import date, timedelta, tzinfo
 from decimal import ROUND_HALF_EVEN, ROUND_HALF_UP, Decimal
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX
@@ -37,8 +37,8 @@ from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.writes.inserts import DATE_YEARS
 
 # Dates and timestamps are nanoseconds since 1970, and only those of a timestamptz are in UTC.
-TypedValue: TypeAlias = bool | int | float | Decimal | str | bytes
-StoredValue: TypeAlias = bool | int | float | str | bytes
+type TypedValue = bool | int | float | Decimal | str | bytes
+type StoredValue = bool | int | float | str | bytes
 
 UNKNOWN = "unknown"  # the type of a quoted literal, which its column determines
 INTEGER_BITS = {"int2": 16, "int4": 32, "int8": 64}

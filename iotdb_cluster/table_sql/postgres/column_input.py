@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import tzinfo
-from typing import TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -37,8 +36,6 @@ from iotdb_cluster.table_sql.postgres.assignments import (
 )
 from iotdb_cluster.table_sql.postgres.text_input import BLANKS, instant_of, wall_clock_of
 from iotdb_cluster.tables.arrays import ARROW_TYPES, from_arrow, integer_array
-
-T = TypeVar("T")
 
 FIRST_DAY, LAST_DAY = -719_160, 2_932_894  # since 1970: the years 1 to 9999, less what a time zone may add
 FIRST_DATE, LAST_DATE = -354_285, 2_932_896  # since 1970: the years of a DATE column
@@ -118,7 +115,7 @@ def _by_distinct_value(texts: pa.Array, source: str, kind: ClientType, settings:
     return Column(kind.stored_type, Column.of(kind.stored_type, values).values[numbers], valid)
 
 
-def _convert_distinct(texts: pa.Array, convert: Callable[[str], T]) -> tuple[list[T], Array, BoolArray | None]:
+def _convert_distinct[T](texts: pa.Array, convert: Callable[[str], T]) -> tuple[list[T], Array, BoolArray | None]:
     """Return the converted distinct texts, each row's index among them, and the rows that are not null."""
     encoded = texts.dictionary_encode()
     codes = from_arrow(encoded.indices, ClientType.INT32)

@@ -72,7 +72,7 @@ def parse_time(text: str, kind: Type, zone: tzinfo, date_order: str) -> int | da
     bare = text.strip(BLANKS)
     try:
         return _time("1970-01-01 00:00Z" if bare.lower() == "epoch" else _with_iso_date(bare, date_order), kind, zone)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise semantic_error(f'date/time field value out of range: "{shorten(text)}"', "22008") from None
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
 from msgspec import structs
 from sqlglot import exp
@@ -46,8 +46,8 @@ HIDDEN_COLUMNS = (
 )
 # It follows those if the view has a table of last readings. The query does not return it.
 KEPT_COLUMN = TableColumn("Are readings kept", BOOLEAN, Category.FIELD, -3, source=ARE_READINGS_KEPT)
-End: TypeAlias = Literal["first", "last"]
-TagChoices: TypeAlias = tuple[frozenset[str] | None, ...]  # the values of each tag, or None for any value
+type End = Literal["first", "last"]
+type TagChoices = tuple[frozenset[str] | None, ...]  # the values of each tag, or None for any value
 
 
 class ViewCounter(NamedTuple):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 from zoneinfo import ZoneInfo
 
 from iotdb_cluster.common.errors import CallerError
@@ -35,7 +35,7 @@ _UNCOMPARED = (
     f"MATERIALIZED VIEW, or copy its rows to a table{_SEE}"
 )
 
-Lookup: TypeAlias = Callable[[str | None, str], Table]
+type Lookup = Callable[[str | None, str], Table]
 
 
 class Definition(NamedTuple):

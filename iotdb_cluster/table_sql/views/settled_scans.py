@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -35,7 +35,7 @@ ROWS_PER_DEVICE_MAX = tunable(8, tests=(1,))  # of a fragment in one period; wit
 _FIRST_LEVEL = -1  # of a window's first period, which may be long and is never read again
 _PURPOSE = "the states of an open window"
 
-_Batches: TypeAlias = list[pa.RecordBatch]
+type _Batches = list[pa.RecordBatch]
 
 
 class Period(NamedTuple):

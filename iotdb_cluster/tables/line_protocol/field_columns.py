@@ -40,7 +40,7 @@ def read_lists(
             return None
         try:
             columns[name] = _parse_list(types[name], tokens[position + 1 :: step])
-        except (KeyError, ValueError):
+        except KeyError, ValueError:
             return None
     return columns, tokens[step - 1 :: step]
 

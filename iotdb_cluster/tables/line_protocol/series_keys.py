@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
-from typing import TypeAlias
 
 import numpy as np
 
@@ -25,7 +24,7 @@ _ENTRY_BYTES = 220  # of a cached device, besides its key and path
 _BACKSLASH, _QUOTE, _SPACE, _NEWLINE = b'\\" \n'
 
 # A `tag_layout` and a series key. Nothing else determines the device, so a cached one is never outdated.
-SeriesKey: TypeAlias = tuple[bytes, bytes]
+type SeriesKey = tuple[bytes, bytes]
 
 
 class SplitLines:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from math import hypot
 from operator import call, itemgetter
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import EXACT_DOUBLE_MAX, TABLE_NAME_CHARS_MAX
@@ -48,8 +48,8 @@ from iotdb_cluster.tables.mqtt.values import (
 )
 from iotdb_cluster.tables.rows import compared_shape, stored_shape
 
-ValueKinds: TypeAlias = tuple[ValueKind | None, ...]  # None for a null
-_KeptValue: TypeAlias = tuple[str, int, ValueKind]  # the name of its field, its position and its kind
+type ValueKinds = tuple[ValueKind | None, ...]  # None for a null
+type _KeptValue = tuple[str, int, ValueKind]  # the name of its field, its position and its kind
 # The other kinds of values that may fit a field that a rule has added.
 _CONVERTED_KINDS = {
     ClientType.BOOLEAN: (ValueKind.NUMBER, ValueKind.TEXT, ValueKind.QUOTED_NUMBER),
@@ -175,7 +175,7 @@ class RowLayout:
         for column, position, convert in zip(self.fields, self.field_positions, self.converters, strict=True):
             try:
                 convert(values[position])
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 failing[position] = column
         return failing
 

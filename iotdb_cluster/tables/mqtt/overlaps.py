@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from typing import TypeAlias
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import MIB
@@ -15,9 +14,9 @@ from iotdb_cluster.tables.mqtt.rows import MessageRow, MessageRows, shown
 from iotdb_cluster.tables.mqtt.values import ValueKind, exact_kind
 
 GENERATION_BYTES_MAX = 4 * MIB  # two generations of rows are kept
-_RowKey: TypeAlias = tuple[str, int]  # the device and the time in ns
-_Cells: TypeAlias = dict[str, tuple[object, MessageRow]]  # each field's value, with the row that gave it
-_Generation: TypeAlias = dict[_RowKey, MessageRow | _Cells]  # cells, if several rows have had the key
+type _RowKey = tuple[str, int]  # the device and the time in ns
+type _Cells = dict[str, tuple[object, MessageRow]]  # each field's value, with the row that gave it
+type _Generation = dict[_RowKey, MessageRow | _Cells]  # cells, if several rows have had the key
 
 
 class RecentRows:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Hashable, Iterable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec import structs
 
@@ -11,8 +11,6 @@ from iotdb_cluster.common.errors import CallerError, CreationDenied, Status
 from iotdb_cluster.common.kept_messages import KeptRow
 from iotdb_cluster.dialects.write_outcomes import exceeds_limit, is_account_limit, most_severe, outcome_of
 from iotdb_cluster.tables.errors import DEVICE_DENIED, FineTimestamp, OtherDevice, TableStatus, TimeCollision
-
-T = TypeVar("T")
 
 SPLIT_VALUES_MAX = 5_000  # a wider row is kept as a whole
 
@@ -111,7 +109,7 @@ def _is_worth_splitting(row: KeptRow, error: CallerError) -> bool:
     return is_repairable(error) and 1 < len(row.values) <= SPLIT_VALUES_MAX
 
 
-def replay_rounds(newest_first: Iterable[tuple[T, Collection[Hashable]]]) -> list[list[T]]:
+def replay_rounds[T](newest_first: Iterable[tuple[T, Collection[Hashable]]]) -> list[list[T]]:
     """Divide items into the fewest rounds such that each follows the newer items that share one of its keys.
 
     A replay only fills empty cells, so the newest value of a cell must be written first. Within a round, the oldest

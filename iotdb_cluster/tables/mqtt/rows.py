@@ -286,7 +286,7 @@ class MessageRows:
             try:
                 row.cells = layout.cells(values)
                 return row
-            except (ValueError, OverflowError):
+            except ValueError, OverflowError:
                 failing = layout.failing_fields(values)
             if layout.misfits.issuperset(failing):  # they have no other column
                 self._leave_out_misfits(row, failing)

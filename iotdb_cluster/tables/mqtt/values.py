@@ -10,13 +10,13 @@ from datetime import date
 from enum import IntEnum
 from functools import partial
 from types import NoneType
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.common.limits import EXACT_DOUBLE_MAX, INT64_MAX, INT64_MIN
 from iotdb_cluster.common.mqtt_payloads import NUMBER
 from iotdb_cluster.common.value_types import ClientType
 
-Converter: TypeAlias = Callable[[Any], Any]
+type Converter = Callable[[Any], Any]
 
 
 class ValueKind(IntEnum):

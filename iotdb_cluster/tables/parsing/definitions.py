@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import NoReturn, TypeAlias
+from typing import NoReturn
 
 from lark.lexer import Token
 
@@ -24,8 +24,8 @@ from iotdb_cluster.tables.parsing.lexer import QUERY_START, QUOTED_NAME, SPACE
 from iotdb_cluster.tables.parsing.names import fold_name, new_table_name, resolve_column, resolve_table
 from iotdb_cluster.tables.statements import CreateMaterializedView, CreateView, Define, RelationKind
 
-Properties: TypeAlias = dict[str, str]
-Alteration: TypeAlias = tuple[Callable[..., changes.AnyChange], tuple[ColumnSpec, ...]]
+type Properties = dict[str, str]
+type Alteration = tuple[Callable[..., changes.AnyChange], tuple[ColumnSpec, ...]]
 
 _INTERVAL = "time_partition_interval"
 _ZONE = "time_zone"

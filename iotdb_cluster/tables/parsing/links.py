@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Mapping
-from typing import TypeAlias
 
 from lark.lexer import Token
 
@@ -22,9 +21,9 @@ from iotdb_cluster.tables.parsing.names import fold_name, written_name
 from iotdb_cluster.tables.parsing.values import date_time
 from iotdb_cluster.tables.statements import Condition
 
-OptionValue: TypeAlias = int | str
-Options: TypeAlias = Mapping[str, OptionValue | None]  # None stands for DEFAULT
-_Scope: TypeAlias = tuple[str, tuple[str, ...] | None]
+type OptionValue = int | str
+type Options = Mapping[str, OptionValue | None]  # None stands for DEFAULT
+type _Scope = tuple[str, tuple[str, ...] | None]
 
 NAME_CHARS_MAX = 64
 PASSWORD_CHARS_MAX = 1_000

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from iotdb_cluster.auth.table_privileges import ObjectName
 from iotdb_cluster.common.errors import InvariantViolation
@@ -14,7 +13,7 @@ from iotdb_cluster.tables.catalog import Table
 from iotdb_cluster.tables.errors import no_database_selected, semantic_error
 from iotdb_cluster.tables.spellings import column_name
 
-FindSpelled: TypeAlias = Callable[[ObjectName], Table | None]
+type FindSpelled = Callable[[ObjectName], Table | None]
 """Returns the table that a name denotes, which may have capitals, or None."""
 
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 from lark.lexer import Token
 from msgspec import structs
 
@@ -26,7 +24,7 @@ from iotdb_cluster.tables.mqtt.definitions import check_filter, define_rule
 from iotdb_cluster.tables.parsing.names import current_database, fold_name, resolve_column, resolve_table
 from iotdb_cluster.tables.parsing.values import date_time, value_rows
 
-_Clauses: TypeAlias = tuple[str, ObjectName, dict[str, str]]
+type _Clauses = tuple[str, ObjectName, dict[str, str]]
 
 _MIRRORED = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}
 _GLOBAL = tuple(privilege.value for privilege in GroupedPrivilege if privilege not in PATH_SCOPED)

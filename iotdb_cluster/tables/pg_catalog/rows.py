@@ -10,7 +10,7 @@ from datetime import datetime
 from functools import partial
 from itertools import islice
 from operator import attrgetter, itemgetter, methodcaller
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.common.postgres.queries import SESSION_VIEWS
 from iotdb_cluster.common.postgres.settings import DURATION_SETTINGS, parse_duration
@@ -36,7 +36,7 @@ KEYWORD_RELATION = CatalogRelation(0, PG_CATALOG, "pg_get_keywords", "v", None, 
 
 # The objects that become rows, and for each column a constant or a function of the object. An omitted column is null,
 # or if it is NOT NULL, false, zero or empty.
-_Content: TypeAlias = tuple[Iterable[Any], dict[str, Any]]
+type _Content = tuple[Iterable[Any], dict[str, Any]]
 
 _CATALOG_OID = SCHEMA_OIDS[PG_CATALOG]
 _HEAP_OID = 2

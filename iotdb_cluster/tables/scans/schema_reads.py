@@ -7,7 +7,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Mapping
 from itertools import accumulate
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.tunables import tunable
@@ -96,7 +96,7 @@ class ChangedAttributes(SchemaRead[tuple[str, list[str]]], frozen=True):
         return version, [*changed, *oversized]
 
 
-TableSchemaRead: TypeAlias = TableDevices | NamedTableDevices | ChangedAttributes
+type TableSchemaRead = TableDevices | NamedTableDevices | ChangedAttributes
 
 
 def attributes_in(labels: LabelSet) -> Pairs:

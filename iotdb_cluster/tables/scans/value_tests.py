@@ -5,7 +5,6 @@ from __future__ import annotations
 import operator
 from collections.abc import Mapping, Sequence
 from functools import reduce
-from typing import TypeAlias
 
 import msgspec
 import numpy as np
@@ -40,7 +39,7 @@ class ValueTest(msgspec.Struct, frozen=True, array_like=True):
     admits_nan: bool = False
 
 
-RowFilter: TypeAlias = tuple[tuple[ValueTest, ...], ...]
+type RowFilter = tuple[tuple[ValueTest, ...], ...]
 """Alternatives. A row passes if it passes all tests of one."""
 ALL_ROWS: RowFilter = ((),)
 

@@ -184,7 +184,7 @@ def _convert_column(column: TableColumn, cells: Sequence[Cell], context: ParseCo
         elif cell[0] is not CellKind.NULL:
             try:
                 values[row] = convert(cell, kind, context)
-            except (ValueError, CallerError):
+            except ValueError, CallerError:
                 invalid.append(row)
     return values, invalid
 

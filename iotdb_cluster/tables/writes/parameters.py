@@ -78,7 +78,7 @@ def parameter_cells(
             else:
                 kind, convert = literals[oid]
                 cells[number] = kind, convert(text)
-        except (LookupError, ValueError, CallerError):
+        except LookupError, ValueError, CallerError:
             cells[number] = CellKind.EXPRESSION, f"${number}"
             expressions[f"${number}"] = None
     return cells, list(expressions)

@@ -61,7 +61,7 @@ class Call:
 class Client(threading.Thread):
     """Uses one node until that fails, then another one that is in service."""
 
-    def __init__(self, trial: "Soak", number: int) -> None:
+    def __init__(self, trial: Soak, number: int) -> None:
         super().__init__(daemon=True)
         self.trial = trial
         self.random = random.Random(f"{trial.seed} {type(self).__name__} {number}")
@@ -99,7 +99,7 @@ class Client(threading.Thread):
 class Writer(Client):
     """Writes a device, each point once, in tablets, records and SQL by turns."""
 
-    def __init__(self, trial: "Soak", number: int) -> None:
+    def __init__(self, trial: Soak, number: int) -> None:
         super().__init__(trial, number)
         self.device = f"root.soak{number}.d"
         self.acknowledged: dict[int, float] = {}
@@ -137,7 +137,7 @@ class Writer(Client):
 class Reader(Client):
     """Checks that strongly consistent reads return points that are already acknowledged."""
 
-    def __init__(self, trial: "Soak", number: int) -> None:
+    def __init__(self, trial: Soak, number: int) -> None:
         super().__init__(trial, number)
         self.stale: list[str] = []
 

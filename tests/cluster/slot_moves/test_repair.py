@@ -90,7 +90,7 @@ def test_node_with_corrupt_files_is_repaired_from_its_replicas(seed: int, suffix
             try:
                 trial.verify()
                 break
-            except (CallerError, KeyError):  # the response reports a corrupt replica
+            except CallerError, KeyError:  # the response reports a corrupt replica
                 trial.simulation.run_until(5_000)
         trial.verify()
         assert trial.corrupt_shards(victim) == 0

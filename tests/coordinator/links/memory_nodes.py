@@ -136,7 +136,7 @@ class MemoryGroup:
 class MemoryTrackers:
     """The `LinkTrackers` of a node whose first group has all rows. One read returns at most three entries."""
 
-    def __init__(self, node: "MemoryNode", _: int) -> None:
+    def __init__(self, node: MemoryNode, _: int) -> None:
         self._id = node.state.groups[0].id
         self._group = node.group
         self._last_claim = None

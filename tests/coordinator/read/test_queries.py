@@ -14,7 +14,7 @@ import pytest
 
 from iotdb_cluster.auth import AuthState, Privilege
 from iotdb_cluster.cluster.serving import PointServing
-from iotdb_cluster.cluster.transport import Deadline, PeerMethod, RequestT, ResponseT, messages
+from iotdb_cluster.cluster.transport import Deadline, PeerMethod, messages
 from iotdb_cluster.common.columns import Column, RowBatch
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import CURSOR_IDLE_MS_MAX
@@ -111,10 +111,10 @@ class Serving:
         pins.callback(self.reader.close)
         return {0: self.reader}
 
-    async def send(self, method: PeerMethod[RequestT, ResponseT], request: RequestT) -> ResponseT:
+    async def send[RequestT, ResponseT](self, method: PeerMethod[RequestT, ResponseT], request: RequestT) -> ResponseT:
         return await self.node.send(self.node.id, method, request, LIMIT_MS)
 
-    async def read(
+    async def read[ResponseT](
         self,
         method: PeerMethod[messages.ReadPoints, ResponseT],
         request: Request,

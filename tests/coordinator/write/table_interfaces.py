@@ -79,7 +79,7 @@ class LineProtocol(Interface):
             with closing(http.client.HTTPConnection("127.0.0.1", port, WAIT_S)) as connection:
                 connection.request("POST", path, "\n".join(lines), headers)
                 status = connection.getresponse().status
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return Reply.SEND_AGAIN
         return Reply.STORED if status == 204 else Reply.REJECTED if status < 500 else Reply.SEND_AGAIN
 

@@ -474,7 +474,7 @@ def parse_record(names: Sequence[str], data: bytes) -> list[tuple[str, str]] | N
                 layout = struct.Struct(">" + {**FORMATS, BOOLEAN: "B", 9: "i"}[code])
                 (number,), offset = layout.unpack_from(data, offset), offset + layout.size
                 cells.append((name, repr(number == 1 if code == BOOLEAN else number)))
-    except (IndexError, KeyError, struct.error, UnicodeDecodeError):
+    except IndexError, KeyError, struct.error, UnicodeDecodeError:
         return None
     return cells if names and offset == len(data) else None
 

@@ -144,7 +144,7 @@ def write_until(stop: threading.Event, interface: type[Interface], shared: Targe
             with closing(target.admin), closing(interface(target, points)) as request:
                 reply = request.send()
         # the request could not be prepared, so nothing was acknowledged
-        except (Disconnected, RequestRefused, OSError):
+        except Disconnected, RequestRefused, OSError:
             continue
         # A valid point must not be rejected either: the sender would drop it.
         acknowledged += points if reply is not Reply.SEND_AGAIN else []

@@ -71,7 +71,7 @@ class RawClient:
         self.stream = self.socket.makefile("rb")
         self.key = b""
 
-    def __enter__(self) -> "RawClient":
+    def __enter__(self) -> RawClient:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -85,7 +85,7 @@ class RawClient:
         self.socket = context.wrap_socket(self.socket, server_hostname="127.0.0.1")
         self.stream = self.socket.makefile("rb")
 
-    def log_in(self, password: str = "root", **options: str) -> "RawClient":
+    def log_in(self, password: str = "root", **options: str) -> RawClient:
         responses = self.exchange(startup(**options) + message("p", password))
         assert responses[-1] == ("Z", b"I"), responses
         self.key = dict(responses)["K"]

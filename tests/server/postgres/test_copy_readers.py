@@ -82,7 +82,7 @@ def test_corrupt_data_has_one_outcome_and_no_internal_error(options: str) -> Non
     def outcome(data: bytes) -> list[Row] | None:
         try:
             return read(new_reader(options), data, rng)
-        except (PostgresError, UnicodeDecodeError):
+        except PostgresError, UnicodeDecodeError:
             return None
 
     for _ in range(200):

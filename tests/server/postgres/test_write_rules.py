@@ -176,10 +176,10 @@ async def test_insert_privilege_allows_copy_but_no_reading(postgres: PostgresNod
 def test_many_small_copies_run_at_once(postgres: PostgresNode, table: str) -> None:
     with ExitStack() as stack:
         clients = [stack.enter_context(RawClient(postgres.port).log_in()) for _ in range(40)]
-        for client in clients:
-            client.exchange(raw.query(f"COPY {table} FROM STDIN"), until="G")
-        for client in clients:
-            assert states(client.exchange(raw.message("d", b"2026-01-01\ta\t1\n") + raw.message("c"))) == []
+        for sender in clients:
+            sender.exchange(raw.query(f"COPY {table} FROM STDIN"), until="G")
+        for sender in clients:
+            assert states(sender.exchange(raw.message("d", b"2026-01-01\ta\t1\n") + raw.message("c"))) == []
 
 
 @pytest.mark.slow

@@ -75,7 +75,7 @@ class ReferenceParser:
         start = self.position
         try:
             return self.record_with(in_pairs=False)
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             self.position = start
             return self.record_with(in_pairs=True)
 
@@ -145,7 +145,7 @@ def naive(body: bytes) -> tuple[dict, list[int]]:
                 raise ValueError("a repeated tag, or a time out of range")
             values = {(key, kind == "tag"): typed(kind, value) for key, kind, value in pairs}
             records[number] = (measurement, values, integer(time) if time else NOW)
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             rejected.append(number)
     return records, rejected
 

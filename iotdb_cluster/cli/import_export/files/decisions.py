@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Generic, TypeVar
-
-Reading = TypeVar("Reading")
 
 
 class Basis(IntEnum):
@@ -21,7 +18,7 @@ class Basis(IntEnum):
 
 
 @dataclass(frozen=True)
-class Decision(Generic[Reading]):
+class Decision[Reading]:
     """The readings that the evidence leaves, and those that overruled evidence supports instead."""
 
     remaining: tuple[Reading, ...]
@@ -47,7 +44,7 @@ def is_majority(results: Iterable[object]) -> bool:
     return sum(1 if result else -1 for result in results) > 0
 
 
-def decide(
+def decide[Reading](
     readings: Iterable[Reading],
     *,
     option: Collection[Reading] = (),

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from iotdb_cluster.common.columns import Int64Array
-
-_Key = TypeVar("_Key")
 
 
 class TimeSpan(NamedTuple):
@@ -25,7 +23,7 @@ class TimeSpan(NamedTuple):
         return TimeSpan(max(self.low, other.low), min(self.high, other.high))
 
 
-def extend_span(spans: dict[_Key, TimeSpan], key: _Key, span: TimeSpan) -> None:
+def extend_span[Key](spans: dict[Key, TimeSpan], key: Key, span: TimeSpan) -> None:
     spans[key] = span.union(spans.get(key))
 
 

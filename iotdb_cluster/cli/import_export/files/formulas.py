@@ -7,12 +7,10 @@ one-to-one. The console's `save.js` uses the same patterns.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
-
-_Text = TypeVar("_Text", str, str | None)
 
 FORMULA = r"^'*[ \t\r\n]*[=@+\-＝＠＋－]"
 _NUMBER = r"(?:\.?[0-9][0-9.,]*(?:[eE][+-]?[0-9]+)?|Infinity)"
@@ -45,9 +43,9 @@ def unescape_formulas(strings: Any) -> Any:
     return strings if escaped is None else pc.if_else(escaped, pc.utf8_slice_codeunits(strings, 1), strings)
 
 
-def escape_texts(texts: Sequence[_Text]) -> list[_Text]:
+def escape_texts[Text: (str, str | None)](texts: Sequence[Text]) -> list[Text]:
     """Apply `escape_formulas` to Python strings."""
-    escaped: list[_Text] = escape_formulas(pa.array(texts, pa.large_string()))[0].to_pylist()
+    escaped: list[Text] = escape_formulas(pa.array(texts, pa.large_string()))[0].to_pylist()
     return escaped
 
 

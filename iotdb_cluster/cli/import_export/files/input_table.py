@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -24,7 +24,7 @@ from iotdb_cluster.cli.import_export.files.text_lines import LineTally
 from iotdb_cluster.schema.inference import ValueClass
 
 _HEAD_ROWS = 100
-ProgressCallback: TypeAlias = Callable[[int], None]  # receives the number of bytes read from the file
+type ProgressCallback = Callable[[int], None]  # receives the number of bytes read from the file
 
 
 class InputPart(Protocol):

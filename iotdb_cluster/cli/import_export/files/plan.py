@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.cli.import_export.files.input_table import InputPart, InputTable, ProgressCallback
 from iotdb_cluster.cli.import_export.files.layout import FileLayout
@@ -24,7 +24,7 @@ from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import TableColumn
 
 # Returns a device's existing series on the server: measurement or alias -> (measurement, type).
-SeriesLookup: TypeAlias = Callable[[str], Mapping[str, tuple[str, ClientType]]]
+type SeriesLookup = Callable[[str], Mapping[str, tuple[str, ClientType]]]
 FLOATING_TYPES = (ClientType.FLOAT, ClientType.DOUBLE)
 NUMBER_TYPES = (ClientType.INT32, ClientType.INT64, *FLOATING_TYPES)
 TEXT_SUFFIX = "__text"  # names the table column for the devices that have words where others have numbers

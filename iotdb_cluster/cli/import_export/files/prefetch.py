@@ -5,17 +5,16 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import TypeVar
 
 WORKERS = 2
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 
-def prefetch_map(items: Iterable[_Item], transform: Callable[[_Item], _Result]) -> Iterator[tuple[_Item, _Result]]:
+def prefetch_map[Item, Result](
+    items: Iterable[Item], transform: Callable[[Item], Result]
+) -> Iterator[tuple[Item, Result]]:
     """Yield each item with `transform(item)`, in order, computing a few results in advance on threads."""
     with ThreadPoolExecutor(WORKERS) as pool:
-        pending: deque[tuple[_Item, Future[_Result]]] = deque()
+        pending: deque[tuple[Item, Future[Result]]] = deque()
         for item in items:
             pending.append((item, pool.submit(transform, item)))
             if len(pending) > WORKERS:

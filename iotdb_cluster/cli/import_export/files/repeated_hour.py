@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import tzinfo
 from itertools import pairwise
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import numpy as np
 
@@ -32,8 +32,8 @@ class RepeatedHourPosition(NamedTuple):
     last_rows: int  # the number of rows with the last time so far
 
 
-RepeatedHourPositions: TypeAlias = Mapping[TagKey, RepeatedHourPosition]
-DeviceHour: TypeAlias = tuple[TagKey, int]  # the tags, and the Unix day of a repeated hour
+type RepeatedHourPositions = Mapping[TagKey, RepeatedHourPosition]
+type DeviceHour = tuple[TagKey, int]  # the tags, and the Unix day of a repeated hour
 
 
 class RepeatedHourRun(NamedTuple):

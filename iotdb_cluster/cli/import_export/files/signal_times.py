@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import groupby, pairwise
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from iotdb_cluster.cli.import_export.files.column_roles import (
     CellShape,
@@ -23,7 +23,7 @@ from iotdb_cluster.cli.import_export.files.table_tags import may_name_device
 _ADVISED_SIGNALS_MAX = 4
 _TIME_WORDS = frozenset({"time", "timestamp", "date", "datetime", "ts", "at", "zeit", "datum"})
 _END_WORDS = frozenset({"end", "ended", "ending", "finish", "finished", "stop", "stopped", "until", "ende", "bis"})
-_Time: TypeAlias = tuple[int, ...]  # one column, or a date and a time of day
+type _Time = tuple[int, ...]  # one column, or a date and a time of day
 
 
 class Signal(NamedTuple):

@@ -270,7 +270,7 @@ def encoding_name(path: Path, requested: str | None) -> str:
     try:
         name = codecs.lookup(requested or "utf-8").name.removesuffix("-sig")
         "a".encode(name)  # fails for codecs that are not for text, such as base64
-    except (LookupError, UnicodeError):
+    except LookupError, UnicodeError:
         raise DataFileError(f"--encoding {requested}: unknown encoding") from None
     stream, raw = open_decompressed(path)
     with stream, raw:

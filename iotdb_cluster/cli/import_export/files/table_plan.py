@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeAlias
 
 from iotdb_cluster.cli.import_export.files.added_columns import exclusion_remedy
 from iotdb_cluster.cli.import_export.files.clock_columns import TimeChoice
@@ -24,7 +23,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.schema.inference import common_type, whole_number_type
 from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, TableColumn
 
-ColumnsByName: TypeAlias = Mapping[str, TableColumn]  # by name; empty if the table does not exist
+type ColumnsByName = Mapping[str, TableColumn]  # by name; empty if the table does not exist
 
 
 def time_name(columns: ColumnsByName) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -28,7 +28,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import Category
 
-TagKey: TypeAlias = tuple[str, ...]  # the cells of the tag columns in one row
+type TagKey = tuple[str, ...]  # the cells of the tag columns in one row
 
 _DEVICE = re.compile(r"(?:entity|sensor|device|meter|machine|asset)_?(?:id|name)|entity|sensor")
 _QUANTITY = re.compile(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -21,7 +21,7 @@ from iotdb_cluster.cli.import_export.files.times import TimeEvidence, TimeRule, 
 from iotdb_cluster.cli.import_export.files.values import to_mask
 
 # Returns the values of a tag in the stored rows, or None if the user may not read them.
-StoredTags: TypeAlias = Callable[[str], Collection[str] | None]
+type StoredTags = Callable[[str], Collection[str] | None]
 _CLOCK = r"^[^\[]*\d:\d\d[^\[]*$"  # without it, 20240701_10 may be a batch; the parser ignores text in brackets
 
 

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -21,7 +21,7 @@ from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.time_units import DAY_S
 
-Fields: TypeAlias = dict[str, Any]
+type Fields = dict[str, Any]
 NEXT_DAY = " (+1)"  # follows a time of day that is on the day after its date
 _CLOCK = (
     r"(?:(?:[T ,_]+|\b)(?P<H>\d{1,2})(?:(?:[:.h]|\s?Uhr\s?)(?P<M>\d{2})?"

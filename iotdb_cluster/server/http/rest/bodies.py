@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from enum import Enum
 from functools import cache
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import msgspec
 import numpy as np
@@ -18,7 +18,6 @@ _COSTS[list(b',[{:"')] = 40, 80, 200, 100, 10
 BYTES_PER_CHARACTER_MAX = int(_COSTS.max())
 CHUNK_BYTES = 256 * KIB
 
-T = TypeVar("T")
 INVALID_FIELD = 305  # Apache IoTDB's status code for a field that is missing or has the wrong type
 _NULL = msgspec.Raw(b"null")
 _RAW_FIELDS = dict[str, msgspec.Raw]
@@ -74,7 +73,7 @@ def _decoder(kind: Any) -> msgspec.json.Decoder[Any]:
     return msgspec.json.Decoder(kind)
 
 
-def read_json(body: bytes | msgspec.Raw, kind: type[T], label: str) -> T:
+def read_json[T](body: bytes | msgspec.Raw, kind: type[T], label: str) -> T:
     """Decode JSON as the given type. Raises CallerError with a message that starts with `label`."""
     if isinstance(body, bytes):  # a `Raw` is part of a body that was checked
         _check_size(body)
@@ -97,13 +96,13 @@ class JsonBody:
         except CallerError as error:
             raise HttpError(400, error.code, f"{error.message}: send a JSON object") from None
 
-    def optional(self, field: str, kind: type[T]) -> T | None:
+    def optional[T](self, field: str, kind: type[T]) -> T | None:
         """Return a field's value, or None if it is missing or null."""
         name = self._version.wire_name(field)
         value = self._fields.get(name)
         return None if value is None or value == _NULL else read_json(value, kind, name)
 
-    def required(self, field: str, kind: type[T]) -> T:
+    def required[T](self, field: str, kind: type[T]) -> T:
         value = self.optional(field, kind)
         if value is None:
             text = f"{self._version.wire_name(field)} should not be null"
@@ -127,7 +126,7 @@ class RequestFields:
         _check_size(data)
         try:
             return msgspec.structs.astuple(self._decoders[version].decode(data))
-        except (msgspec.MsgspecError, ValueError, RecursionError):
+        except msgspec.MsgspecError, ValueError, RecursionError:
             body = JsonBody(data, version)  # reading the fields one by one gives the errors of Apache IoTDB
         return tuple(
             body.optional(name, kind) if name in self._optional else body.required(name, kind)

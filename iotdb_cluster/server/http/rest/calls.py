@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, fields, replace
 from operator import attrgetter
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import msgspec
 
@@ -19,7 +19,6 @@ from iotdb_cluster.rpc.rejected_writes import RejectedWrites
 from iotdb_cluster.server.http.rest.bodies import INVALID_FIELD, JsonBody, RestVersion
 from iotdb_cluster.server.http.rest.inserts import RestInsert
 
-T = TypeVar("T")
 _session_fields = attrgetter(*(field.name for field in fields(Session)))
 
 
@@ -43,7 +42,7 @@ class CallService(Protocol):
         """Return the canonical name of a time zone. Raises ValueError if it is unknown."""
         ...
 
-    async def track_call(self, method: str, session: Session, work: Awaitable[T]) -> T:
+    async def track_call[T](self, method: str, session: Session, work: Awaitable[T]) -> T:
         """Await `work`, and record it in the node's metrics as a call of `method`."""
         ...
 

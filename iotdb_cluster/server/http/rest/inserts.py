@@ -84,7 +84,7 @@ def pack_small(
                 return None
             values.append(list(map(str.encode, column)) if str in allowed else column)
         return row_format.packer.rows(devices, times, values)
-    except (KeyError, ValueError, OverflowError, struct.error):
+    except KeyError, ValueError, OverflowError, struct.error:
         return None
 
 
@@ -160,7 +160,7 @@ def read_records(version: RestVersion, data: bytes) -> RestInsert:
         raise CallerError(Status.QUERY_PROCESS_ERROR, f"record {row + 1} of {devices[row]} has {sizes}")
     try:
         return RestInsert(_blocks(devices, names, kinds, times, rows) if times else [], aligned)
-    except (CallerError, OverflowError):
+    except CallerError, OverflowError:
         for device, measurements, types, time, cells in zip(devices, names, kinds, times, rows, strict=True):
             tablet_of(device, measurements, types, [time], [[cell] for cell in cells])  # raises with the series' path
         raise

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from iotdb_cluster.common.blocks import Tablet
 from iotdb_cluster.rpc.handler import Session
@@ -15,7 +15,6 @@ from iotdb_cluster.server.http.rest.inserts import invalid, tablet_of
 from iotdb_cluster.server.http.rest.queries import QueryCall, database_of, read_query
 from iotdb_cluster.server.http.rest.responses import JsonRowEncoder
 
-T = TypeVar("T")
 _CATEGORY_CODES = {"TAG": 0, "FIELD": 1, "ATTRIBUTE": 2}
 _TABLET = RequestFields(
     optional=("database", "column_catogories", "column_categories"),
@@ -31,7 +30,7 @@ _TABLET = RequestFields(
 
 
 @dataclass(frozen=True, slots=True)
-class _InDatabase(Generic[T]):
+class _InDatabase[T]:
     database: str | None
     request: T
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import groupby
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -21,7 +21,7 @@ from iotdb_cluster.common.time_units import DAY_US
 from iotdb_cluster.server.postgres.errors import not_supported
 from iotdb_cluster.server.postgres.formats import buffers
 
-Piece: TypeAlias = "NDArray[Any] | pa.Array"
+type Piece = "NDArray[Any] | pa.Array"
 
 EPOCH_DAYS = 10_957  # PostgreSQL counts from the year 2000
 COPY_SIGNATURE = b"PGCOPY\n\xff\r\n\0"

@@ -125,7 +125,7 @@ def date_from_fields(year: SqlValue, month: SqlValue, day: SqlValue, calendar: C
         return computed_value(sql, DATE)
     try:
         return constant(date(year.constant, month.constant, day.constant), DATE)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise semantic_error(message, "22008") from None
 
 

@@ -6,7 +6,7 @@ A period ends at a window and a tile at a row, where spans are cut anyway. The d
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -43,7 +43,7 @@ INLINE_VALUES_MAX = 20_000  # spans times tracks that are cut on the event loop
 INLINE_TRACKS_MAX = 8
 VALUE_BYTES = 96  # while a tile is cut, for each span and track
 
-_Batches: TypeAlias = Generator[Any, Any, None]
+type _Batches = Generator[Any, Any]
 """Steps that yield result batches between their requests."""
 
 

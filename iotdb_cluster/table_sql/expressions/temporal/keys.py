@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.table_sql.expressions.rules import TypeRules
@@ -14,7 +14,6 @@ from iotdb_cluster.table_sql.expressions.tree import Sql
 from iotdb_cluster.table_sql.expressions.types import DATE, LOCAL_TIMESTAMP, TIMESTAMP
 from iotdb_cluster.table_sql.expressions.values import NULL, SqlValue
 
-T = TypeVar("T")
 _DATE_UNITS = ("day", "week", "month", "quarter", "year")
 
 
@@ -59,7 +58,7 @@ class TimeKeys:
         def moved(bins: Bins) -> Bins:
             return replace(bins, source=replaced(bins.source))
 
-        def updated(entries: Mapping[Sql, T], update: Callable[[T], T]) -> dict[Sql, T]:
+        def updated[T](entries: Mapping[Sql, T], update: Callable[[T], T]) -> dict[Sql, T]:
             return {replaced(sql): update(entry) for sql, entry in entries.items()}
 
         self.bins = updated(self.bins, moved)

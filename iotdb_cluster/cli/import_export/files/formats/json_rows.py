@@ -6,7 +6,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
-from typing import Any, TypeAlias
+from typing import Any
 
 from iotdb_cluster.cli.import_export.files.headers import is_device_header, time_rank
 from iotdb_cluster.cli.import_export.files.options import DataFileError
@@ -15,7 +15,7 @@ from iotdb_cluster.cli.import_export.files.tags import is_tag_name
 from iotdb_cluster.common.nested_json import add_field, flatten
 
 DOUBLE_DIGITS = 17  # the most that are needed to write a double
-JsonRow: TypeAlias = dict[str, Any]
+type JsonRow = dict[str, Any]
 _BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")
 
 

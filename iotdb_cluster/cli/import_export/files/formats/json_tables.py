@@ -125,7 +125,7 @@ def _arrow_schema(chunks: Iterator[tuple[bytes, int]]) -> Any:
                 return None
             chunk_schema = pa.schema([_without_timestamps(field) for field in table.schema])
             schema = pa.unify_schemas([schema, chunk_schema], promote_options="permissive")
-    except (pa.ArrowInvalid, pa.ArrowTypeError):
+    except pa.ArrowInvalid, pa.ArrowTypeError:
         return None
     names = flatten_structs(schema.empty_table()).schema.names
     return schema if len(set(names)) == len(names) <= COLUMNS_MAX else None
