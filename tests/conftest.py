@@ -9,6 +9,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
+import hypothesis
 import pytest
 
 from bench.harness.processes import RELEASED_OFFSET, hold
@@ -38,6 +39,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     gc.set_threshold(*GC_THRESHOLDS)
+    # Hypothesis's own profile for CI would ignore --hypothesis-seed.
+    hypothesis.settings.register_profile("seeded", hypothesis.settings.default, derandomize=False)
+    hypothesis.settings.load_profile("seeded")
     config.pluginmanager.register(required_tools)
     config.pluginmanager.register(Tiers())
     # A suite started in the background ignores Ctrl-C, and its child processes would too.

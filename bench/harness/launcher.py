@@ -66,6 +66,5 @@ def export(commit: str, directory: str) -> Path:
     tree = Path(directory, commit)
     packed = subprocess.run(["git", "archive", commit], cwd=ROOT, capture_output=True, check=True).stdout
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
         archive.extractall(tree)
     return tree

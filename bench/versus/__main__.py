@@ -1,6 +1,6 @@
 """Compares the CPU time of writes and small tree queries with Apache IoTDB's, using its stock Java client.
 
-Both servers get the same calls from 16 sessions, and every result is checked. Needs JDK 17, Maven, `unshare` and `ip`.
+Both servers get the same calls from 16 sessions, and every result is checked. Needs JDK 25, Maven, `unshare` and `ip`.
 """
 
 from __future__ import annotations

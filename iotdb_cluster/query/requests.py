@@ -414,7 +414,7 @@ class Latest(_PointRequestBase, frozen=True):
         return self.low, self.high
 
 
-type SingleRead = ReadPages | RunFragment | Aggregate | Latest  # leaves no cursor open
+SingleRead = ReadPages | RunFragment | Aggregate | Latest  # leaves no cursor open
 PointRequest = SingleRead | OpenScan
 
 

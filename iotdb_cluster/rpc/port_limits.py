@@ -67,7 +67,7 @@ class ConnectionsByClient:
 
     def add(self, connection: Evictable, client: Hashable) -> None:
         self._clients[connection] = client
-        self._now_s = asyncio.get_running_loop().time  # `touch` avoids the lookup, a system call before Python 3.12
+        self._now_s = asyncio.get_running_loop().time
         group = self._groups.setdefault(client, OrderedDict())
         group[connection] = self._now_s()
         self._recount(client, len(group) - 1, len(group))

@@ -71,7 +71,7 @@ def _cancel_unless_pending(task: asyncio.Future[Any]) -> bool:
 async def shielded[T](work: Awaitable[T]) -> T:
     """Return the result of work that continues if the caller is cancelled. Its owner must keep a reference to it.
 
-    From Python 3.14 on, `asyncio.shield` reports a later exception to the loop even if the owner handles it.
+    `asyncio.shield` would report a later exception to the loop even if the owner handles it.
     """
     future = asyncio.ensure_future(work)
     if not future.done():

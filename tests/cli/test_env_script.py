@@ -59,3 +59,18 @@ def test_env_script_recreates_incomplete_virtualenv(checkout: Path) -> None:
     assert pip_works(checkout)
     third = start(checkout)
     assert third.communicate(timeout=30) == ("", None)
+
+
+def test_env_script_replaces_the_virtualenv_of_an_older_python(checkout: Path) -> None:
+    old = checkout / ".venv" / "bin" / "python"  # has pip, but fails the test of its version
+    old.parent.mkdir(parents=True)
+    old.write_text('#!/bin/sh\n[ "$1" = -m ]\n')
+    old.chmod(0o755)
+    refused = start(checkout, str(old))
+    assert "older than Python 3.14" in refused.communicate(timeout=30)[0]
+    assert refused.returncode == 1
+
+    replacing = start(checkout)
+    output, _ = replacing.communicate(timeout=200)
+    assert replacing.returncode == 0, output
+    assert old.resolve() == Path(sys.executable).resolve()

@@ -153,7 +153,7 @@ def _expression_variants(node: ast.AST) -> Iterator[Variant]:
 
 
 def _nested_variants(node: ast.AST) -> Iterator[Variant]:
-    """Yield copies of a node with a change at any depth. Python 3.11 has no reliable positions inside an f-string."""
+    """Yield copies of a node with a change at any depth. An f-string is replaced as a whole."""
     yield from _variants(node)
     for field, value in ast.iter_fields(node):
         if isinstance(value, ast.AST):

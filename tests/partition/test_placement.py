@@ -18,7 +18,7 @@ from iotdb_cluster.partition.ring import Ring
 from iotdb_cluster.partition.view import ClusterView, GroupView, ReplicaView
 from tests.partition.test_membership_plans import formed, leaving
 
-SEEDED = settings(max_examples=120, derandomize=True, deadline=None)
+SEEDED = settings(max_examples=120, deadline=None)
 Members = Mapping[int, Collection[int]]
 
 

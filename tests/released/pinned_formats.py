@@ -105,7 +105,6 @@ def filled_cluster() -> Iterator[SqlSession]:
 def replayed_meta_digest(archive: Path, directory: Path) -> str:
     """Return a hash of the state at the end of the first node's meta log in a sample."""
     with tarfile.open(archive) as opened:
-        opened.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
         opened.extractall(directory, [item for item in opened if item.name.startswith("node1/")])
 
     async def replay() -> bytes:

@@ -22,7 +22,6 @@ def test_released_us_and_ns_data_opens_and_can_be_restored_into_a_new_cluster(
 ) -> None:
     home, backup = tmp_path / "home", str(tmp_path / "backup")
     with tarfile.open(DATA / f"{unit}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
         archive.extractall(home)
     with Processes(home, timestamp_precision=unit) as cluster:
         words = ("-p", str(cluster.ports[0]), "-format", "csv", "-disableISO8601", "-f", str(home / "questions.sql"))

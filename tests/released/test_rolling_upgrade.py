@@ -33,7 +33,6 @@ def extract(release: str, parent: Path) -> Path:
     if archive.returncode:
         pytest.skip(f"this checkout does not have commit {release}: run git fetch --unshallow")
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as opened:
-        opened.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
         opened.extractall(parent / release)
     main = parent / release / "iotdb_cluster" / "__main__.py"
     if not main.exists():  # release 0.1 has a module for each command

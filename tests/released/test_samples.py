@@ -52,7 +52,6 @@ DAIRY_PASSWORD = "Sample-only-7301"  # of the users who have grants in the datab
 
 def extract(archive: Path, directory: Path) -> None:
     with tarfile.open(archive) as opened:
-        opened.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.4 added filters
         opened.extractall(directory)
 
 

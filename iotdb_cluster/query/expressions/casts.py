@@ -103,7 +103,7 @@ def _datetimes(column: Column, source: ValueKind, precision: str) -> Any:
     if source == TIMESTAMP:
         return values.view(f"datetime64[{precision}]")
     months = (values // 10_000 - 1970) * 12 + values // 100 % 100 - 1
-    days = months.astype("datetime64[M]").astype("datetime64[D]") + (values % 100 - 1)
+    days = months.astype("datetime64[M]").astype("datetime64[D]") + (values % 100 - 1).astype("timedelta64[D]")
     return days.astype(f"datetime64[{precision}]")
 
 

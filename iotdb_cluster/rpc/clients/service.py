@@ -290,7 +290,7 @@ class _Connection(FramedConnection):
             self._arrived.set_result(None)
 
     async def _serve_calls(self) -> None:
-        loop = asyncio.get_running_loop()  # before Python 3.12, each lookup makes a system call
+        loop = asyncio.get_running_loop()
         try:
             while not self.closed:
                 if self._ended_logins:

@@ -69,7 +69,7 @@ def _split_plain_lines(text: bytes, measurements_max: int) -> dict[bytes, SplitL
         return None
     data = np.frombuffer(text, np.uint8, len(text) - text.endswith(b"\n"))
     blanks = np.append(np.flatnonzero(data <= _SPACE), len(data))
-    marks = np.append(data.take(blanks[:-1]), _NEWLINE)
+    marks = np.append(data.take(blanks[:-1]), np.uint8(_NEWLINE))
     last = np.flatnonzero(marks == _NEWLINE)  # for each line, the numbers of its last and first blanks
     first = np.append(0, last[:-1] + 1)
     if len(last) > LINES_MAX or (marks.take(first) != _SPACE).any():

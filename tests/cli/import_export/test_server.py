@@ -132,7 +132,6 @@ def quoted_node(name: str) -> str:
 @pytest.mark.slow
 @settings(
     max_examples=EXAMPLES,
-    derandomize=True,
     database=None,
     deadline=None,
     phases=[Phase.explicit, Phase.generate],

@@ -1,6 +1,6 @@
 module clients
 
-go 1.21
+go 1.27
 
 require github.com/apache/iotdb-client-go/v2 v2.0.8
 

@@ -451,7 +451,7 @@ def test_subscribe_and_unsubscribe_get_version_specific_acks(
 
 
 @pytest.mark.slow
-@settings(max_examples=300, derandomize=True, deadline=None)
+@settings(max_examples=300, deadline=None)
 @given(st.sampled_from(list(Version)), st.integers(0, 15), st.integers(0, 40), st.binary(max_size=30))
 def test_any_packet_body_is_decoded_or_refused(version: Version, flags: int, kept: int, noise: bytes) -> None:
     body = connect(version, client_id="x")[2:][:kept] + noise
