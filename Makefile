@@ -3,6 +3,7 @@ SHELL := /bin/bash
 PY := .venv/bin/python
 CLIENT_VENV := .venv-client
 DOCS_VENV := .venv-docs
+STUBS := .venv/stubs
 PYTEST := $(PY) -m pytest --dist loadfile --no-loadscope-reorder --fork-nodes
 INSTALL_CLICKHOUSE := $(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-deps \
 	--requirement requirements/shapes.txt
@@ -137,6 +138,10 @@ test-newest-clients: env ## the Java, Go and Python programs with the newest IoT
 lint: env        ## formatting, lint and types
 	$(PY) -m ruff format --check .
 	$(PY) -m ruff check .
+	@cmp -s requirements/stubs.txt $(STUBS)/.installed || { rm -rf $(STUBS) && \
+		$(PY) -m pip install --quiet --disable-pip-version-check --no-input --no-compile --no-deps \
+			--target $(STUBS) --requirement requirements/stubs.txt && \
+		cp requirements/stubs.txt $(STUBS)/.installed; }
 	$(PY) -m mypy
 
 check: lint      ## lint, import rules, generated documents, mutant patches

@@ -26,7 +26,7 @@ class SlotRun(NamedTuple):
     epoch: Annotated[int, msgspec.Meta(ge=1, le=2**32 - 1)]
 
 
-type SlotRuns = tuple[SlotRun, ...]
+SlotRuns = tuple[SlotRun, ...]
 
 
 def runs_of(epochs: Iterable[tuple[int, int]]) -> SlotRuns:

@@ -13,7 +13,7 @@ WATCHED_ATTRIBUTES_MAX = 100_000  # values of a table; for further ones, an undo
 PLAIN = 0  # the writer of a change that has no record
 
 type _Writers = tuple[int, ...]  # the record of each step that has set a value, or `PLAIN`, oldest first
-type WritersByKey = dict[str, dict[str, _Writers]]
+WritersByKey = dict[str, dict[str, _Writers]]
 
 
 def _followed_by(writers: _Writers, writer: int) -> _Writers:

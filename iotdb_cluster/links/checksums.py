@@ -82,7 +82,8 @@ def _cells(rows: LinkRows, hashes: UInt64Array, grid: Grid) -> Int64Array:
     offsets = (rows.times.clip(grid.first, last) - grid.first).view(np.uint64)
     steps = offsets // np.uint64(min(_UINT64_MAX, (last - grid.first) // grid.steps + 1))
     cells: Int64Array = (groups.view(np.int64) * grid.steps).repeat(rows.counts)
-    return cells + np.minimum(steps.view(np.int64), grid.steps - 1)
+    cells += np.minimum(steps.view(np.int64), grid.steps - 1)
+    return cells
 
 
 def cells_of(mapping: TableMapping, rows: LinkRows, grid: Grid) -> Int64Array:

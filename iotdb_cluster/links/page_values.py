@@ -248,7 +248,7 @@ class ValueDecoder:
 
     def ascending(self, encoded: Integers, count: int, end: int) -> Int64Array:
         """Return `count` strictly ascending integers below `end`."""
-        numbers = self.within(encoded, count, 1, end).cumsum() - 1
+        numbers: Int64Array = self.within(encoded, count, 1, end).cumsum() - 1
         if count and (numbers.min() < 0 or numbers.max() >= end):
             raise malformed(f"a position is not below {end}")
         return numbers

@@ -127,7 +127,7 @@ class VirtualLoop(asyncio.BaseEventLoop):
         self._timer_numbers = count()
         self._task_numbers = count()
         self._executor_delay = executor_delay
-        self.set_task_factory(self._make_task)  # type: ignore[arg-type]
+        self.set_task_factory(self._make_task)
 
     def time(self) -> float:
         return self._now

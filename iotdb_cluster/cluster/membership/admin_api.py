@@ -424,7 +424,7 @@ class MembershipApi:
         rows = []
         for move in self._node.meta.state.moves:
             slots = [(first, last) for first, last, _ in runs_of(move.slots)]
-            recorded = {"move": move.id, "source": move.source, "target": move.target, "slots": slots}
+            recorded: dict[str, Any] = {"move": move.id, "source": move.source, "target": move.target, "slots": slots}
             rows.append(nodetool.SlotMove(**reported.get(move.id, {}) | recorded, count=len(move.slots)))
         return rows
 

@@ -12,6 +12,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from typing import cast
 
 from iotdb_cluster.cluster.replicas import NO_COPY_REMEDY, NodeContext, barrier_at_leader
 from iotdb_cluster.cluster.serving.fragments import FragmentServing
@@ -158,7 +159,6 @@ class PointServing:
                 Status.QUERY_ID_NOT_EXIST, f"the query's cursor was closed ({reason}): run the query again"
             )
         cursor.busy = True
-        encoded: bytes
         try:
             encoded, more = await self._node.world.workers.run(cursor.account.run, _pull_one, cursor, pool=Pool.LONG)
         except SystemFault as error:
@@ -177,7 +177,7 @@ class PointServing:
             self._end(cursor_id)
         elif cursor_id in self._cursors:
             self._cursors.move_to_end(cursor_id)
-        return encoded
+        return cast(bytes, encoded)
 
     async def close_scans(self, message: messages.CursorIds, _: Deadline) -> None:
         for cursor_id in message.cursors:

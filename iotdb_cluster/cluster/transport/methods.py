@@ -28,7 +28,7 @@ class WithBuffers(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True)
     buffers: Sequence[Any] = msgspec.field(default_factory=list)  # the items are `Buffer`s
 
 
-class PeerMethod[Request_contra, Response_co]:
+class PeerMethod[RequestT, ResponseT]:
     """The declaration of a call between nodes: its name, request type and response type.
 
     The type `memoryview` means raw bytes, and `object` means any JSON value.
@@ -41,8 +41,8 @@ class PeerMethod[Request_contra, Response_co]:
     def __init__(
         self,
         name: str,
-        request: type[Request_contra],
-        response: type[Response_co],
+        request: type[RequestT],
+        response: type[ResponseT],
         *,
         read: bool = False,
         needs: Callable[[Features], bool] | None = None,
@@ -66,9 +66,9 @@ class PeerMethod[Request_contra, Response_co]:
         """Decode a request for this method. Raises CorruptData if it is invalid."""
         return self._request_decoder.read(body)
 
-    def decode_response(self, body: memoryview) -> Response_co:
+    def decode_response(self, body: memoryview) -> ResponseT:
         """Decode a response of this method. Raises CorruptData if it is invalid."""
-        response: Response_co = self._response_decoder.read(body)
+        response: ResponseT = self._response_decoder.read(body)
         return response
 
 

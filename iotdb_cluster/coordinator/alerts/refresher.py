@@ -224,8 +224,10 @@ class AlertRefresher:
                 is_moving = slots_version != node.meta.state.members_changed
                 result = RefreshResult(not (is_moving or any(response.is_receiving for response in responses)))
                 await self._follow(claim)
+            # An episode that was found in the past is told in a later round.
+            has_past = bool(self._uploading or claim.relabeled) or self._has_past(claim, clock)
             await self._evaluate(claim, clock, result)
-            if self._has_settled(claim, result):
+            if not has_past and self._has_settled(claim, result):
                 await self._quiet.begin(inputs, self._rule, self._first_evaluated, clock)
         if self._unjudged.is_due:
             async with self._permits.for_present():
@@ -235,11 +237,16 @@ class AlertRefresher:
         result.unjudged = self._unjudged.devices
         return result
 
+    def _has_past(self, claim: ViewClaim, clock: Clock) -> bool:
+        last = self._live_start(claim.changes, clock.last_passed) - 1
+        return self._first_evaluated <= last and bool(
+            intersect([claim.changes.times, ((self._first_evaluated, last),)])
+        )
+
     def _has_settled(self, claim: ViewClaim, result: RefreshResult) -> bool:
         """Return whether a round has met no change, and has left nothing for the next one."""
-        has_changes = bool(claim.new_changes.times or claim.relabeled or result.failed)
-        has_work = self._skipped_pause or self._corrections_due_ms < math.inf or not result.is_complete
-        return not (self._plan.is_silence or has_changes or has_work or self._store.recent == OPEN)
+        has_work = self._corrections_due_ms < math.inf or self._store.recent == OPEN or not result.is_complete
+        return not (self._plan.is_silence or claim.new_changes.times or has_work)
 
     async def _evaluate(self, claim: ViewClaim, clock: Clock, result: RefreshResult) -> None:
         """Evaluate the present and a part of the backlog, and release what is done."""

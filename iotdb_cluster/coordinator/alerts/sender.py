@@ -87,7 +87,7 @@ class Sender:
                     self._closing.pop(alert.id, None)
                 self._channels[alert.id] = channel
                 progress = self._jobs.progress.get(alert.id)
-                hindrance = progress and self._jobs.hindrance(progress)
+                hindrance = None if progress is None else self._jobs.hindrance(progress)
                 own = channel.tasks(alert, delivery, progress, hindrance)
                 tasks |= {(alert.id, subject): task for subject, task in own.items()}
         self._former_alerts += earlier

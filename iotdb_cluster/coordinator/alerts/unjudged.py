@@ -26,7 +26,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.errors import shorten
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS
 from iotdb_cluster.tables.arrays import column_of, integer_array, single_array, to_arrow, to_int64
-from iotdb_cluster.tables.catalog import AlertRule, Exemption, Table, TableColumn
+from iotdb_cluster.tables.catalog import AlertRule, Category, Exemption, Table, TableColumn
 from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, LatestScan, TableReader
 
 REASONS_SHOWN_MAX = 3
@@ -58,8 +58,11 @@ def _variants(source: Table, plan: AlertPlan) -> list[tuple[TableColumn, TableCo
     ]
 
 
-def _latest(reader: TableReader, source: Table, fields: Sequence[TableColumn], low: int, high: int) -> Steps[_Latest]:
-    labels = {column.name for column in (*source.tags, *source.attributes)}
+def _latest(reader: TableReader, source: Table, columns: Sequence[TableColumn], low: int, high: int) -> Steps[_Latest]:
+    fields = [column for column in columns if column.category is Category.FIELD]
+    labels = {
+        column.name for column in (*source.tags, *columns) if column.category in (Category.TAG, Category.ATTRIBUTE)
+    }
     devices = yield from reader.devices(source, DeviceFilter({}, labels))
     cursor = reader.scan(LatestScan(devices, tuple(field.name for field in fields), low, high))
     batches = []
@@ -92,8 +95,8 @@ class _Search:
     async def run(self, low: int, high: int, retirements: Sequence[Exemption]) -> UnjudgedDevices | None:
         """Return the devices that cannot be judged by their readings in [low, high], or None if there are none."""
         plan, run = self._plan, partial(self._queries.node.world.workers.run, pool=Pool.LONG)
-        fields = [*(self._columns[field.id] for field in plan.fields), *(other for _, other in self._variants)]
-        steps = partial(_latest, source=self._source, fields=fields, low=low, high=high)
+        columns = [*(self._columns[column.id] for column in plan.used), *(other for _, other in self._variants)]
+        steps = partial(_latest, source=self._source, columns=columns, low=low, high=high)
         latest = await self._queries.scan(self._source, ALL_GROUPS, steps)
         if not len(latest.devices):
             return None

@@ -7,6 +7,7 @@ from collections import Counter, deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from itertools import groupby
+from typing import cast
 
 from msgspec import structs
 
@@ -127,9 +128,8 @@ class RemoteCursor:
     async def _decode(self, response: memoryview) -> RowBatch | None:
         context = self._context
         workers, cost = context.node.world.workers, self._series_count / INLINE_ITEMS_MAX
-        rows: RowBatch | None
         (rows,) = await run_by_cost(workers, cost, codec.decode_response, _ONE_PULL, response, context.counters)
-        return rows
+        return cast(RowBatch | None, rows)
 
     async def _resume(self) -> None:
         self._unread = deque(self._by_current_owner())

@@ -108,7 +108,8 @@ def _null_if_empty(cells: Callable[[Partials], Values], kind: ValueKind | None =
 
 def _mean(state: Partials) -> Array:
     with np.errstate(invalid="ignore"):
-        return np.asarray(state.sum_hi) / np.maximum(state.count, 1)
+        means: Array = np.asarray(state.sum_hi) / np.maximum(state.count, 1)
+        return means
 
 
 def _extreme(state: Partials) -> Array:

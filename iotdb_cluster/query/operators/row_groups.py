@@ -104,7 +104,8 @@ class _ByCondition:
     def keeps(self, sizes: Int64Array) -> Array:
         threshold = Column(DataType.INT64, np.full(len(sizes), self._rule.keep))
         matches = compare(self._rule.op, Column(DataType.INT64, sizes), threshold)
-        return np.asarray(matches.values) & (sizes > 0)
+        is_kept: Array = np.asarray(matches.values) & (sizes > 0)
+        return is_kept
 
 
 class _ByVariation:

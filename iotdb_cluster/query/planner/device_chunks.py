@@ -266,12 +266,15 @@ class DeviceChunks(Operator):
 
     def _device_operators(self, scanned: Sequence[tuple[SetPlan, Int64Array, Any]]) -> Iterator[Operator]:
         """Yield one operator per device that computes its rows from the pages already read."""
-        query, stateful, devices = self._query, has_stateful_expression(self._query), []
+        query, stateful = self._query, has_stateful_expression(self._query)
+        devices: list[tuple[int, SetPlan, Any, int, int]] = []
         for plan, positions, rows in scanned:
             bounds = [0] * (len(positions) + 1)
             if rows is not None:
                 bounds = rows.starts[np.searchsorted(rows.devices, np.arange(len(positions) + 1))].tolist()
-            devices += [(position, plan, rows, *bounds[i : i + 2]) for i, position in enumerate(positions.tolist())]
+            devices += [
+                (position, plan, rows, bounds[i], bounds[i + 1]) for i, position in enumerate(positions.tolist())
+            ]
         for position, plan, rows, low, high in interruptible(sorted(devices, key=lambda entry: entry[0])):
             if low == high and self._window_bounds is None:
                 continue

@@ -127,7 +127,8 @@ class PipelinedInserts:
             return None
         if not len(formats) == len(statement.parameters) == len(executed.parameters):
             return None
-        return 2 * np.array([kind.oid for kind in statement.parameters]) + formats
+        kinds: Int64Array = 2 * np.array([kind.oid for kind in statement.parameters]) + formats
+        return kinds
 
     async def _add(self, run: _Run, data: bytes, portal: Portal, command: InsertRows, rows: Rows) -> None:
         writes = self._executor.writes

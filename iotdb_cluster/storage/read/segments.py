@@ -76,7 +76,8 @@ class SelectedSegments(NamedTuple):
         shift = max(0, (high - low).bit_length() + 1 - time_bits)
 
         def keys(devices: Int64Array, times: Int64Array) -> Int64Array:
-            return (devices << time_bits) + ((times.clip(low, high) >> shift) - (low >> shift))
+            packed: Int64Array = (devices << time_bits) + ((times.clip(low, high) >> shift) - (low >> shift))
+            return packed
 
         (near,) = ((firsts <= high) & (lasts >= low)).nonzero()
         begins = keys(self.owners, self.lasts).searchsorted(keys(owners[near], firsts[near]))

@@ -19,7 +19,7 @@ from iotdb_cluster.common.errors import CallerError
 CLOCKS = 0b11  # the bits of the first two inputs, which differ in each execution and so cannot be part of a key
 
 
-class Variable[T_co]:
+class Variable[T]:
     """A position among the values of a `Trace`. `sources` has a bit for each input on which it depends."""
 
     __slots__ = ("slot", "sources")
@@ -28,14 +28,14 @@ class Variable[T_co]:
         self.slot = slot
         self.sources = sources
 
-    def pin(self) -> T_co:
+    def pin(self) -> T:
         """Return the value, and make the inputs on which it depends part of the plan's key."""
         trace = current_trace.get()
         if self.sources & CLOCKS:
             assume(repr, self)
         else:
             trace.pins |= self.sources
-        value: T_co = trace.values[self.slot]
+        value: T = trace.values[self.slot]
         return value
 
     def __eq__(self, other: object) -> bool:

@@ -204,6 +204,14 @@ def _elements(rules: JsonRules, document: SqlValue) -> SqlValue:
     return rules.apply(documents.elements, ArrayType(document.type), document)
 
 
+def _kind_of(rules: JsonRules, document: SqlValue) -> SqlValue:
+    return rules.apply(documents.kind_of, STRING, document)
+
+
+def _array_length(rules: JsonRules, document: SqlValue) -> SqlValue:
+    return computed_value(Sql("CAST(len({}) AS INTEGER)", _elements(rules, document)), INT32)
+
+
 def _read(
     build: Callable[..., SqlValue], kind: Type, rules: JsonRules, document: SqlValue, *keys: SqlValue
 ) -> SqlValue:
@@ -216,8 +224,8 @@ def _expand(build: Callable[..., SqlValue], kind: Type, workspace: Workspace, do
 
 # Each of these exists with the prefixes json_ and jsonb_.
 _READERS: dict[str, Callable[..., SqlValue]] = {
-    "typeof(j)": lambda rules, document: rules.apply(documents.kind_of, STRING, document),
-    "array_length(j)": lambda *arguments: computed_value(Sql("CAST(len({}) AS INTEGER)", _elements(*arguments)), INT32),
+    "typeof(j)": _kind_of,
+    "array_length(j)": _array_length,
     "extract_path(j, key, ...)": _follow_path,
     "extract_path_text(j, key, ...)": lambda rules, *values: _as_text(rules, _follow_path(rules, *values)),
 }
