@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
 
 from msgspec import structs
 
 from iotdb_cluster.auth.tag_conditions import TagCondition, TagTest, split
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import AlertRule, Delivery, DeviceTests, Exemption
+from iotdb_cluster.tables.catalog import AlertRule, Delivery, DeviceTests, Exemption, Table
 from iotdb_cluster.tables.errors import semantic_error
 
+LEVEL_11_DELIVERY_FIELDS = 3
 EXEMPTIONS_MAX = 1_000  # per alert
 EXEMPTED_VALUES_MAX = 30_000  # in their conditions
 
@@ -22,6 +24,14 @@ def replace_rule(old: AlertRule, new: AlertRule) -> AlertRule:
     earlier = {delivery.receiver: delivery for delivery in old.deliveries}
     deliveries = tuple(earlier.get(item.receiver, structs.replace(item, number=newest)) for item in new.deliveries)
     return structs.replace(new, deliveries=deliveries, exemptions=old.exemptions, is_paused=old.is_paused)
+
+
+def trim_deliveries(dumped_table: Sequence[Any]) -> None:
+    """Remove the unused fields of level 12 from a dumped table's deliveries, so that all nodes dump the same state."""
+    rollup = dumped_table[Table.__struct_fields__.index("rollup")]
+    for delivery in rollup["alert"]["deliveries"] if rollup and rollup.get("alert") else ():
+        if not any(delivery[LEVEL_11_DELIVERY_FIELDS:]):
+            del delivery[LEVEL_11_DELIVERY_FIELDS:]
 
 
 def with_receiver(rule: AlertRule, receiver: str, is_notified: bool) -> AlertRule:

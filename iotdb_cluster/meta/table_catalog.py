@@ -19,6 +19,7 @@ from iotdb_cluster.common.limits import (
 )
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.meta import alerts, rollups, saved_queries
+from iotdb_cluster.meta.alerts import trim_deliveries
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
 from iotdb_cluster.meta.records import NO_OWNER
@@ -574,6 +575,7 @@ class TableCatalog:
         for database in dumped["databases"]:
             _trim(database, [[]])
         for table in dumped["tables"]:
+            trim_deliveries(table)
             if (rollup := table[-3]) is not None and not rollup["missed"]:  # level 6 does not have this field
                 del rollup["missed"]
             _trim(table, [[]])  # the earlier labels

@@ -13,6 +13,7 @@ from msgspec import structs
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.common.limits import TABLES_MAX
+from iotdb_cluster.meta.alerts import trim_deliveries
 from iotdb_cluster.meta.continuous import ContinuousQueries
 from iotdb_cluster.meta.databases import DatabaseRegistry
 from iotdb_cluster.meta.levels import Features
@@ -167,7 +168,11 @@ class UndoLog:
 
     def dump(self) -> dict[str, Any]:
         endings = {"endings": msgspec.to_builtins(self.endings)} if self.endings != Endings() else {}
-        return {"last": self.last_number, "records": msgspec.to_builtins(self.all()), **endings}
+        records = msgspec.to_builtins(self.all())
+        for record, dumped in zip(self.all(), records, strict=True):
+            for table in dumped["subject"]["tables"] if isinstance(record.subject, DroppedTables) else ():
+                trim_deliveries(table)
+        return {"last": self.last_number, "records": records, **endings}
 
 
 class UndoableState(Protocol):

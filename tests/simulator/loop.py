@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections import deque
-from collections.abc import Callable, Coroutine
+from collections.abc import AsyncGenerator, Callable, Coroutine
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any, Final
@@ -233,7 +233,13 @@ class VirtualLoop(asyncio.BaseEventLoop):
             self._ready.append(handle)
         return handle
 
-    call_soon_threadsafe = call_soon  # type: ignore[assignment]  # finalizers of asynchronous generators use it
+    call_soon_threadsafe = call_soon  # type: ignore[assignment]
+
+    def _asyncgen_finalizer_hook(self, generator: AsyncGenerator[Any, Any]) -> None:
+        """Close an abandoned generator, unless a crash drops the callback. That must not leave an unused awaitable."""
+        self._asyncgens.discard(generator)  # type: ignore[attr-defined]
+        if not self.is_closed():
+            self.call_soon(lambda: self.create_task(generator.aclose()))
 
     def call_at(  # type: ignore[override]
         self, when: float, callback: Callable[..., Any], *args: Any, context: Any = None

@@ -19,13 +19,13 @@ class AlertComponents:
     """The components of alerts. They are evaluated as `jobs` of views. `free_bytes(node)` is its free disk space."""
 
     def __init__(self, refreshing: RefreshServices, jobs: RollupJobs, free_bytes: Callable[[int], int | None]) -> None:
-        self._services = AlertServices(refreshing, jobs, UptimeWatch(refreshing.node, refreshing.scheduler, free_bytes))
+        self.services = AlertServices(refreshing, jobs, UptimeWatch(refreshing.node, refreshing.scheduler, free_bytes))
         jobs.create_alert_refresher = self._create_refresher
-        self.messages = MessageJobs(self._services)
-        self.statements = AlertStatements(self._services)
+        self.messages = MessageJobs(self.services)
+        self.statements = AlertStatements(self.services)
         self.receiver_statements = ReceiverStatements(refreshing.node)
 
     def _create_refresher(self, binding: RollupBinding, counters: Counter[str]) -> Refresher:
         from iotdb_cluster.coordinator.alerts.refresher import AlertRefresher
 
-        return AlertRefresher(self._services, binding, counters)
+        return AlertRefresher(self.services, binding, counters)

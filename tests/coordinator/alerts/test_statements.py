@@ -328,3 +328,10 @@ def test_the_metrics_name_no_receiver(shared: AlertTrial) -> None:
     metrics = shared.nodes[1].metrics()
     assert "receiver_failing" in [metric.name for metric in metrics]
     assert "hook" not in repr(metrics)
+
+
+def test_a_delivery_without_later_fields_is_dumped_as_in_the_previous_release(trial: AlertTrial) -> None:
+    trial.sql(WARM)
+    assert b'"deliveries":[["hook",0,false]]' in trial.state().dump()
+    trial.sql("DROP ALERT warm")
+    assert b'"deliveries":[["hook",0,false]]' in trial.state().dump()

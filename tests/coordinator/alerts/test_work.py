@@ -34,7 +34,7 @@ def recorded(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> list[tu
 
 
 def services_of(trial: AlertTrial) -> AlertServices:
-    return trial.nodes[trial.leader].coordinator.alerts._services
+    return trial.nodes[trial.leader].coordinator.alerts.services
 
 
 def write_minutes(trial: AlertTrial, unit: str, temps: list[int]) -> None:

@@ -88,6 +88,12 @@ def socket_with_small_buffer(_: Any) -> socket.socket:
     return connection
 
 
+def listener_with_small_buffer(host: str, port: int, family: socket.AddressFamily) -> socket.socket:
+    listener = test_utils.get_port_socket(host, port, family)
+    listener.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 64 * KIB)  # Linux would let it grow to megabytes
+    return listener
+
+
 @pytest.fixture
 async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
     monkeypatch.setattr(query_responses, "WEB_UNSTREAMED_BYTES_MAX", 500 * KIB)
@@ -96,7 +102,8 @@ async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
         site, application = Site(tmp_path, executor), web.Application()
         application.router.add_get("/{shape}/{batches}", site.handle)
         options = {"connector": aiohttp.TCPConnector(socket_factory=socket_with_small_buffer), "read_bufsize": 16 * KIB}
-        async with test_utils.TestClient(test_utils.TestServer(application), **options) as client:
+        server = test_utils.TestServer(application, socket_factory=listener_with_small_buffer)
+        async with test_utils.TestClient(server, **options) as client:
             site.get = client.get
             yield site
             await until(lambda: not (site.running or site.disk.used_bytes))

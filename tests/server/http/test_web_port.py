@@ -182,7 +182,8 @@ def test_remote_passwords_require_tls_unless_plaintext_is_enabled(
         with pytest.raises(HTTPError) as refused:
             get(port, "/grafana/v1/login")
         assert (refused.value.code, node.logins) == (403, 0)
-        assert b"web_plain_passwords" in refused.value.read()
+        with refused.value as response:
+            assert b"web_plain_passwords" in response.read()
         assert b"iotdb_up 1.0" in get(port, "/metrics")
         assert [(each.user, each.reason) for each in node.client_records.refusals()] == [("root", "tls_required")]
         with closing(HttpCaller(port)) as caller:

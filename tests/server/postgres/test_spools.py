@@ -57,7 +57,7 @@ def spool_files(node: PostgresNode) -> dict[str, int]:
 
 
 def lines(count: int = ROWS, first: int = 0) -> str:
-    times = np.datetime_as_string(np.datetime64("2025-02-01", "ms") + np.arange(first, first + count))
+    times = np.datetime_as_string(np.datetime64("2025-02-01", "ms") + np.arange(first, first + count).astype("m8[ms]"))
     return "".join(f"{time},p1,{number},\n" for number, time in enumerate(times, first))
 
 

@@ -50,7 +50,7 @@ def count(node: PostgresNode, table: str) -> int:
 
 
 def large_data() -> bytes:
-    times = np.datetime_as_string(np.datetime64("2025-02-01", "ms") + np.arange(LARGE_ROWS))
+    times = np.datetime_as_string(np.datetime64("2025-02-01", "ms") + np.arange(LARGE_ROWS).astype("m8[ms]"))
     return "\t1\n".join([*times.tolist(), ""]).encode()
 
 

@@ -135,6 +135,7 @@ class AlertsPage {
         alert.may_alter && button("Unmute", () => this.run(unmute(alert, mute))),
       );
     const isPaused = alert.muted?.startsWith("all devices, until the restored");
+    const resume = () => this.run(execute(`ALTER ALERT ${sqlName(alert)} RESUME`));
     const drop = () => execute(`DROP ALERT ${sqlName(alert)}`).then(this.restart);
     return [
       [href ? make("a", { href }, name) : name, small([table, alert.condition].filter(Boolean).join(": "))],
@@ -152,7 +153,7 @@ class AlertsPage {
       ],
       openCount === undefined ? "no access" : number(openCount),
       actions(
-        alert.may_alter && isPaused && button("Resume", () => this.run(execute(`ALTER ALERT ${sqlName(alert)} RESUME`))),
+        alert.may_alter && isPaused && button("Resume", resume),
         alert.may_alter && button("Mute", () => openMuting(alert, null, this.restart)),
         alert.may_drop &&
           button(`Drop ${name}`, () => confirm(`Drop ${name}?`, "Drop alert", warning, drop), {

@@ -17,7 +17,7 @@ const DURATIONS = Object.entries({
   "7d": "7 days",
 });
 const DEFAULT_DURATION = "2h";
-const EFFECT = "New episodes are recorded, but send no message. The end of one that was already reported is still sent.";
+const EFFECT = "New episodes are recorded, but send no message. The end of one that was reported is still sent.";
 
 /** Returns whether the user can mute the device of an episode. The statement cannot test for a missing tag. */
 export const canMute = ({ alert, values }) => alert.may_alter && values.length > 0 && !values.includes(null);
