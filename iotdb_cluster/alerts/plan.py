@@ -40,7 +40,9 @@ NUMBERS = (ClientType.INT32, ClientType.INT64, ClientType.FLOAT, ClientType.DOUB
 FLOATS = (ClientType.FLOAT, ClientType.DOUBLE)
 
 # The two words before the time, in the forms whose result changes only at a local full hour.
-_SCHEDULE_FORMS = {(field, word) for field in ("HOUR", "DOW", "DAY", "DOY", "MONTH") for word in ("(", "FROM")}
+_SCHEDULE_FORMS = {
+    (field, word) for field in ("HOUR", "DOW", "ISODOW", "DAY", "DOY", "MONTH") for word in ("(", "FROM")
+}
 _ONE_READING = (
     "the condition of an alert tests one reading at a time: compute aggregates and differences in a materialized "
     "view, and create the alert on that"
@@ -57,9 +59,9 @@ class AlertPlan:
     that the conditions name. `search` returns the tags of all devices that may have a reading which meets WHEN.
 
     `evaluation` reads the table `rows`, which has the row numbers and the `used` columns. It returns the number, WHEN,
-    UNTIL, the value that can become the worst, and how far that is beyond each of its limits. It is empty for a plain
-    SILENT, which every reading meets. `judgement` returns the number, whether WHEN is true, whether it is null, and
-    whether each of the `limits` is null. Those are the tags and attributes that are read as numbers.
+    whether that is null, UNTIL, the value that can become the worst, and how far that is beyond each of its limits. It
+    is empty for a plain SILENT, which every reading meets. `judgement` returns the first three, and whether each of the
+    `limits` is null. Those are the tags and attributes that are read as numbers. `keywords` are those of WHEN.
 
     If a silence counts only at some times of the day or the week, `schedule` reads `rows`, and returns the number and
     whether the row's time counts. `evaluation` then lacks those tests.
@@ -75,6 +77,7 @@ class AlertPlan:
     judgement: str
     schedule: str
     limits: tuple[str, ...]
+    keywords: frozenset[str]
     rows: Table
     warnings: tuple[WarningText, ...]
 
@@ -257,15 +260,25 @@ def plan_alert(definition: AlertDefinition, source: Table, times: ParseContext) 
         if timed:
             schedule = f"SELECT {quote_name(number.name)}, {binder.sql(timed)} IS TRUE FROM {binder.relation}"
     if when:
-        tests = f"{binder.sql(when)} IS TRUE", f"{binder.sql(until)} IS TRUE" if until else "true"
+        tests = binder.sql(when), f"{binder.sql(when)} IS NULL", binder.sql(until) if until else "true"
         evaluation = f"SELECT {', '.join([quote_name(number.name), *tests, *worst])} FROM {binder.relation}"
     if silence is None:
         search = _search(binder, when, fields)
-        unknown = (f"{binder.sql(words)} IS NULL" for words in (when, *map(words_of, map(quote_name, limits))))
-        judgement = f"SELECT {', '.join([quote_name(number.name), tests[0], *unknown])} FROM {binder.relation}"
+        unknown = (f"{binder.sql(words_of(quote_name(name)))} IS NULL" for name in limits)
+        judgement = f"SELECT {', '.join([quote_name(number.name), *tests[:2], *unknown])} FROM {binder.relation}"
+    keywords = frozenset(word.keyword for word in when)
     queries = search, evaluation, judgement, schedule
     return AlertPlan(
-        source, silence is not None, tuple(fields), used, worst_type, *queries, limits, rows, translation.warnings
+        source,
+        silence is not None,
+        tuple(fields),
+        used,
+        worst_type,
+        *queries,
+        limits,
+        keywords,
+        rows,
+        translation.warnings,
     )
 
 

@@ -19,7 +19,12 @@ class AlertComponents:
     """The components of alerts. They are evaluated as `jobs` of views. `free_bytes(node)` is its free disk space."""
 
     def __init__(self, refreshing: RefreshServices, jobs: RollupJobs, free_bytes: Callable[[int], int | None]) -> None:
-        self.services = AlertServices(refreshing, jobs, UptimeWatch(refreshing.node, refreshing.scheduler, free_bytes))
+        self.services = AlertServices(
+            refreshing,
+            jobs,
+            UptimeWatch(refreshing.node, refreshing.scheduler, free_bytes),
+            refreshing.node.world.clock.wall_ms(),
+        )
         jobs.create_alert_refresher = self._create_refresher
         self.messages = MessageJobs(self.services)
         self.statements = AlertStatements(self.services)

@@ -150,7 +150,7 @@ class AlertChannel:
         await self._services.load("news")
         from iotdb_cluster.coordinator.alerts.news import read_events
 
-        return await read_events(self._services.refreshing, self._alert, after, PAGE_EVENTS_MAX)
+        return await read_events(self._services, self._alert, after, PAGE_EVENTS_MAX)
 
     async def _send_events(self) -> None:
         run, rounds = self._node.world.workers.run, self._services.event_rounds[self._alert.id]

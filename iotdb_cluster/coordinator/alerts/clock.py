@@ -6,25 +6,38 @@ from typing import NamedTuple
 
 from iotdb_cluster.alerts.plan import AlertPlan
 from iotdb_cluster.alerts.spans import OPEN
+from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
 from iotdb_cluster.coordinator.alerts.schedule import Schedule
 from iotdb_cluster.coordinator.alerts.services import AlertServices
-from iotdb_cluster.tables.catalog import AlertRule
+from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
+from iotdb_cluster.rpc.zones import zone_info
+from iotdb_cluster.sql import ParseContext
+from iotdb_cluster.table_sql.views.analysis import plan_rollup
+from iotdb_cluster.table_sql.views.windows import RollupWindows
+from iotdb_cluster.tables.catalog import AlertRule, Table
 
 AHEAD_MS = 300_000  # readings that are dated further ahead count only when their time has come
+RESTART_WAIT_MS_MAX = 180_000  # so that the alert does not count as late
+
+
+def windows_of(node: NodeContext, view: Table) -> RollupWindows:
+    """Analyze the query of a materialized view, on a worker. Raises CallerError if the view is stopped."""
+    binding = bind_rollup(node.meta.state, view)
+    times = ParseContext(zone_info(binding.rollup.zone), precision=node.settings.timestamp_precision)
+    return plan_rollup(binding.rollup.query, times, lambda *_: binding.source).windows
 
 
 class Clock(NamedTuple):
-    """A round evaluates up to `now`, which lags behind the `present` while the last windows of a view are incomplete.
+    """A round evaluates up to `now`, which lags behind the time while the last windows of a view are incomplete.
 
     It ignores the readings after `last`, those from `hidden_from` on, and silence during `outages`.
     """
 
     now: int
-    present: int
     last: int
     hidden_from: int = OPEN
     outages: Intervals = ()
@@ -47,6 +60,10 @@ class AlertClock:
         self._node = services.refreshing.node
         self._plan = plan
         self._wait_ms = rule.wait_ms_on(plan.source)
+        # Senders deliver the rows that they have buffered soon after a restart.
+        started_ms, restart_ms = services.started_ms, min(self._wait_ms or 0, RESTART_WAIT_MS_MAX)
+        is_older = rule.defined_at < from_ms(started_ms, self._node.settings.timestamp_precision)
+        self._restart = range(started_ms, started_ms + restart_ms * is_older)
         self._schedule = Schedule(queries, plan)
         self._windows_end: int | None = None  # stays while the source is stopped
 
@@ -60,13 +77,14 @@ class AlertClock:
                 raise CallerError(Status.STORAGE_GROUP_NOT_READY, "the cluster does not accept rows")
             now = from_ms(uptime.seen_ms, precision)
             outages = await self._schedule.with_pauses(uptime.outages_in(precision), now)
-            return Clock(now, now, now + ahead, outages=outages)
+            return Clock(now, now + ahead, outages=outages)
         now = from_ms(node.world.clock.wall_ms(), precision)
         if self._wait_ms is None:
-            return Clock(now, now, now + ahead)
+            return Clock(now, now + ahead)
         if (refreshed := self._services.jobs.refreshed_windows(self._plan.source.id)) is not None:
             windows, refreshed_ms = refreshed
-            self._windows_end = windows.bounds(from_ms(refreshed_ms - self._wait_ms, precision))[0]
+            if refreshed_ms not in self._restart:
+                self._windows_end = windows.bounds(from_ms(refreshed_ms - self._wait_ms, precision))[0]
         if (end := self._windows_end) is None:
             return None
-        return Clock(end, max(now, end), max(now, end) + ahead, hidden_from=end)
+        return Clock(end, max(now, end) + ahead, hidden_from=end)

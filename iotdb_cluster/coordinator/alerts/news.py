@@ -15,6 +15,7 @@ from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.alerts.episodes import read_episodes
 from iotdb_cluster.coordinator.alerts.outbox import Outbox
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, job_session
+from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.alerts.slices import TIMELY_MS
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.runtime.world import Pool
@@ -24,7 +25,9 @@ from iotdb_cluster.tables.catalog import Table
 _STATES = {Notice.OPENED: State.OPEN, Notice.ENDED: State.ENDED, Notice.WITHDRAWN: State.WITHDRAWN}
 
 
-def _episodes(alert: Table, precision: str, events: Events, numbers: Int64Array, noted_ms: Int64Array) -> list[Episode]:
+def _episodes(
+    alert: Table, precision: str, timely_ms: int, events: Events, numbers: Int64Array, noted_ms: Int64Array
+) -> list[Episode]:
     spans, per_ms = events.episodes, PER_MS[precision]
     tags = [column.tolist() for column in tags_of(spans["device"], len(alert.tags))]
     cells = (spans[name].tolist() for name in ("device", "key", "notice", "start", "end", "worst"))
@@ -39,7 +42,7 @@ def _episodes(alert: Table, precision: str, events: Events, numbers: Int64Array,
                 start // per_ms,
                 end_ms,
                 worst,
-                is_late=end_ms is not None and end_ms < noted_ms.item(row) - TIMELY_MS,
+                is_late=end_ms is not None and end_ms < noted_ms.item(row) - timely_ms,
                 was_told=events.were_told.item(row),
                 number=numbers.item(row),
                 noted_ms=noted_ms.item(row),
@@ -48,14 +51,25 @@ def _episodes(alert: Table, precision: str, events: Events, numbers: Int64Array,
     return episodes
 
 
-async def read_events(services: RefreshServices, alert: Table, after: int, count: int) -> list[Episode]:
+def _timely_ms(services: AlertServices, alert: Table) -> int:
+    """Return how long after its end an episode is found if no row is late. On a view, a window must first pass."""
+    node = services.refreshing.node
+    source = node.meta.state.tables.source_of(alert)
+    wait_ms = alert.alert.wait_ms_on(source) if alert.alert and source else None
+    if source is None or (refreshed := services.jobs.refreshed_windows(source.id)) is None:
+        return TIMELY_MS
+    return TIMELY_MS + (wait_ms or 0) + refreshed[0].length // PER_MS[node.settings.timestamp_precision]
+
+
+async def read_events(services: AlertServices, alert: Table, after: int, count: int) -> list[Episode]:
     """Return up to `count` events of an alert that follow a number."""
-    node = services.node
+    node = services.refreshing.node
     if (table := node.meta.state.tables.readings_of(alert)) is None:
         return []
-    if (stored := await Outbox(services, alert, table).read(after, count)) is None:
+    if (stored := await Outbox(services.refreshing, alert, table).read(after, count)) is None:
         return []
-    return await node.world.workers.run(_episodes, alert, node.settings.timestamp_precision, *stored, pool=Pool.LONG)
+    precision, timely_ms = node.settings.timestamp_precision, _timely_ms(services, alert)
+    return await node.world.workers.run(_episodes, alert, precision, timely_ms, *stored, pool=Pool.LONG)
 
 
 async def read_open_episodes(services: RefreshServices, alert: Table) -> list[Episode]:
@@ -68,6 +82,6 @@ async def read_open_episodes(services: RefreshServices, alert: Table) -> list[Ep
     def converted() -> list[Episode]:
         told = spans[spans["notice"] == Notice.OPENED]
         events, zeros = Events(told, np.ones(len(told), np.bool_)), np.zeros(len(told), np.int64)
-        return _episodes(alert, node.settings.timestamp_precision, events, zeros, zeros)
+        return _episodes(alert, node.settings.timestamp_precision, TIMELY_MS, events, zeros, zeros)
 
     return await node.world.workers.run(converted, pool=Pool.LONG)

@@ -9,11 +9,10 @@ import numpy as np
 from iotdb_cluster.alerts.plan import AlertPlan
 from iotdb_cluster.alerts.rows import episode_columns, episode_rows
 from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, EpisodeRules, Spans, joined, no_spans
-from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
-from iotdb_cluster.coordinator.alerts.clock import AHEAD_MS
+from iotdb_cluster.coordinator.alerts.clock import AHEAD_MS, windows_of
 from iotdb_cluster.coordinator.alerts.groups import DeviceGroups
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
 from iotdb_cluster.coordinator.alerts.readings import ReadingSource
@@ -22,14 +21,10 @@ from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.sweep import SHORT_TIME_MS, Change, Evaluation, Limits, Sweep
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.results import columns_result
-from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
 from iotdb_cluster.coordinator.views.health import current_time
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.rpc.handler import ResultSet
-from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.world import Pool
-from iotdb_cluster.sql import ParseContext
-from iotdb_cluster.table_sql.views.analysis import plan_rollup
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS
 from iotdb_cluster.tables.alert_statements import PreviewAlert
 from iotdb_cluster.tables.catalog import DEFAULT_WAIT_MS, Table
@@ -41,14 +36,6 @@ EPISODES_MAX = 100_000
 
 async def _none_later(_low: int, high: int) -> tuple[Spans, int]:
     return no_spans(), high
-
-
-def _first_open_window(node: NodeContext, view: Table) -> int:
-    """Return the start of the first window of a view that an alert would not count yet. Raises CallerError."""
-    binding, precision = bind_rollup(node.meta.state, view), node.settings.timestamp_precision
-    times = ParseContext(zone_info(binding.rollup.zone), precision=precision)
-    windows = plan_rollup(binding.rollup.query, times, lambda *_: binding.source).windows
-    return windows.bounds(current_time(node) - from_ms(DEFAULT_WAIT_MS, precision))[0]
 
 
 async def preview(
@@ -66,7 +53,8 @@ async def preview(
     outages = await Schedule(queries, plan).with_pauses(outages, now)
     hidden_from = OPEN
     if source.has_windows and not plan.is_silence:
-        hidden_from = await node.world.workers.run(_first_open_window, node, source, pool=Pool.LONG)
+        windows = await node.world.workers.run(windows_of, node, source, pool=Pool.LONG)
+        hidden_from = windows.bounds(now - from_ms(DEFAULT_WAIT_MS, precision))[0]
     rules = EpisodeRules(plan.is_silence, statement.definition.delay, min(now, hidden_from), OPEN + 1, outages)
     search = DeviceSearch(queries, plan)
     evaluation = Evaluation(

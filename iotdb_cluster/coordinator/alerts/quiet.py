@@ -41,7 +41,7 @@ class QuietPeriod:
 
     async def begin(self, inputs: object, rule: AlertRule, first: int, clock: Clock) -> None:
         """Begin a period after a complete round without changes, which has evaluated the readings from `first` on."""
-        if any(mute.end > clock.present for mute in rule.exemptions if not mute.is_retirement):
+        if any(mute.end > clock.now for mute in rule.exemptions if not mute.is_retirement):
             return  # its end can make an episode news
         ends = [clock.now + from_ms(QUIET_MS_MAX, self._node.settings.timestamp_precision)]
         ends.append(self._store.next_episode(rule.delay))

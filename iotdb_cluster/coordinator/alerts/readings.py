@@ -150,7 +150,7 @@ class ReadingSource:
 
     def _readings(self, rows: _Rows, batches: list[RowBatch]) -> Readings:
         result = concat_rows(batches)
-        _, when, until, worst, *margins = result[np.argsort(np.asarray(result.columns[0].values))].columns
+        _, when, is_null, until, worst, *margins = result[np.argsort(np.asarray(result.columns[0].values))].columns
         breaches = np.asarray(when.values) & when.mask()
         margin = np.full(len(breaches), -np.inf) if margins else np.zeros(len(breaches))
         for column in margins:
@@ -164,7 +164,7 @@ class ReadingSource:
             _cells(worst),
         )
         # Neither a broken sensor nor an error of the condition may end an episode.
-        return readings.take(breaches | (when.mask() & ~rows.has_nan))
+        return readings.take(breaches | ((when.mask() | is_null.mask()) & ~rows.has_nan))
 
 
 def _cells(column: Column) -> np.ndarray:

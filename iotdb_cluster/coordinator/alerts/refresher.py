@@ -307,7 +307,6 @@ class AlertRefresher:
         return SliceEvaluator(
             evaluation,
             self._rule,
-            clock.present,
             self._precision,
             len(plan.source.tags),
             self._search,

@@ -27,6 +27,7 @@ class AlertServices:
     refreshing: RefreshServices
     jobs: RollupJobs
     uptime: UptimeWatch
+    started_ms: int  # the Unix time at which this node started
     present: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(PRESENT_RUNNING_MAX))
     late_rows: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)
     fills: asyncio.Semaphore = field(default_factory=asyncio.Semaphore)

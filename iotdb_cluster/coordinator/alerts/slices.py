@@ -39,7 +39,6 @@ class SliceEvaluator:
 
     _evaluation: Evaluation
     _rule: AlertRule
-    _present: int  # later than the rules' time if the source is a materialized view
     _precision: str
     _tag_count: int
     _search: DeviceSearch
@@ -158,9 +157,7 @@ class SliceEvaluator:
             is_presumed[is_presumed] = [name in self.uploading for name in episodes["device"][is_presumed]]
         for mute in rule.exemptions if len(episodes) else ():
             # Whether an open episode lies within the mute shows only when one of the two ends.
-            is_covered = np.where(
-                is_open, mute.end > self._present, (due >= mute.start) & (episodes["end"] <= mute.end)
-            )
+            is_covered = np.where(is_open, mute.end > now, (due >= mute.start) & (episodes["end"] <= mute.end))
             if not mute.is_retirement and is_covered.any() and (is_muted := group.matching(mute.devices)) is not None:
                 is_news &= ~(is_covered & is_muted[episodes["position"]])
         is_news &= ~is_presumed & bool(rule.deliveries)

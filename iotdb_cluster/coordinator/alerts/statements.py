@@ -14,7 +14,7 @@ from iotdb_cluster.common.errors import CallerError, UnhandledStatement
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.warning_text import WarningText
-from iotdb_cluster.common.wording import count_of
+from iotdb_cluster.common.wording import count_of, duration_literal
 from iotdb_cluster.coordinator.access.grant_reach import scope_of
 from iotdb_cluster.coordinator.access.grant_warnings import completion_with
 from iotdb_cluster.coordinator.alerts.services import AlertServices
@@ -26,6 +26,7 @@ from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandler
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
 from iotdb_cluster.coordinator.tables.view_waiting import REFRESH_TIMEOUT_MS
 from iotdb_cluster.coordinator.views.health import time_text
+from iotdb_cluster.coordinator.views.jobs import CURRENT_LAG_MS_MAX
 from iotdb_cluster.coordinator.views.saved_queries import checked_zone
 from iotdb_cluster.meta import META_GROUP
 from iotdb_cluster.rpc.handler import Completion, ResultSet
@@ -95,6 +96,8 @@ class AlertStatements:
         source = TableAccess(node, session).table(definition.source, TablePrivilege.SELECT)
         zone = session.zone if statement.zone is None else checked_zone(statement.zone)
         plan = await self._plan(definition, source, context, zone_info(zone))
+        if plan.is_silence:
+            await self._check_silence(replace(call, zone=zone_info(zone)), plan, definition.delay, context.now)
         session.require_open()
         state = node.meta.state
         old = state.tables.get(*statement.table)
@@ -163,9 +166,33 @@ class AlertStatements:
                 "after FOR: raise the TTL, or shorten the duration"
             )
 
+    async def _check_silence(self, call: StatementCall, plan: AlertPlan, delay: int, now: int) -> None:
+        """Refuse a silence that every device of a view would have, or one that no time counts toward."""
+        from iotdb_cluster.coordinator.alerts.clock import windows_of
+        from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+        from iotdb_cluster.coordinator.alerts.schedule import Schedule
+
+        node, source = self._node, plan.source
+        if source.has_windows:
+            windows = await node.world.workers.run(windows_of, node, source, pool=Pool.LONG)
+            precision = node.settings.timestamp_precision
+            if delay < (shortest := windows.length + from_ms(CURRENT_LAG_MS_MAX, precision)):
+                raise semantic_error(
+                    f"every device would seem silent, because a row of '{source.full_name}' has the time at which its "
+                    f"window starts: write at least FOR {duration_literal(shortest, precision)}, or create the alert "
+                    "on the view's source"
+                )
+        queries = AlertQueries(self._services.refreshing, call.session, call.zone, call.text, source)
+        if len(await Schedule(queries, plan).with_pauses((), now)) == 1:
+            raise semantic_error(
+                "no time passes the test after SILENT: for a night, write hour(time) NOT BETWEEN 6 AND 21"
+            )
+
     def _check_wait(self, plan: AlertPlan) -> None:
         if plan.is_silence or not plan.source.has_windows:
-            raise semantic_error("the property 'wait' applies only to the values of a materialized view: remove it")
+            raise semantic_error(
+                "the property 'wait' applies only to a materialized view, and not to SILENT: remove it"
+            )
         if not self._node.meta.state.features.window_waits:
             raise semantic_error("the property 'wait' needs this release on all nodes: finish the upgrade first")
 

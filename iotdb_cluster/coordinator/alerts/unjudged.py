@@ -128,15 +128,17 @@ class _Search:
             yield f"the values of {field.name} go to {other.name}", latest.times[other.id] > latest.times[field.id]
         is_doubtful = (self._reading_times(latest) > INT64_MIN) & ~_is_true(when)
         if error is not None:
-            yield f"the condition fails ({shorten(error.message)})", is_doubtful & ~when.mask()
+            yield f"the condition fails ({shorten(error.message)})", is_doubtful & ~when.mask() & ~is_null.mask()
         is_unknown = is_doubtful & _is_true(is_null)
         for name, is_missing in zip(plan.limits, limits, strict=True):
             label = self._columns[plan.source.by_name[name].id]
-            yield f"{label.name} is missing or not a number", is_unknown & _is_true(is_missing)
+            is_set = column_of(latest.devices.labels[label.name]).mask()  # even `limit IS NOT NULL` reads the number
+            yield f"{label.name} is missing or not a number", _is_true(is_missing) & (is_unknown | is_doubtful & is_set)
         for field in (self._columns[field.id] for field in plan.fields):
             values = column_of(latest.values[field.id])
-            yield f"{field.name} has no value", is_unknown & ~values.mask()
-            if field.type in FLOATS:
+            if "OR" not in plan.keywords:  # otherwise the device's other fields are still watched
+                yield f"{field.name} has no value", is_unknown & ~values.mask()
+            if field.type in FLOATS and "ISNAN" not in plan.keywords:
                 yield f"{field.name} is NaN", is_doubtful & values.mask() & np.isnan(np.asarray(values.values))
 
     def _summary(

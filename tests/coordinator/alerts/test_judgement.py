@@ -60,6 +60,43 @@ def test_an_error_affects_only_its_reading(trial: AlertTrial, condition: str, er
     trial.until_told(("b", "open"), ("d", "open"), within_ms=45 * SECOND)
 
 
+@pytest.mark.parametrize(
+    ("condition", "expected"),
+    [
+        ("temp > 5 OR (load <> 0 AND 100 / load > 20)", [(1, 2), (3, 4)]),
+        ("temp > 5 OR 100 / load > 20", [(1, 2), (3, None)]),
+        ("load <> 0 AND 100 / load > 20", [(3, 4)]),
+        ("NOT (load <> 0 AND 100 / load <= 20)", [(1, 2), (3, None)]),
+        ("temp > 5 UNTIL 100 / (load - 9) > 0 OR temp < 2", [(1, 2)]),
+    ],
+)
+def test_another_part_of_a_condition_decides_despite_an_error(
+    trial: AlertTrial, condition: str, expected: list[tuple[int, int | None]]
+) -> None:
+    rows = ", ".join(f"({time}, 'a', {row})" for time, row in enumerate(["1, 9", "9, 0", "1, 9", "1, 3", "1, 0"]))
+    trial.sql(f"INSERT INTO rooms (time, unit, temp, load) VALUES {rows}")
+    trial.sql(f"CREATE ALERT guarded ON rooms WHEN {condition}")
+    assert episodes(trial, "guarded", "time, end_time") == expected
+
+
+@pytest.mark.parametrize(
+    ("condition", "count"),
+    [
+        ("temp > max_temp", 4),
+        ("temp > max_temp AND max_temp IS NOT NULL AND NOT isnan(temp)", 1),
+        ("temp > 30 OR load > 5", 1),
+        ("temp > 0 AND load > 5", 4),
+    ],
+)
+def test_only_unwatched_devices_count(trial: AlertTrial, condition: str, count: int) -> None:
+    trial.sql(
+        "INSERT INTO rooms (time, unit, max_temp, temp) VALUES (1, 'typo', '5,5', 9), (1, 'bare', NULL, 9), "
+        "(1, 'broken', '5', CAST('NaN' AS DOUBLE)), (1, 'new', NULL, 1)"
+    )
+    trial.sql(f"CREATE ALERT warm ON rooms WHEN {condition}")
+    assert unjudged(trial.sql)[0] == count
+
+
 @pytest.mark.slow
 def test_receivers_hear_once_of_devices_that_cannot_be_judged(trial: AlertTrial) -> None:
     sql = trial.sql
@@ -130,6 +167,35 @@ def test_a_window_counts_once_it_is_complete(trial: AlertTrial) -> None:
     trial.until_told(("b", "open"), ("b", "ended"))
 
 
+@pytest.mark.slow
+def test_mutes_restarts_and_lateness_follow_the_windows_of_a_view(trial: AlertTrial) -> None:
+    sql = trial.sql
+    sql(
+        "CREATE MATERIALIZED VIEW output AS "
+        "SELECT date_bin(1m, time) AS time, unit, sum(load) AS parts FROM rooms GROUP BY 1, 2"
+    )
+    sql("CREATE ALERT low ON output WHEN parts < 2 NOTIFY hook")
+    with pytest.raises(CallerError, match="at least FOR 2m"):
+        sql("CREATE ALERT quiet ON output WHEN SILENT() FOR 90s")
+    trial.wait(MINUTE - trial.now % MINUTE - 5 * SECOND)
+    start = trial.now + 5 * SECOND
+    sql("ALTER ALERT low MUTE FOR 130s")
+    rows = [(0, "muted", 0), (1, "muted", 2), (3, "short", 0), (4, "short", 2), (8, "buffered", 1)]
+    values = ", ".join(f"({start + minute * MINUTE}, '{unit}', {load})" for minute, unit, load in rows)
+    sql(f"INSERT INTO rooms (time, unit, load) VALUES {values}")
+    trial.wait(8 * MINUTE)
+    assert trial.told() == [("short", "open"), ("short", "ended")]
+    assert not any(episode["late"] for episode in trial.messenger.episodes(HOOK))
+
+    trial.crash(1)
+    trial.wait(3 * MINUTE)
+    trial.restart(1)
+    trial.wait(40 * SECOND)
+    sql(f"INSERT INTO rooms (time, unit, load) VALUES ({start + 8 * MINUTE + 30 * SECOND}, 'buffered', 1)")
+    assert [unit for unit, *_ in episodes(trial, "low")] == ["muted", "short"]
+    assert len(trial.told()) == 2
+
+
 def test_a_silence_counts_only_within_its_hours(trial: AlertTrial) -> None:
     zone = ZoneInfo("Asia/Kathmandu")
     today = datetime.fromtimestamp(trial.now / 1000, UTC).astimezone(zone).replace(hour=0, minute=0, second=0)
@@ -160,6 +226,7 @@ def test_a_silence_counts_only_within_its_hours(trial: AlertTrial) -> None:
         ("SILENT() AND time > 2024-01-01 FOR 1m", "only the HOUR"),
         ("SILENT() AND minute(time) < 5 FOR 1m", "only the HOUR"),
         ("SILENT() AND (hour(time) > 5 OR site = 'a') FOR 1m", "another AND"),
+        ("SILENT() AND hour(time) BETWEEN 22 AND 6 FOR 1m", "for a night"),
         ("temp > 1 WITH (wait=5m)", "materialized view"),
         ("temp > 1 WITH (wait=300)", "a duration such as 10m"),
     ],
