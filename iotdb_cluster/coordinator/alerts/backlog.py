@@ -33,6 +33,7 @@ BACKLOG_MS = tunable(3_000, tests=(1,))  # of each round; then the present is ev
 SLICE_MS = 1_000  # a slice that takes less is followed by a longer one
 FIRST_SLICE_LENGTH_MS = tunable(6 * HOUR_MS, tests=(15_000,))
 SLICE_GROWTH_MAX = tunable(8, tests=(1,))
+EMPTY_LENGTHS_MAX = 64  # a longer time without rows is a slice of its own, or its reads would often be divided
 SCOPED_RANGES_MAX = 32  # changes of some devices; beyond that, the closest share their queries
 
 
@@ -117,11 +118,12 @@ class BacklogRunner:
             device_count = min(device_count, self._labels.guess_devices(backlog.selectors))
         # A shorter slice would mostly repeat the look-back of the previous one.
         length = max(work.rule.delay, min(self._search.longest_range(device_count), self._slice_length))
-        low, high, has_rows = backlog.low, backlog.high, True
-        if high - low >= length:
-            first = await self._search.first_row_time(scope, low, high)
-            has_rows = first is not None and first - low < length
-            high = high if first is None else min(high, first + length - 1 if has_rows else first - 1)
+        low, high = backlog.low, backlog.high
+        first = await self._search.first_row_time(scope, low, high) if high - low >= length else low
+        if first is not None and first - low > EMPTY_LENGTHS_MAX * length:
+            high, first = first - 1, None
+        elif first is not None:
+            high = min(high, first + length - 1)
         change = Change(low, high, bool(intersect([work.claim.removals, ((low, high),)])))
         is_history, timer = not (backlog.is_new or work.rule.is_filled), node.deadline(SLICE_MS)
         if is_history:
@@ -132,9 +134,9 @@ class BacklogRunner:
             if is_over_budget(error) or isinstance(error, QueryInterrupted):
                 self._slice_length = max(1, length // 2)
             raise
-        if has_rows and reached < high:
-            self._slice_length = reached + 1 - low
-        elif has_rows and high < backlog.high and not timer.passed:
+        if first is not None and first <= reached < high:
+            self._slice_length = reached + 1 - first
+        elif first is not None and reached == high < backlog.high and not timer.passed:
             self._slice_length = int(length * min(SLICE_GROWTH_MAX, SLICE_MS / max(timer.elapsed_ms, 1)))
         return reached
 
