@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from iotdb_cluster.alerts.spans import OPEN, Notice, Spans
+from iotdb_cluster.alerts.spans import OPEN, Notice, Spans, no_spans
 from iotdb_cluster.common.columns import BoolArray, Int64Array
 
 
@@ -22,10 +22,10 @@ class Events(NamedTuple):
         return is_ended & ~self.were_told
 
 
-def _inherit_closed(old: Spans, new: Spans) -> BoolArray:
-    """Give new episodes the notice and key of a closed one that they overlap, and return which have got one."""
+def nearest_closed(old: Spans, new: Spans) -> tuple[Spans, BoolArray]:
+    """Return for each new episode the last closed one that starts before its end, and whether the two overlap."""
     if not len(old):
-        return np.zeros(len(new), np.bool_)
+        return no_spans(len(new)), np.zeros(len(new), np.bool_)
     last_starts = np.maximum(new["end"] - 1, new["start"])
     times = np.unique(np.concatenate([old["start"], last_starts]))
     old_keys = old["position"] * len(times) + times.searchsorted(old["start"])
@@ -33,7 +33,12 @@ def _inherit_closed(old: Spans, new: Spans) -> BoolArray:
     preceding = old_keys[order].searchsorted(new["position"] * len(times) + times.searchsorted(last_starts), "right")
     nearest = old[order[np.maximum(preceding - 1, 0)]]
     overlaps = (nearest["end"] > new["start"]) | (nearest["start"] == new["start"])
-    inherits: BoolArray = (preceding > 0) & (nearest["position"] == new["position"]) & overlaps
+    return nearest, (preceding > 0) & (nearest["position"] == new["position"]) & overlaps
+
+
+def _inherit_closed(old: Spans, new: Spans) -> BoolArray:
+    """Give new episodes the notice and key of a closed one that they overlap, and return which have got one."""
+    nearest, inherits = nearest_closed(old, new)
     # Receivers that discard repeated messages must take an episode that is open again for another one.
     is_reopened = (new["end"] == OPEN) & (nearest["notice"] != Notice.NONE)
     new["key"][inherits] = (nearest["key"] + is_reopened)[inherits]

@@ -79,11 +79,11 @@ def episode_rows(alert: Table, episodes: Spans) -> RowBatch:
     return _rows(alert, np.ascontiguousarray(episodes["start"]), episodes["device"], fields)
 
 
-def event_rows(table: Table, events: Events, first_number: int, noted_ms: int) -> RowBatch:
+def event_rows(table: Table, events: Events, numbers: Int64Array, noted_ms: int) -> RowBatch:
     episodes, count = events.episodes, len(events.episodes)
     fields = [_column(episodes, field.name, field.type) for field in table.fields[:-2]]
     fields += Column(DataType.BOOLEAN, events.were_told), Column(DataType.INT64, np.full(count, noted_ms))
-    return _rows(table, np.arange(first_number, first_number + count), episodes["device"], fields)
+    return _rows(table, numbers, episodes["device"], fields)
 
 
 def _spans(table: Table, rows: RowBatch, names: dict[TableColumn, str]) -> Spans:

@@ -54,9 +54,8 @@ class Outbox:
             noted_ms = self._node.world.clock.wall_ms()
 
             def writes() -> RowDifferences:
-                return compare_rows(
-                    self._table, [event_rows(self._table, events, first, noted_ms)], [], first, INT64_MAX
-                )
+                rows = event_rows(self._table, events, first + np.arange(len(events.episodes)), noted_ms)
+                return compare_rows(self._table, [rows], [], first, INT64_MAX)
 
             await store_differences(
                 self._services, self._table, await self._node.world.workers.run(writes, pool=Pool.LONG)

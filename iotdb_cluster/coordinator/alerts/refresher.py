@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from functools import partial
+from functools import cached_property, partial
 
 from iotdb_cluster.alerts.notices import Events
 from iotdb_cluster.alerts.plan import plan_alert
@@ -26,10 +26,11 @@ from iotdb_cluster.coordinator.alerts.permits import Permits
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries, job_session
 from iotdb_cluster.coordinator.alerts.quiet import QuietPeriod
 from iotdb_cluster.coordinator.alerts.readings import ReadingSource
+from iotdb_cluster.coordinator.alerts.removed_episodes import RemovedEpisodes
 from iotdb_cluster.coordinator.alerts.restored_rows import restored_rows
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.services import AlertServices
-from iotdb_cluster.coordinator.alerts.slices import SliceEvaluator
+from iotdb_cluster.coordinator.alerts.slices import NEWS_MS, SliceEvaluator
 from iotdb_cluster.coordinator.alerts.sweep import SHORT_TIME_MS, Change, Evaluation
 from iotdb_cluster.coordinator.alerts.unjudged import UnjudgedWatch
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
@@ -46,7 +47,7 @@ from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.table_sql.views.scopes import ViewLabels
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.alert_statements import definition_of
-from iotdb_cluster.tables.catalog import AlertRule
+from iotdb_cluster.tables.catalog import AlertRule, Table
 from iotdb_cluster.tables.layout import attribute_key
 
 RECENT_MS = tunable(900_000, tests=(20_000,))  # for which the leader remembers all spans
@@ -82,7 +83,6 @@ class AlertRefresher:
         self._queries = AlertQueries(services.refreshing, session, zone, session.client, source)
         self._search = DeviceSearch(self._queries, self._plan)
         self._store = EpisodeStore(services.refreshing, self._queries, binding)
-        self._outbox = None if binding.readings is None else Outbox(services.refreshing, alert, binding.readings)
         tag_columns = {tag.id: alert.columns.index(own) for tag, own in zip(source.tags, alert.tags, strict=False)}
         self._labels = ViewLabels(source, alert, tag_columns)
         self._permits = Permits(services)
@@ -181,22 +181,33 @@ class AlertRefresher:
         now = self._length(node.world.clock.wall_ms())
         return cutoff + min(self._length(EXPIRY_MARGIN_MS), max(0, now - cutoff) // 4)
 
-    async def _note(self, events: Events) -> None:
-        if self._outbox is None:
+    @property
+    def _events_table(self) -> Table:
+        if self.binding.readings is None:
             raise InvariantViolation("an alert was evaluated without its table of events")
+        return self.binding.readings
+
+    @cached_property
+    def _outbox(self) -> Outbox:
+        return Outbox(self._services.refreshing, self.binding.view, self._events_table)
+
+    @cached_property
+    def _removed(self) -> RemovedEpisodes:
+        return RemovedEpisodes(self._services.refreshing, self.binding.view, self._events_table)
+
+    async def _note(self, events: Events) -> None:
         self._wrote_events = True
         await self._outbox.append(events, max((delivery.number for delivery in self._rule.deliveries), default=0))
 
     async def _correct_events(self) -> None:
-        if self._outbox is not None:
-            events = await correcting_events(self._node.world.workers, self._queries, self.binding.view, self._outbox)
-            if len(events.episodes):
-                await self._confirm()
-                await self._note(events)
+        events = await correcting_events(self._node.world.workers, self._queries, self.binding.view, self._outbox)
+        if len(events.episodes):
+            await self._confirm()
+            await self._note(events)
 
     async def _upkeep(self) -> None:
-        if self._outbox is not None:
-            await self._outbox.trim(min((item.common_number for item in self._rule.deliveries), default=TIME_MAX))
+        await self._removed.trim(self._length(self._node.world.clock.wall_ms() - NEWS_MS))
+        await self._outbox.trim(min((item.common_number for item in self._rule.deliveries), default=TIME_MAX))
         alert = self._node.meta.state.tables.current(self.binding.view)
         await forget_obsolete_exemptions(self._queries, alert, self._plan.source, self._first_time())
 
@@ -316,6 +327,7 @@ class AlertRefresher:
             self._counters,
             self._labels,
             partial(restored_rows, node, self.binding),
+            self._removed,
             self._uploading,
         )
 

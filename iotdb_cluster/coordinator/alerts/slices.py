@@ -9,17 +9,19 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from iotdb_cluster.alerts.devices import DeviceGroup
-from iotdb_cluster.alerts.notices import Events, assign_notices, separate_keys
-from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, Spans, joined
+from iotdb_cluster.alerts.notices import Events, assign_notices, nearest_closed, separate_keys
+from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, Spans, joined, no_spans
 from iotdb_cluster.common.columns import BoolArray
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.episodes import EpisodeStore
 from iotdb_cluster.coordinator.alerts.groups import DeviceGroups
-from iotdb_cluster.coordinator.alerts.restored_rows import RestoredRows, are_restored
+from iotdb_cluster.coordinator.alerts.removed_episodes import RemovedEpisodes
+from iotdb_cluster.coordinator.alerts.restored_rows import are_restored
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.sweep import Change, Evaluation, Limits, Sweep, SweepResult
+from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS, GroupScope, ViewLabels
 from iotdb_cluster.tables.catalog import AlertRule
@@ -47,7 +49,8 @@ class SliceEvaluator:
     _confirm: Callable[[], Awaitable[None]]
     _counters: Counter[str]
     _labels: ViewLabels
-    _restored: Callable[[], list[RestoredRows]]
+    _restored: Callable[[], list[Selection]]
+    _removed: RemovedEpisodes
     uploading: set[str] = field(default_factory=set)
 
     async def evaluate_present(self, change: Change, device_count: int, *, is_history: bool) -> None:
@@ -117,7 +120,11 @@ class SliceEvaluator:
         if not (len(old) or len(new)):
             return
         is_live = change.high >= self._evaluation.last
-        arguments = group, old, new, is_live, is_history, self._restored()
+        restored, removed = self._restored(), no_spans()
+        if restored and len(new):
+            times = int(new["start"].min()), int(new["end"].max())
+            removed = await self._own(group, await self._removed.overlapping(*times))
+        arguments = group, old, new, is_live, is_history, restored, removed
         events = await self._evaluation.workers.run(self._events, *arguments, pool=Pool.LONG)
         if events.are_found_closed.any():
             latest = await self._store.overlapping(scope, self._evaluation.last, TIME_MAX)
@@ -126,19 +133,28 @@ class SliceEvaluator:
         if len(events.episodes):
             await self._note(events)
             await self._confirm()  # a later leader will thus find these events
+        await self._removed.keep(old, new, self._evaluation.rules.now - from_ms(NEWS_MS, self._precision))
         self._counters["computed"] += int(new["is_stored"].sum())
         self._counters["written"] += await self._store.replace(scope, group, old, new, self._evaluation.rules.recent)
 
     def _events(
-        self, group: DeviceGroup, old: Spans, new: Spans, is_live: bool, is_history: bool, restored: list[RestoredRows]
+        self,
+        group: DeviceGroup,
+        old: Spans,
+        new: Spans,
+        is_live: bool,
+        is_history: bool,
+        restored: list[Selection],
+        removed: Spans,
     ) -> Events:
         episodes, earlier = new[new["is_stored"]], old[old["is_stored"]]
         if not is_live:
             still_open = set(_open_episodes(earlier))
             self.uploading.update(name for name, start in _open_episodes(episodes) if (name, start) not in still_open)
-        are_news = self._are_news(group, episodes, is_live, is_history) & ~are_restored(
-            episodes, restored, self._labels
-        )
+        are_news = self._are_news(group, episodes, is_live, is_history)
+        if len(removed):
+            has_returned = nearest_closed(removed, episodes)[1] & (episodes["end"] != OPEN)
+            are_news &= ~(has_returned & are_restored(episodes, restored, self._labels))
         events = assign_notices(earlier, episodes, are_news)
         new[new["is_stored"]] = episodes
         return events

@@ -38,6 +38,20 @@ def test_episodes_that_come_back_are_not_told_again(mistake: str) -> None:
         trial.until_told(*told, ("f1", "ended"))
 
 
+@pytest.mark.slow
+def test_an_upload_just_before_the_mistake_is_told_after_its_undo() -> None:
+    with AlertTrial() as trial:
+        excursion(trial, "f1", 9 * HOUR)  # history, which is never told
+        trial.sql("CREATE ALERT warm ON rooms WHEN temp > -15 FOR 5m NOTIFY hook")
+        excursion(trial, "f2", 9 * HOUR)
+        number = slip(trial.sql, "DELETE FROM rooms")
+        trial.wait(MINUTE)
+        assert trial.told() == []
+        trial.sql(f"UNDO {number}")
+        trial.wait(MINUTE)
+        assert trial.told() == [("f2", "ended")]
+
+
 @pytest.fixture
 def pair() -> Iterator[LinkedClusters]:
     with LinkedClusters() as clusters:
