@@ -66,6 +66,13 @@ async def omit_ttl_unit(installation: Installation, rng: Random) -> None:
     await installation.edge.expect_refusal(f"ALTER {target} SET PROPERTIES TTL=365", "root", "with a TTL of 365ms")
 
 
+async def _is_held_for_undo(installation: Installation, name: str) -> bool:
+    """Return whether expired rows of a table are kept, and reported as kept, for a statement on it that has an undo."""
+    numbers = (await installation.edge.nodetool("erase-expired", dry_run=True)).get("undo_numbers", ())
+    records = await installation.edge.records("SHOW UNDO") if numbers else []
+    return any(record["Number"] in numbers and name in record["Statement"] for record in records)
+
+
 @step(0.5, changes=Subject.TTL | Subject.SIDE_TABLES, needs=BOTH_ENDS, is_simulated=True)
 async def outlast_grace(installation: Installation, rng: Random) -> None:
     """Keep a shorter TTL for its whole grace period. A longer one must then bring no row back."""
@@ -75,9 +82,10 @@ async def outlast_grace(installation: Installation, rng: Random) -> None:
     await asyncio.sleep(GRACE_S + UNCOUNTED_S_MAX)
     await table.set_ttl(table.ttl_ms + AGE_MS)
     cutoff = installation.now_ms() - table.ttl_ms
-    if rows := await installation.edge.select(f"SELECT * FROM cold.{table.name} WHERE time < {cutoff}"):
-        raise Violation("expired rows are not erased after the grace period", rows)
+    rows = await installation.edge.select(f"SELECT * FROM cold.{table.name} WHERE time < {cutoff}")
     await table.set_ttl(table.ttl_ms)
+    if rows and not await _is_held_for_undo(installation, table.name):
+        raise Violation("expired rows are not erased after the grace period", rows)
 
 
 @step(2, changes=Subject.CLOCKS | Subject.TTL, needs=Subject.TABLE | Subject.MEMBERS, is_simulated=True)
