@@ -32,7 +32,7 @@ from iotdb_cluster.tables.catalog import AlertRule
 BACKLOG_MS = tunable(3_000, tests=(1,))  # of each round; then the present is evaluated
 SLICE_MS = 1_000  # a slice that takes less is followed by a longer one
 FIRST_SLICE_LENGTH_MS = tunable(6 * HOUR_MS, tests=(15_000,))
-SLICE_GROWTH_MAX = tunable(8, tests=(1,))
+SLICE_GROWTH_MAX = tunable(8, tests=(2,))
 EMPTY_LENGTHS_MAX = 64  # a longer time without rows is a slice of its own, or its reads would often be divided
 SCOPED_RANGES_MAX = 32  # changes of some devices; beyond that, the closest share their queries
 
