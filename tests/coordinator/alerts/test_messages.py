@@ -37,7 +37,7 @@ def problems(trial: AlertTrial) -> list[str]:
 
 
 def waiting_events(trial: AlertTrial) -> int:
-    services = trial.nodes[1].coordinator.link_services.refreshing
+    services = trial.nodes[1].coordinator.alerts.services
     events = read_events(services, trial.state().tables.get("plant", "warm"), 0, 1_000)
     return len(trial.run(asyncio.wait_for(trial.simulation.spawn_on("node1", events), 10)))
 
