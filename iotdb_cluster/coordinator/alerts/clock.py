@@ -13,7 +13,8 @@ from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
 from iotdb_cluster.coordinator.alerts.schedule import Schedule
 from iotdb_cluster.coordinator.alerts.services import AlertServices
-from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
+from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup
+from iotdb_cluster.coordinator.views.jobs import SOURCE_FAILS
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.table_sql.views.analysis import plan_rollup
@@ -86,5 +87,7 @@ class AlertClock:
             if refreshed_ms not in self._restart:
                 self._windows_end = windows.bounds(from_ms(refreshed_ms - self._wait_ms, precision))[0]
         if (end := self._windows_end) is None:
+            if self._services.jobs.has_lasting_error(self._plan.source.id):  # statements must not wait for a round
+                raise RollupStopped(SOURCE_FAILS)
             return None
         return Clock(end, max(now, end) + ahead, hidden_from=end)

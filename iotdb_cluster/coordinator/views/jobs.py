@@ -399,6 +399,9 @@ class RollupJobs:
             return False
         return bool(progress.failure and progress.failure.is_lasting) or self._is_failing(self._upstream(progress))
 
+    def has_lasting_error(self, view_id: int) -> bool:
+        return self._is_failing(self.progress.get(view_id))
+
     def hindrance(self, progress: ViewProgress) -> str | None:
         """Return why a view or an alert misses new rows, apart from an error of its own."""
         if self._is_failing(self._upstream(progress)):

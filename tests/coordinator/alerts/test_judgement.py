@@ -196,6 +196,18 @@ def test_mutes_restarts_and_lateness_follow_the_windows_of_a_view(trial: AlertTr
     assert len(trial.told()) == 2
 
 
+def test_an_alert_fails_if_its_view_is_stopped_after_a_restart(trial: AlertTrial) -> None:
+    sql = trial.sql
+    sql("CREATE MATERIALIZED VIEW loads AS SELECT date_bin(1m, time) AS time, max(load) AS peak FROM rooms GROUP BY 1")
+    sql("CREATE ALERT high ON loads WHEN peak > 5")
+    sql("ALTER TABLE rooms DROP COLUMN load")
+    trial.restart_all()
+    trial.wait(10 * SECOND)
+    assert sql("SELECT state FROM information_schema.alerts") == [("FAILING",)]
+    sql("UNDO 1")
+    assert episodes(trial, "high", "time") == []
+
+
 def test_a_silence_counts_only_within_its_hours(trial: AlertTrial) -> None:
     zone = ZoneInfo("Asia/Kathmandu")
     today = datetime.fromtimestamp(trial.now / 1000, UTC).astimezone(zone).replace(hour=0, minute=0, second=0)
