@@ -40,6 +40,10 @@ def listed_names(devices: DeviceList, positions: Int64Array) -> Array:
     return names_of([column_of(devices.labels[tag.name].take(indexes)) for tag in devices.table.tags], len(positions))
 
 
+def all_names(devices: DeviceList) -> set[str]:
+    return set(listed_names(devices, np.arange(len(devices))))
+
+
 def tags_of(names: Sequence[str] | Array, tag_count: int) -> list[Column]:
     if not len(names):
         return [Column.of(DataType.TEXT, [])] * tag_count

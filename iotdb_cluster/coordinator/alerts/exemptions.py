@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-import numpy as np
-
-from iotdb_cluster.alerts.devices import DeviceGroup, listed_names
+from iotdb_cluster.alerts.devices import DeviceGroup, all_names
 from iotdb_cluster.alerts.spans import TIME_MAX
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.coordinator.alerts.episodes import read_episodes
@@ -34,7 +32,7 @@ async def count_devices(
 
     def steps(reader: TableReader) -> Steps[set[str]]:
         devices = yield from reader.devices(source, DeviceFilter({}, {tag.name for tag in source.tags}))
-        return set(listed_names(devices, np.arange(len(devices))))
+        return all_names(devices)
 
     run = queries.node.world.workers.run
     names = await queries.scan(source, ALL_GROUPS, steps)

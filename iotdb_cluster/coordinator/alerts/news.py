@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC
-
 import numpy as np
 
 from iotdb_cluster.alerts.devices import tags_of
@@ -14,7 +12,7 @@ from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.coordinator.alerts.episodes import read_episodes
 from iotdb_cluster.coordinator.alerts.outbox import Outbox
-from iotdb_cluster.coordinator.alerts.queries import AlertQueries, job_session
+from iotdb_cluster.coordinator.alerts.queries import own_queries
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.alerts.slices import TIMELY_MS
 from iotdb_cluster.coordinator.views.services import RefreshServices
@@ -75,8 +73,7 @@ async def read_events(services: AlertServices, alert: Table, after: int, count: 
 async def read_open_episodes(services: RefreshServices, alert: Table) -> list[Episode]:
     """Return the open episodes that have been news."""
     node = services.node
-    session = job_session(alert, node.meta.state.auth.administrator)
-    queries = AlertQueries(services, session, UTC, session.client, alert)
+    queries = own_queries(services, alert, alert)
     spans = await read_episodes(queries, alert, ALL_GROUPS, (-TIME_MAX, TIME_MAX), OPEN)
 
     def converted() -> list[Episode]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from datetime import UTC
 from functools import partial
 
 import numpy as np
@@ -12,7 +11,7 @@ from iotdb_cluster.alerts.rows import event_rows, stored_events
 from iotdb_cluster.common.columns import Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.time_units import DAY_MS
-from iotdb_cluster.coordinator.alerts.queries import AlertQueries, job_session
+from iotdb_cluster.coordinator.alerts.queries import own_queries
 from iotdb_cluster.coordinator.views.job_io import store_differences
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.runtime.world import Pool
@@ -37,8 +36,7 @@ class Outbox:
         self._node = services.node
         self._table = table
         self._lock = services.slice_lock(alert.id)
-        session = job_session(alert, self._node.meta.state.auth.administrator)
-        self._queries = AlertQueries(services, session, UTC, session.client, table)
+        self._queries = own_queries(services, alert, table)
         self._next_number = 0
 
     async def _number(self, query: str, last: int = INT64_MAX) -> int:

@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
-from datetime import tzinfo
+from datetime import UTC, tzinfo
 from functools import partial
 
+import numpy as np
 import pyarrow as pa
 
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.common.columns import RowBatch
+from iotdb_cluster.common.columns import BoolArray, Column, RowBatch
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
@@ -34,6 +35,12 @@ from iotdb_cluster.tables.scans.interface import DeviceFilter, DeviceList, ListF
 def job_session(alert: Table, user: str, zone: str = "Z") -> Session:
     """Return the session in which the background work of an alert runs."""
     return Session(0, user, zone, f"alert {alert.full_name}", CURRENT_DIALECT, tables=True, database=alert.database)
+
+
+def is_true(condition: Column) -> BoolArray:
+    """Return the rows in which a query's condition is true, and so neither false nor null."""
+    holds: BoolArray = condition.mask() & np.asarray(condition.values, np.bool_)
+    return holds
 
 
 class _RecurringReader(ScopedReader):
@@ -129,3 +136,9 @@ class AlertQueries:
             )
             batches = await fetch_all(result, account, "the rows of an alert")
             return await node.world.workers.run(convert, batches, pool=Pool.LONG)
+
+
+def own_queries(services: RefreshServices, alert: Table, table: Table) -> AlertQueries:
+    """Return the queries that read an alert's episodes or its events, which run as the administrator."""
+    session = job_session(alert, services.node.meta.state.auth.administrator)
+    return AlertQueries(services, session, UTC, session.client, table)

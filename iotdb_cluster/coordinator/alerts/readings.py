@@ -15,7 +15,7 @@ from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch
 from iotdb_cluster.common.limits import INT64_MIN, MIB
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+from iotdb_cluster.coordinator.alerts.queries import AlertQueries, is_true
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.table_sql.views.scopes import ALL_GROUPS
 from iotdb_cluster.tables.arrays import column_of, integer_array, single_array, to_arrow, to_int64
@@ -151,7 +151,7 @@ class ReadingSource:
     def _readings(self, rows: _Rows, batches: list[RowBatch]) -> Readings:
         result = concat_rows(batches)
         _, when, is_null, until, worst, *margins = result[np.argsort(np.asarray(result.columns[0].values))].columns
-        breaches = np.asarray(when.values) & when.mask()
+        breaches = is_true(when)
         margin = np.full(len(breaches), -np.inf) if margins else np.zeros(len(breaches))
         for column in margins:
             margin = np.fmax(margin, np.where(column.mask(), np.asarray(column.values), np.nan))
@@ -159,7 +159,7 @@ class ReadingSource:
             rows.positions,
             rows.times,
             breaches,
-            np.asarray(until.values) & until.mask() & ~breaches,
+            is_true(until) & ~breaches,
             margin,
             _cells(worst),
         )

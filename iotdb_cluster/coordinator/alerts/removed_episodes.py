@@ -7,15 +7,13 @@ their worst values. Each has its negated end as its number, so no receiver gets 
 
 from __future__ import annotations
 
-from datetime import UTC
-
 import numpy as np
 
 from iotdb_cluster.alerts.notices import Events, nearest_closed
 from iotdb_cluster.alerts.rows import event_rows, stored_events
 from iotdb_cluster.alerts.spans import OPEN, TIME_MAX, Spans, no_spans
 from iotdb_cluster.common.columns import RowBatch
-from iotdb_cluster.coordinator.alerts.queries import AlertQueries, job_session
+from iotdb_cluster.coordinator.alerts.queries import own_queries
 from iotdb_cluster.coordinator.views.job_io import store_differences
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.runtime.world import Pool
@@ -32,8 +30,7 @@ class RemovedEpisodes:
         self._services = services
         self._node = services.node
         self._table = table
-        session = job_session(alert, self._node.meta.state.auth.administrator)
-        self._queries = AlertQueries(services, session, UTC, session.client, table)
+        self._queries = own_queries(services, alert, table)
 
     async def keep(self, old: Spans, new: Spans, first_end: int) -> None:
         """Store the `old` episodes that no `new` one overlaps, if any statement can be undone."""

@@ -11,7 +11,7 @@ from iotdb_cluster.common.columns import RowBatch, concat_rows
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, unite
 from iotdb_cluster.common.time_units import DAY_MS
-from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+from iotdb_cluster.coordinator.alerts.queries import AlertQueries, is_true
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.tables.arrays import integer_array
 from iotdb_cluster.tables.catalog import Category, Table
@@ -51,7 +51,7 @@ class Schedule:
         def pauses(batches: list[RowBatch]) -> Intervals:
             numbers, counts = concat_rows(batches).columns
             is_paused = np.ones(len(times) + 2, np.bool_)  # also before and after those times
-            is_paused[np.asarray(numbers.values) + 1] = ~(counts.mask() & np.asarray(counts.values))
+            is_paused[np.asarray(numbers.values) + 1] = ~is_true(counts)
             edges = [-TIME_MAX, *(np.flatnonzero(np.diff(is_paused)) * step + times[0]).tolist(), TIME_MAX]
             return tuple((first, stop - 1) for first, stop in zip(edges[::2], edges[1::2], strict=True))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from iotdb_cluster.alerts.devices import listed_names, names_of
+from iotdb_cluster.alerts.devices import all_names, listed_names, names_of
 from iotdb_cluster.alerts.plan import FLOATS, AlertPlan
 from iotdb_cluster.alerts.spans import EpisodeRules
 from iotdb_cluster.common.columns import BoolArray, RowBatch
@@ -83,7 +83,7 @@ class DeviceSearch:
 
         def steps(reader: TableReader) -> Steps[set[str]]:
             devices = yield from self._devices(reader, low, high)
-            return set(listed_names(devices, np.arange(len(devices))))
+            return all_names(devices)
 
         try:
             return await self._queries.select(self._plan.search, self._source, scope, (low, high), self._names)
@@ -111,7 +111,7 @@ class DeviceSearch:
             devices = yield from self._devices(reader, first * length, last * length - 1)
             count = last + 1 - first
             if not len(devices) or count > WINDOWS_MAX or count * len(devices) > CELLS_MAX:
-                return set(listed_names(devices, np.arange(len(devices))))
+                return all_names(devices)
             has_readings = yield from self._presence(reader, devices, first * length, length, count)
             falls_silent = (has_readings[:, :-1] & ~has_readings[:, 1:]).any(axis=1)
             return set(listed_names(devices, np.flatnonzero(falls_silent)))

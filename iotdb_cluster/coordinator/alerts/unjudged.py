@@ -14,13 +14,13 @@ import pyarrow as pa
 from iotdb_cluster.alerts.devices import DeviceGroup, listed_names, tags_of
 from iotdb_cluster.alerts.plan import FLOATS, AlertPlan
 from iotdb_cluster.cluster.transport import UnjudgedDevices
-from iotdb_cluster.common.columns import BoolArray, Column, Int64Array, RowBatch, concat_rows
+from iotdb_cluster.common.columns import BoolArray, Int64Array, RowBatch, concat_rows
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.common.wording import count_of
 from iotdb_cluster.coordinator.alerts.clock import Clock
-from iotdb_cluster.coordinator.alerts.queries import AlertQueries
+from iotdb_cluster.coordinator.alerts.queries import AlertQueries, is_true
 from iotdb_cluster.query.requests import Steps
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.errors import shorten
@@ -77,11 +77,6 @@ def _latest(reader: TableReader, source: Table, columns: Sequence[TableColumn], 
     return latest
 
 
-def _is_true(column: Column) -> BoolArray:
-    is_true: BoolArray = column.mask() & np.asarray(column.values, np.bool_)
-    return is_true
-
-
 class _Search:
     """Judges the latest values of each device. `source` has the present names and columns of the plan's source."""
 
@@ -126,14 +121,14 @@ class _Search:
         _, when, is_null, *limits = results[np.argsort(np.asarray(results.columns[0].values))].columns
         for field, other in self._variants:
             yield f"the values of {field.name} go to {other.name}", latest.times[other.id] > latest.times[field.id]
-        is_doubtful = (self._reading_times(latest) > INT64_MIN) & ~_is_true(when)
+        is_doubtful = (self._reading_times(latest) > INT64_MIN) & ~is_true(when)
         if error is not None:
             yield f"the condition fails ({shorten(error.message)})", is_doubtful & ~when.mask() & ~is_null.mask()
-        is_unknown = is_doubtful & _is_true(is_null)
+        is_unknown = is_doubtful & is_true(is_null)
         for name, is_missing in zip(plan.limits, limits, strict=True):
             label = self._columns[plan.source.by_name[name].id]
             is_set = column_of(latest.devices.labels[label.name]).mask()  # even `limit IS NOT NULL` reads the number
-            yield f"{label.name} is missing or not a number", _is_true(is_missing) & (is_unknown | is_doubtful & is_set)
+            yield f"{label.name} is missing or not a number", is_true(is_missing) & (is_unknown | is_doubtful & is_set)
         for field in (self._columns[field.id] for field in plan.fields):
             values = column_of(latest.values[field.id])
             if "OR" not in plan.keywords:  # otherwise the device's other fields are still watched
