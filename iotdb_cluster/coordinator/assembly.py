@@ -69,7 +69,7 @@ from iotdb_cluster.coordinator.undo.runner import UndoRunner
 from iotdb_cluster.coordinator.undo.statements import UndoStatements
 from iotdb_cluster.coordinator.views.creation import RollupStatements
 from iotdb_cluster.coordinator.views.history import HistoryStatements
-from iotdb_cluster.coordinator.views.jobs import RollupJobs
+from iotdb_cluster.coordinator.views.jobs import DerivedTableJobs
 from iotdb_cluster.coordinator.views.saved_queries import SavedQueryStatements
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.source_changes import SourceChangeGuard, view_field_types
@@ -139,7 +139,7 @@ class Coordinator:
         continuous = ContinuousQueryRunner(
             node, scheduler, queries, lambda: maintenance.gossip.median_clock_ms(node.registered), self._next_query_id
         )
-        rollup_guard = SourceChangeGuard(node, queries, self._next_query_id)
+        source_guard = SourceChangeGuard(node, queries, self._next_query_id)
         delete_warning = partial(tree_delete_warning, node)
         statements = TreeStatements(
             node,
@@ -148,13 +148,13 @@ class Coordinator:
             queries,
             *executors,
             continuous,
-            rollup_guard.before_tree_ttl,
+            source_guard.before_tree_ttl,
             delete_warning,
             self._prepare_erasure,
             audit,
         )
         self._postgres_writer: PostgresWriter | None = None
-        tables = self._table_executors(services, writes, statements, scheduler, rollup_guard)
+        tables = self._table_executors(services, writes, statements, scheduler, source_guard)
         self._create_port(services, writes, statements, tables, mqtt_clients)
         ReceiptExpiry(node)
         serve_certificate_checks(node)
@@ -217,8 +217,8 @@ class Coordinator:
         refreshing = RefreshServices(
             node, scheduler, self.queries, queries, services.catalog, self.changes, writes, self._next_query_id
         )
-        self.rollup_jobs = RollupJobs(refreshing)
-        self.alerts = AlertComponents(refreshing, self.rollup_jobs, self._free_bytes)
+        self.derived_jobs = DerivedTableJobs(refreshing)
+        self.alerts = AlertComponents(refreshing, self.derived_jobs, self._free_bytes)
         saved_queries = SavedQueryStatements(node, queries)
         devices = DeviceStatements(services, self.changes, queries, self.privileges, self._resends)
         definitions = DefinitionStatements(

@@ -117,7 +117,7 @@ def holder_facts(auth: AuthState, holder: Holder) -> set[Fact]:
 
 def table_facts(table: Table) -> set[Fact]:
     facts: set[Fact] = {TableName(table.name), *(TagName(place, tag.name) for place, tag in enumerate(table.tags))}
-    definition = table.rollup or table.query
+    definition = table.derivation or table.query
     return facts if definition is None else facts | {ViewQuery(definition.revision)}
 
 

@@ -28,8 +28,8 @@ def replace_rule(old: AlertRule, new: AlertRule) -> AlertRule:
 
 def trim_deliveries(dumped_table: Sequence[Any]) -> None:
     """Remove the unused fields of level 12 from a dumped table's deliveries, so that all nodes dump the same state."""
-    rollup = dumped_table[Table.__struct_fields__.index("rollup")]
-    for delivery in rollup["alert"]["deliveries"] if rollup and rollup.get("alert") else ():
+    derivation = dumped_table[Table.__struct_fields__.index("derivation")]
+    for delivery in derivation["alert"]["deliveries"] if derivation and derivation.get("alert") else ():
         if not any(delivery[LEVEL_11_DELIVERY_FIELDS:]):
             del delivery[LEVEL_11_DELIVERY_FIELDS:]
 

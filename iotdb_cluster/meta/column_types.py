@@ -15,7 +15,7 @@ def with_column_type(table: Table, name: str, kind: ClientType) -> Table:
     """Return the table as ALTER COLUMN leaves it. Raises CallerError unless the type is the same or wider."""
     if table.alert:
         raise semantic_error(f"'{table.full_name}' is an alert, whose types cannot be changed")
-    if table.rollup is not None:
+    if table.derivation is not None:
         advice = "widen the column of its source, or use CREATE OR REPLACE MATERIALIZED VIEW"
         raise semantic_error(f"'{table.full_name}' is a materialized view, whose query determines its types: {advice}")
     if table.query is not None:

@@ -15,7 +15,7 @@ from msgspec import structs
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.table_paths import TABLE_PATH_PREFIX
 from iotdb_cluster.meta.databases import DatabaseRegistry
-from iotdb_cluster.meta.rollups import NO_SOURCE
+from iotdb_cluster.meta.derived_tables import NO_SOURCE
 from iotdb_cluster.meta.saved_queries import with_sources_moved, without_unset_fields
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.meta.templates import Template, TemplateRegistry
@@ -176,14 +176,14 @@ def _relocate(table: Table, new_id: int, database: str, stored_ids: dict[int, in
 
     A materialized view is stopped unless the rows of its source are restored too: a refresh would delete its own.
     """
-    if (rollup := table.rollup) is not None:
-        source_id = stored_ids.get(rollup.source_id, NO_SOURCE)
-        rollup = structs.replace(rollup, source_database=database, source_id=source_id)
-        if rollup.alert:  # the alert that it is a copy of may still be running
-            rollup = structs.replace(rollup, alert=structs.replace(rollup.alert, is_paused=True))
+    if (derivation := table.derivation) is not None:
+        source_id = stored_ids.get(derivation.source_id, NO_SOURCE)
+        derivation = structs.replace(derivation, source_database=database, source_id=source_id)
+        if derivation.alert:  # the alert that it is a copy of may still be running
+            derivation = structs.replace(derivation, alert=structs.replace(derivation.alert, is_paused=True))
     if database != table.database:
         table = structs.replace(table, line_source=None, imported_from="")
-    return structs.replace(table, id=new_id, database=database, rollup=rollup)
+    return structs.replace(table, id=new_id, database=database, derivation=derivation)
 
 
 def _refusal(text: str) -> CallerError:

@@ -15,7 +15,7 @@ from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.named_records import NamedRecords
 from iotdb_cluster.meta.table_catalog import TableCatalog
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.changes import DefineRollup
+from iotdb_cluster.tables.changes import DefineDerivedTable
 from iotdb_cluster.tables.errors import semantic_error
 
 RECEIVERS_MAX = 100
@@ -69,10 +69,10 @@ class Receivers(NamedRecords[Receiver]):
         for name in names:
             (self if name in kept else visible).named(name)
 
-    def check_definition(self, auth: AuthState, catalog: TableCatalog, change: DefineRollup) -> None:
+    def check_definition(self, auth: AuthState, catalog: TableCatalog, change: DefineDerivedTable) -> None:
         """Repeat `check_notifiable` for the definition of an alert, which a REVOKE or a DROP may have overtaken."""
-        if rule := change.rollup.alert:
-            owner = auth.administrator if change.rollup.owner is None else change.rollup.owner
+        if rule := change.derivation.alert:
+            owner = auth.administrator if change.derivation.owner is None else change.derivation.owner
             self.check_notifiable(auth, owner, rule.receivers, catalog.get(change.database, change.table))
 
     def granted_to(self, holder: Holder) -> list[str]:

@@ -18,7 +18,7 @@ from iotdb_cluster.common.limits import (
     TABLES_MAX,
 )
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.meta import alerts, rollups, saved_queries
+from iotdb_cluster.meta import alerts, derived_tables, saved_queries
 from iotdb_cluster.meta.alerts import trim_deliveries
 from iotdb_cluster.meta.column_types import with_column_type, with_wider_fields
 from iotdb_cluster.meta.kept_table import KEPT_TABLE
@@ -27,8 +27,8 @@ from iotdb_cluster.tables import changes
 from iotdb_cluster.tables.catalog import (
     DEFAULT_POLICY,
     INFORMATION_SCHEMA,
+    INTERNAL_SUFFIX,
     KEPT_DATABASE,
-    READINGS_SUFFIX,
     TIME_COLUMN,
     Category,
     Database,
@@ -116,14 +116,14 @@ class TableCatalog:
         """Return the table whose rows are in the hidden database with this path, or nothing."""
         return [table for table in self.all_tables() if table.storage_path == storage_path]
 
-    def materialized_views(self) -> list[Table]:
+    def derived_tables(self) -> list[Table]:
         """Return the materialized views and the alerts of all databases, oldest first."""
-        views = [table for tables in self._tables.values() for table in tables.values() if table.rollup is not None]
+        views = [table for tables in self._tables.values() for table in tables.values() if table.derivation is not None]
         return sorted(views, key=lambda view: view.id)
 
     def alerts(self) -> list[Table]:
         """Return the alerts of all databases, oldest first."""
-        return [table for table in self.materialized_views() if table.alert]
+        return [table for table in self.derived_tables() if table.alert]
 
     def saved_queries(self) -> list[Table]:
         """Return the saved queries of all databases."""
@@ -145,11 +145,15 @@ class TableCatalog:
 
     def source_of(self, table: Table) -> Table | None:
         """Return the source of a materialized view, or None if it was dropped or the table is not such a view."""
-        return None if table.rollup is None else self.by_id(table.rollup.source_database, table.rollup.source_id)
+        return (
+            None
+            if table.derivation is None
+            else self.by_id(table.derivation.source_database, table.derivation.source_id)
+        )
 
-    def readings_of(self, view: Table) -> Table | None:
+    def internal_table_of(self, view: Table) -> Table | None:
         """Return the internal table with the last readings of a view's counters or an alert's events, if any."""
-        return self.get(view.database, view.name + READINGS_SUFFIX)
+        return self.get(view.database, view.name + INTERNAL_SUFFIX)
 
     def ttl_for(self, table: Table, ttl_ms: int | None) -> int | None:
         """Return the TTL that a table gets if it is set to `ttl_ms`, which may be `DEFAULT_TTL`."""
@@ -170,10 +174,10 @@ class TableCatalog:
             return [], None
         if isinstance(change, changes.CreateTable):
             return self._create_table(change, keeps_backslashes)
-        if isinstance(change, changes.DefineRollup):
-            return self._define_rollup(change)
-        if isinstance(change, changes.DefineReadings):
-            return self._define_readings(change)
+        if isinstance(change, changes.DefineDerivedTable):
+            return self._define_derived_table(change)
+        if isinstance(change, changes.DefineInternalTable):
+            return self._define_internal_table(change)
         if isinstance(change, changes.DefineView):
             return self._define_view(change)
 
@@ -187,9 +191,9 @@ class TableCatalog:
             if (view := self.by_id(change.database, change.table_id)) is not None and view.alert:
                 self._store(_with_source_tags(view, change.tags))
             return [], None
-        if isinstance(change, changes.RollupStateChange):
-            if (view := self.by_id(change.database, change.table_id)) is not None and view.rollup is not None:
-                self._store(structs.replace(view, rollup=rollups.record_state(view.rollup, change)))
+        if isinstance(change, changes.DerivedStateChange):
+            if (view := self.by_id(change.database, change.table_id)) is not None and view.derivation is not None:
+                self._store(structs.replace(view, derivation=derived_tables.record_state(view.derivation, change)))
             return [], None
 
         if isinstance(change, changes.DeclareLines):
@@ -328,27 +332,29 @@ class TableCatalog:
         else:
             del self._by_spelling[key]
 
-    def _define_rollup(self, change: changes.DefineRollup) -> tuple[list[Table], Table | None]:
+    def _define_derived_table(self, change: changes.DefineDerivedTable) -> tuple[list[Table], Table | None]:
         old = self.get(change.database, change.table)
         if old is not None and change.replace and not change.if_not_exists:
-            extended = _with_query_fields(old, change.columns) if change.may_add_fields and old.rollup else old
-            view = self._store(rollups.replace_query(extended, change, self.source_of))
-            inherits = old.rollup and rollups.inherits_readings(old.rollup, change.rollup, self.source_of(view))
-            if inherits or (readings := self._remove(old.database, old.name + READINGS_SUFFIX)) is None:
+            extended = _with_query_fields(old, change.columns) if change.may_add_fields and old.derivation else old
+            view = self._store(derived_tables.replace_query(extended, change, self.source_of))
+            inherits = old.derivation and derived_tables.inherits_readings(
+                old.derivation, change.derivation, self.source_of(view)
+            )
+            if inherits or (internal := self._remove(old.database, old.name + INTERNAL_SUFFIX)) is None:
                 return [old], view
-            return [old, readings], view
+            return [old, internal], view
         self._check_view_count(int(old is None))
         ttl_ms = self._ttl(change.database, change.ttl_ms, True)  # it is meant to outlive the database's raw data
         fields = change.database, change.table, change.columns, ttl_ms, change.comment
         _, new = self._create_table(changes.CreateTable(*fields, if_not_exists=change.if_not_exists), True)
-        return [], None if new is None else self._store(structs.replace(new, rollup=change.rollup))
+        return [], None if new is None else self._store(structs.replace(new, derivation=change.derivation))
 
-    def _define_readings(self, change: changes.DefineReadings) -> tuple[list[Table], Table | None]:
+    def _define_internal_table(self, change: changes.DefineInternalTable) -> tuple[list[Table], Table | None]:
         if (view := self.by_id(change.database, change.table_id)) is None:
             return [], None
-        old = self.readings_of(view)
-        empty = Table(view.database, view.name + READINGS_SUFFIX, (), self._last_id + 1)
-        new = rollups.with_reading_columns(old or empty, change.columns) if change.columns else None
+        old = self.internal_table_of(view)
+        empty = Table(view.database, view.name + INTERNAL_SUFFIX, (), self._last_id + 1)
+        new = derived_tables.with_internal_columns(old or empty, change.columns) if change.columns else None
         if new is not None:
             self._last_id = max(self._last_id, self._store(new).id)
         elif old is not None:
@@ -394,9 +400,9 @@ class TableCatalog:
     def set_notified(self, alert: Table, receiver: str, *, is_notified: bool) -> None:
         """Add a receiver to an alert, or remove it."""
         alert = self.current(alert)
-        if alert.rollup is not None and alert.alert is not None:
+        if alert.derivation is not None and alert.alert is not None:
             rule = alerts.with_receiver(alert.alert, receiver, is_notified)
-            self._store(structs.replace(alert, rollup=structs.replace(alert.rollup, alert=rule)))
+            self._store(structs.replace(alert, derivation=structs.replace(alert.derivation, alert=rule)))
 
     def adopt_views(self, view_ids: Collection[int], user: str) -> None:
         """Reverse `disown`, except for views that have had another owner since."""
@@ -431,7 +437,7 @@ class TableCatalog:
             raise unknown_table(change.database, change.table)
         if change.only_view and old.alert:
             raise semantic_error(f"'{old.full_name}' is an alert: write ALERT instead of VIEW")
-        if change.only_view and old.rollup is not None:
+        if change.only_view and old.derivation is not None:
             raise semantic_error(f"'{old.full_name}' is a materialized view: write MATERIALIZED VIEW instead of VIEW")
         if change.only_view and old.has_storage:
             raise semantic_error(f"'{old.full_name}' is a table, not a view")
@@ -453,17 +459,17 @@ class TableCatalog:
 
         # A view's last readings are found by its name, so they must follow a rename. After a drop they are returned as
         # removed, which drops their storage too.
-        if frees_name and (readings := self._remove(old.database, old.name + READINGS_SUFFIX)) is not None:
+        if frees_name and (internal := self._remove(old.database, old.name + INTERNAL_SUFFIX)) is not None:
             if new is None:
-                return [old, readings], None
-            self._store(structs.replace(readings, name=new.name + READINGS_SUFFIX))
+                return [old, internal], None
+            self._store(structs.replace(internal, name=new.name + INTERNAL_SUFFIX))
         return [old], new
 
     def _record_renamed_source(self, source: Table) -> None:
         """Tell the views that keep readings of a table its new names. No view keeps any before cluster level 11."""
-        for view in self.materialized_views():
-            if view.rollup and view.rollup.source_id == source.id and self.readings_of(view) is not None:
-                self._store(structs.replace(view, rollup=rollups.with_latest_names(view.rollup, source)))
+        for view in self.derived_tables():
+            if view.derivation and view.derivation.source_id == source.id and self.internal_table_of(view) is not None:
+                self._store(structs.replace(view, derivation=derived_tables.with_latest_names(view.derivation, source)))
 
     def _alter_table(self, table: Table, change: changes.TableChange) -> Table:
         """Return a table's definition after a change, without storing it. Raises CallerError if it is refused."""
@@ -471,7 +477,7 @@ class TableCatalog:
             # The refusals for views come first, because the general cases below match the same changes.
             case changes.AddColumns() | changes.DropColumn() if table.alert:
                 raise semantic_error(f"'{table.full_name}' is an alert: its source determines its columns")
-            case changes.AddColumns() | changes.DropColumn() if table.rollup is not None:
+            case changes.AddColumns() | changes.DropColumn() if table.derivation is not None:
                 raise semantic_error(f"'{table.full_name}' is a materialized view: its query determines its columns")
             case changes.AddColumns() | changes.DropColumn() | changes.SetTableTtl() if table.query is not None:
                 text = "its query determines its columns and rows, so use CREATE OR REPLACE VIEW"
@@ -527,7 +533,7 @@ class TableCatalog:
                 text = f"'{existing.full_name}' already exists: restore into another database with --as"
                 raise table_error(TableStatus.TABLE_ALREADY_EXISTS, text)
         self._check_table_count(len(tables))
-        self._check_view_count(sum(table.rollup is not None for table in tables))
+        self._check_view_count(sum(table.derivation is not None for table in tables))
         self._check_saved_query_count(sum(table.query is not None for table in tables))
 
     def _check_table_count(self, added: int) -> None:
@@ -539,7 +545,7 @@ class TableCatalog:
             raise semantic_error(f"the limit of {limit} views with a query is reached: drop some")
 
     def _check_view_count(self, added: int) -> None:
-        if added and len(self.materialized_views()) + added > MATERIALIZED_VIEWS_MAX:
+        if added and len(self.derived_tables()) + added > MATERIALIZED_VIEWS_MAX:
             raise semantic_error(f"the limit of {MATERIALIZED_VIEWS_MAX} materialized views is reached: drop some")
 
     def add_restored(self, database: Database, tables: Sequence[Table]) -> None:
@@ -576,8 +582,8 @@ class TableCatalog:
             _trim(database, [[]])
         for table in dumped["tables"]:
             trim_deliveries(table)
-            if (rollup := table[-3]) is not None and not rollup["missed"]:  # level 6 does not have this field
-                del rollup["missed"]
+            if (derivation := table[-3]) is not None and not derivation["missed"]:  # level 6 does not have this field
+                del derivation["missed"]
             _trim(table, [[]])  # the earlier labels
             _trim(table, [None])  # the saved query
             _trim(table, [None])  # the materialized view
@@ -649,8 +655,8 @@ def _check_column(table: Table, column: TableColumn) -> None:
 
 
 def with_owner(view: Table, owner: str) -> Table:
-    if view.rollup is not None:
-        return structs.replace(view, rollup=structs.replace(view.rollup, owner=owner))
+    if view.derivation is not None:
+        return structs.replace(view, derivation=structs.replace(view.derivation, owner=owner))
     return view if view.query is None else structs.replace(view, query=structs.replace(view.query, owner=owner))
 
 

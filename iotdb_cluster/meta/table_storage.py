@@ -20,7 +20,7 @@ from iotdb_cluster.tables.changes import (
     CreateDatabase,
     CreateKeptTable,
     CreateLineDatabase,
-    DefineRollup,
+    DefineDerivedTable,
     DropDatabase,
     DropTable,
     RenameColumn,
@@ -58,7 +58,7 @@ def change_tables(
         elif storage.dropping:
             raise CallerError(Status.STORAGE_GROUP_NOT_READY, "lost MQTT messages are being removed: try again")
     try:
-        if receivers is not None and isinstance(change, DefineRollup):
+        if receivers is not None and isinstance(change, DefineDerivedTable):
             receivers.check_definition(auth, catalog, change)
         removed, stored = catalog.apply(change, keeps_backslashes=keeps_backslashes)
     except CallerError as error:
@@ -69,7 +69,7 @@ def change_tables(
         tag_grants.forget_dropped_tables(auth, catalog)
     if isinstance(change, RenameColumn):
         tag_grants.follow_renamed_tags(auth, catalog, removed)
-    if isinstance(change, DefineRollup) and stored is not None and not removed:
+    if isinstance(change, DefineDerivedTable) and stored is not None and not removed:
         tag_grants.bind_granted_tags(auth, catalog, change.database, change.granted_tags or ())
     if stored is not None and stored.has_storage:
         if not removed:

@@ -58,9 +58,9 @@ def with_ended_grants(state: UndoableState, account: DroppedAccount, change: Gra
             if (other.is_role, other.name) != holder:
                 ended += [structs.replace(item, ended_by=record.id) for item in other.grants if item.holder == holder]
     notifications = tuple(
-        EndedNotification(alert.database, alert.id, alert.rollup.revision, receiver)
+        EndedNotification(alert.database, alert.id, alert.derivation.revision, receiver)
         for alert, receiver in change.notifications
-        if alert.rollup is not None
+        if alert.derivation is not None
     )
     receivers = tuple(state.receivers.granted_to(holder))
     return structs.replace(account, grants=tuple(ended), receivers=receivers, notifications=notifications)
@@ -189,5 +189,5 @@ def revive_receivers(state: UndoableState, account: DroppedAccount) -> None:
         state.receivers.set_granted(name, (account.is_role, account.name), True)
     for item in account.notifications:
         alert = state.tables.by_id(item.database, item.alert_id)
-        if alert is not None and alert.rollup is not None and alert.rollup.revision == item.revision:
+        if alert is not None and alert.derivation is not None and alert.derivation.revision == item.revision:
             state.tables.set_notified(alert, item.receiver, is_notified=True)

@@ -149,7 +149,7 @@ def _absorb_before_level_12(table: Table, interim: Table, number: int) -> _Absor
 def _advice_for_reader(view: Table) -> str:
     """Return how to get a view out of the way of an undo. A new one would lack the rows that its source has lost."""
     kind = view.noun.upper()
-    if view.rollup is None:
+    if view.derivation is None:
         return f"First run DROP {kind} {view.sql_name}, and create it again after the undo"
     return (
         f"First run DROP {kind} {view.sql_name}, and then this UNDO again. To keep the rows of the {view.noun}, "
@@ -255,8 +255,8 @@ def revive_tables(
 
 def _column_readers(catalog: TableCatalog, table: Table, column_id: int) -> Collection[Table]:
     def reads(view: Table) -> bool:
-        if view.rollup is not None:
-            return column_id in dict(view.rollup.source_columns).values()
+        if view.derivation is not None:
+            return column_id in dict(view.derivation.source_columns).values()
         sources = view.query.sources if view.query else ()
         return any(source.table_id == table.id and column_id in source.used_ids for source in sources)
 
@@ -337,7 +337,9 @@ def remove_interim_tags(state: UndoableState, links: Links, record: UndoRecord) 
             continue
         tag = table.tags[position]
         # Alerts and views of counters store their own rows by the tags of their source.
-        has_copies = any(table.id in view.source_ids and catalog.readings_of(view) for view in catalog.all_tables())
+        has_copies = any(
+            table.id in view.source_ids and catalog.internal_table_of(view) for view in catalog.all_tables()
+        )
         is_used = has_copies or _is_linked(state, links, table) or _column_readers(catalog, table, tag.id)
         if is_used or tag is not table.tags[-1]:
             return (

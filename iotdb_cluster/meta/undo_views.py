@@ -35,14 +35,14 @@ def interrupted_views(state: UndoableState, subject: UndoSubject, tables: dict[i
     database_ids = subject.database_ids if isinstance(subject, DroppedDatabases) else ()
     paths = [f"{database.path}." for database in filter(None, map(state.registry.by_id, database_ids))]
     for view in tables.values():
-        if (rollup := view.rollup) is None or view.alert:
+        if (derivation := view.derivation) is None or view.alert:
             continue
-        is_interrupted = view.id in dropped_ids or rollup.source_id in dropped_ids
-        if isinstance(subject, DroppedColumn) and rollup.source_id == subject.table_id:
-            is_interrupted = subject.column.id in dict(rollup.source_columns).values()
+        is_interrupted = view.id in dropped_ids or derivation.source_id in dropped_ids
+        if isinstance(subject, DroppedColumn) and derivation.source_id == subject.table_id:
+            is_interrupted = subject.column.id in dict(derivation.source_columns).values()
         elif isinstance(subject, DroppedAccount):
             is_interrupted = view.id in subject.view_ids
-        elif paths and (source := tables.get(rollup.source_id)) is not None and source.view is not None:
+        elif paths and (source := tables.get(derivation.source_id)) is not None and source.view is not None:
             prefix = f"{source.view.prefix}."
             is_interrupted = any(path.startswith(prefix) or prefix.startswith(path) for path in paths)
         if is_interrupted:

@@ -56,7 +56,7 @@ class Operations:
                 *await self.exposure.warnings(),
                 *backup_commands.warnings(),
                 *pending_expiry.warnings(),
-                *coordinator.rollup_jobs.warnings(),
+                *coordinator.derived_jobs.warnings(),
                 *(finding for report in coordinator.scheduler.reporters for finding in report()),
             ]
 

@@ -85,7 +85,7 @@ class FutureDevices:
         node = self._node
         low = from_ms(node.world.clock.wall_ms() + CLOCK_ERROR_MS_MAX, node.settings.timestamp_precision)
         views = {
-            table.storage_path for table in node.meta.state.tables.all_tables() if table.rollup or table.is_internal
+            table.storage_path for table in node.meta.state.tables.all_tables() if table.derivation or table.is_internal
         }
         matches = []
         for database in node.meta.state.databases(hidden=True):

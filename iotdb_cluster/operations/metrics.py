@@ -166,9 +166,9 @@ class MetricsCollector:
         yield _scalar("removed_devices_total", "Expired devices removed by this node", cleanup.removed_devices)
 
     def _rollup_metrics(self) -> Iterator[Metric]:
-        jobs, labels = self._coordinator.rollup_jobs, ("view",)
+        jobs, labels = self._coordinator.derived_jobs, ("view",)
         views = [
-            ((progress.view.full_name,), progress) for progress in jobs.progress.values() if not progress.view.alert
+            ((progress.table.full_name,), progress) for progress in jobs.progress.values() if not progress.table.alert
         ]
         statuses = [(name, jobs.status(progress)) for name, progress in views]
         lags = [(name, status.lag_ms / 1000) for name, status in statuses]
@@ -184,8 +184,10 @@ class MetricsCollector:
             yield Metric(f"rollup_{step}_rows_total", f"Rows of a materialized view {step} by refreshes", rows, labels)
 
     def _alert_metrics(self) -> Iterator[Metric]:
-        jobs = self._coordinator.rollup_jobs
-        alerts = [((progress.view.full_name,), progress) for progress in jobs.progress.values() if progress.view.alert]
+        jobs = self._coordinator.derived_jobs
+        alerts = [
+            ((progress.table.full_name,), progress) for progress in jobs.progress.values() if progress.table.alert
+        ]
         lags = [(name, jobs.status(progress).lag_ms / 1000) for name, progress in alerts]
         yield Metric(
             "alert_lag_seconds", "Age of the oldest change that an alert may not have evaluated", lags, ("alert",)

@@ -566,8 +566,8 @@ class ListPartitionSizes:
 
 
 @dataclass(frozen=True, slots=True)
-class ListRollups:
-    """Requests the states of all materialized views from the leader of the meta group. Response: list[RollupStatus]."""
+class ListDerivedTables:
+    """Requests the states of all derived tables from the meta leader. Response: list[DerivedTableStatus]."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -604,7 +604,7 @@ type Request = (
     | FlushTasks
     | MergeTasks
     | ListQueries
-    | ListRollups
+    | ListDerivedTables
     | ListStatements
     | ListConnections
     | ListPartitionSizes

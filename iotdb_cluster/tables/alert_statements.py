@@ -30,10 +30,10 @@ class AlertDefinition(NamedTuple):
 
 def definition_of(alert: Table) -> AlertDefinition:
     """Return the stored definition of an alert, with the names that it was written with."""
-    if alert.rollup is None or alert.alert is None:
+    if alert.derivation is None or alert.alert is None:
         raise InvariantViolation(f"{alert.full_name} is not an alert")
-    source = ObjectName(alert.rollup.source_database, alert.alert.source_name)
-    return AlertDefinition(source, alert.rollup.query, alert.alert.delay, alert.alert.until)
+    source = ObjectName(alert.derivation.source_database, alert.alert.source_name)
+    return AlertDefinition(source, alert.derivation.query, alert.alert.delay, alert.alert.until)
 
 
 def condition_text(alert: Table, precision: str) -> str:

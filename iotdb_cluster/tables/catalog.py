@@ -16,7 +16,7 @@ from iotdb_cluster.common.value_types import ClientType
 
 INFORMATION_SCHEMA = "information_schema"
 KEPT_DATABASE = "system/mqtt"  # has the table of kept MQTT messages; no other database can have a slash in its name
-READINGS_SUFFIX = " (Last readings)"  # follows the name of a materialized view; no statement can name a capital
+INTERNAL_SUFFIX = " (Last readings)"  # follows the name of a derived table; no statement can name a capital
 TIME_COLUMN = "time"
 UNNAMED_PREFIX = "\0"  # of the columns that a materialized view's query must not see, not even with COLUMNS
 DEFAULT_POLICY = "autogen"  # the retention policy that InfluxDB gives a new database
@@ -137,7 +137,7 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AlertRule(msgspec.Struct, frozen=True):
-    """What an alert has in addition to its `Rollup`, whose `query` is the condition after WHEN.
+    """What an alert has in addition to its `Derivation`, whose `query` is the condition after WHEN.
 
     `source_name` is the name that the source had when the alert was `defined_at`. `delay` is the duration after FOR.
     It `is_filled` once the rows from before that definition have been evaluated. A copy that was restored into a
@@ -172,8 +172,8 @@ class AlertRule(msgspec.Struct, frozen=True):
         return next((field.name for field in source.fields if field.id == self.charted_column), None)
 
 
-class Rollup(msgspec.Struct, frozen=True):
-    """The definition of a materialized view, whose columns are the results of `query` in order, or of an alert.
+class Derivation(msgspec.Struct, frozen=True):
+    """Defines a derived table: a materialized view, whose columns are the results of `query` in order, or an alert.
 
     * `zone` is the time zone in which the query runs, and `windows` identifies the time windows that it groups by.
     * `owner` is the user whose privileges it runs with, or None for the administrator.
@@ -258,7 +258,7 @@ class SavedQuery(msgspec.Struct, frozen=True):
     revision: int = 0
 
 
-class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
+class Table(msgspec.Struct, frozen=True, array_like=True, dict=True, rename={"derivation": "rollup"}):
     """A table, a view over the tree (`view` is set), a saved query (`query` is set), or a table of information_schema.
 
     * `id` is never reused. It names the hidden tree database that stores the rows.
@@ -269,7 +269,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     * `keeps_backslashes` is set for tables created from cluster level 6 on. In older ones, line protocol may have
       stored two backslashes as one.
     * `imported_from` is the database of the InfluxDB export that was imported into the table.
-    * `rollup` is set for a materialized view and for an alert, which are stored like tables.
+    * `derivation` is set for a materialized view and for an alert, which are stored like tables.
     * `earlier_labels` are recorded from cluster level 10 on, oldest first.
     """
 
@@ -286,7 +286,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     line_source: LineSource | None = None
     keeps_backslashes: bool = False
     imported_from: str = ""
-    rollup: Rollup | None = None
+    derivation: Derivation | None = None
     query: SavedQuery | None = None
     earlier_labels: tuple[EarlierLabel, ...] = ()
 
@@ -310,21 +310,21 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @property
     def is_internal(self) -> bool:
         """Whether it holds the last readings of a view's counters or an alert's events. Users never see it."""
-        return self.name.endswith(READINGS_SUFFIX)
+        return self.name.endswith(INTERNAL_SUFFIX)
 
     @property
     def has_windows(self) -> bool:
         """Whether it is a materialized view, and no alert."""
-        return self.rollup is not None and self.alert is None
+        return self.derivation is not None and self.alert is None
 
     @property
     def alert(self) -> AlertRule | None:
-        return None if self.rollup is None else self.rollup.alert or None
+        return None if self.derivation is None else self.derivation.alert or None
 
     @property
     def noun(self) -> str:
         """What messages call it."""
-        if self.rollup is not None:
+        if self.derivation is not None:
             return "alert" if self.alert else "materialized view"
         return "table" if self.has_storage else "view"
 
@@ -336,19 +336,19 @@ class Table(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @property
     def is_base_table(self) -> bool:
         """Whether it is not a view of any kind."""
-        return self.has_storage and self.rollup is None
+        return self.has_storage and self.derivation is None
 
     @property
     def source_ids(self) -> set[int]:
         """The ids of the tables that the query of a view names."""
         if self.query is not None:
             return {source.table_id for source in self.query.sources}
-        return set() if self.rollup is None else {self.rollup.source_id}
+        return set() if self.derivation is None else {self.derivation.source_id}
 
     @property
     def owner(self) -> str | None:
         """The user with whose privileges a view's query runs. It is None for the administrator, and without a query."""
-        definition = self.rollup or self.query
+        definition = self.derivation or self.query
         return None if definition is None else definition.owner
 
     @property

@@ -10,10 +10,10 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.tables.catalog import (
     DefaultPolicy,
     Delivery,
+    Derivation,
     DeviceTests,
     Exemption,
     LineSource,
-    Rollup,
     SavedQuery,
     TableColumn,
     TreeSource,
@@ -23,7 +23,7 @@ DEFAULT_TTL = -1  # in place of a TTL: the current TTL of the table's database
 
 
 class CatalogChange(msgspec.Struct, frozen=True, tag=True):
-    """The base of all catalog changes. The names of subclasses and fields are stored: do not change them."""
+    """The base of all catalog changes. The names of subclasses and fields are stored: keep them with `tag`."""
 
     database: str
 
@@ -174,15 +174,15 @@ class GrantedTags(msgspec.Struct, frozen=True, array_like=True):
     names: dict[str, tuple[str, ...]]
 
 
-class DefineRollup(CatalogChange, frozen=True):
-    """Create a materialized view, or `replace` the query of an existing one and keep its rows. Since level 6.
+class DefineDerivedTable(CatalogChange, frozen=True, tag="DefineRollup", rename={"derivation": "rollup"}):
+    """Create a materialized view or an alert, or `replace` the query of one and keep its rows. Since level 6.
 
     With `may_add_fields`, the new query can have more fields than the old one, and wider ones. Since level 7.
     """
 
     table: str
     columns: tuple[TableColumn, ...]
-    rollup: Rollup
+    derivation: Derivation
     ttl_ms: int | None
     comment: str | None
     if_not_exists: bool
@@ -191,8 +191,8 @@ class DefineRollup(CatalogChange, frozen=True):
     granted_tags: tuple[GrantedTags, ...] | msgspec.UnsetType = msgspec.UNSET
 
 
-class DefineReadings(CatalogChange, frozen=True):
-    """Give the table of a materialized view's last readings these columns, or drop it if there are none.
+class DefineInternalTable(CatalogChange, frozen=True, tag="DefineReadings"):
+    """Give the internal table of a materialized view or an alert these columns, or drop it if there are none.
 
     It is dropped too if its values do not fit them. Since level 11.
     """
@@ -221,7 +221,7 @@ class SetViewTypes(CatalogChange, frozen=True):
 
 
 class RecordRefresh(CatalogChange, frozen=True):
-    """Store the refresh state of a materialized view; see `Rollup`. Since level 6.
+    """Store the refresh state of a materialized view; see `Derivation`. Since level 6.
 
     `filled_revision` ends the first fill, unless the view has another query by now. Since level 12.
     """
@@ -243,7 +243,7 @@ class RecordExpiry(CatalogChange, frozen=True):
 
 
 class RecordMissed(CatalogChange, frozen=True):
-    """Change the windows that a materialized view has missed; see `Rollup`. Since level 7."""
+    """Change the windows that a materialized view has missed; see `Derivation`. Since level 7."""
 
     table_id: int
     added: Intervals
@@ -251,7 +251,7 @@ class RecordMissed(CatalogChange, frozen=True):
 
 
 class RecordStalled(CatalogChange, frozen=True):
-    """Change the windows of a materialized view that have a stalled row; see `Rollup`. Since level 11."""
+    """Change the windows of a materialized view that have a stalled row; see `Derivation`. Since level 11."""
 
     table_id: int
     added: Intervals
@@ -259,7 +259,7 @@ class RecordStalled(CatalogChange, frozen=True):
 
 
 class ClearSuspects(CatalogChange, frozen=True):
-    """Remove windows from the suspect ones of a materialized view; see `Rollup`. Since level 9.
+    """Remove windows from the suspect ones of a materialized view; see `Derivation`. Since level 9.
 
     The first such change assesses the view: all other windows become suspect, and any cause a new revision.
     """
@@ -325,7 +325,7 @@ class ForgetExemptions(CatalogChange, frozen=True):
 
 
 AlertStateChange = RecordFill | RecordDelivery | ExemptDevices | ResumeDevices | ForgetExemptions
-RollupStateChange = (
+DerivedStateChange = (
     RecordRefresh | RecordExpiry | RecordMissed | RecordStalled | ClearSuspects | UnfreezeWindows | AlertStateChange
 )
 AnyChange = (
@@ -347,10 +347,10 @@ AnyChange = (
     | CreateKeptTable
     | CreateLineDatabase
     | DeclareLines
-    | DefineRollup
-    | DefineReadings
+    | DefineDerivedTable
+    | DefineInternalTable
     | AddAlertTags
     | DefineView
     | SetViewTypes
-    | RollupStateChange
+    | DerivedStateChange
 )

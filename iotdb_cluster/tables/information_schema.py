@@ -65,7 +65,7 @@ def database_row(database: Database, replication: int, interval: int, groups: in
 def table_type(table: Table) -> str:
     if table.query is not None:
         return "VIEW"
-    if table.rollup is not None:
+    if table.derivation is not None:
         return table.noun.upper()
     return "SYSTEM VIEW" if table.is_system else "BASE TABLE" if table.view is None else "VIEW FROM TREE"
 
@@ -105,17 +105,17 @@ def alert_definition(alert: Table, precision: str) -> str:
     receivers = ", ".join(map(quote_name, alert.alert.receivers if alert.alert else ()))
     wait_ms = alert.alert.wait_ms if alert.alert else UNSET
     wait = [] if wait_ms is UNSET else [f"wait={'NONE' if wait_ms is None else duration_literal(wait_ms, 'ms')}"]
-    properties = ttl_clause(alert.ttl_ms, f"time_zone='{alert.rollup and alert.rollup.zone}'", *wait)
+    properties = ttl_clause(alert.ttl_ms, f"time_zone='{alert.derivation and alert.derivation.zone}'", *wait)
     clauses = f"ON {source} WHEN {condition_text(alert, precision)}", receivers and f"NOTIFY {receivers}", properties
     return f"CREATE ALERT {quote_name(alert.name)}{_comment(alert.comment)} {' '.join(filter(None, clauses))}"
 
 
 def definition(table: Table) -> str:
     """Return the statement that creates a table or view."""
-    if table.rollup is not None:
-        properties = ttl_clause(table.ttl_ms, f"time_zone='{table.rollup.zone}'")
+    if table.derivation is not None:
+        properties = ttl_clause(table.ttl_ms, f"time_zone='{table.derivation.zone}'")
         head = f"{quote_name(table.name)}{_comment(table.comment)} {properties}"
-        return f"CREATE MATERIALIZED VIEW {head} AS {table.rollup.query}"
+        return f"CREATE MATERIALIZED VIEW {head} AS {table.derivation.query}"
     if table.query is not None:
         names = ", ".join(quote_name(column.name) + _comment(column.comment) for column in table.columns)
         head = f"{quote_name(table.name)} ({names}){_comment(table.comment)} WITH (time_zone='{table.query.zone}')"

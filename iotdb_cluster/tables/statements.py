@@ -125,11 +125,11 @@ def check_kind(table: Table, kind: RelationKind | None) -> None:
         raise semantic_error(f"'{table.full_name}' is not an alert")
     if kind not in (None, RelationKind.ALERT) and table.alert:
         raise semantic_error(f"'{table.full_name}' is an alert: write ALERT instead of {kind and kind.value}")
-    if kind is RelationKind.MATERIALIZED_VIEW and table.rollup is None:
+    if kind is RelationKind.MATERIALIZED_VIEW and table.derivation is None:
         raise semantic_error(f"'{table.full_name}' is not a materialized view")
     if kind is RelationKind.VIEW and table.is_base_table:
         raise semantic_error(f"'{table.full_name}' is a table, not a view")
-    if kind is RelationKind.TABLE and table.rollup is not None:
+    if kind is RelationKind.TABLE and table.derivation is not None:
         raise semantic_error(f"'{table.full_name}' is a materialized view: write MATERIALIZED VIEW instead of TABLE")
 
 

@@ -23,7 +23,9 @@ def table(name: str, part: Callable[[Any], Any] = bool) -> Callable[[MetaState],
 # Each statement follows the earlier ones. The function returns what it changes.
 CHANGES = {
     f"CREATE MATERIALIZED VIEW hourly AS {HOURLY}": table("hourly"),
-    "ALTER MATERIALIZED VIEW hourly FREEZE BEFORE 3600000": table("hourly", lambda view: view.rollup.expired_before),
+    "ALTER MATERIALIZED VIEW hourly FREEZE BEFORE 3600000": table(
+        "hourly", lambda view: view.derivation.expired_before
+    ),
     "CREATE VIEW saved AS SELECT v FROM n": table("saved"),
     "ALTER TABLE n ALTER COLUMN v SET DATA TYPE INT64": table("saved", lambda view: view.columns),
     "CREATE MQTT RULE rule TOPIC 'a/{k}' INTO plant.m": lambda state: len(state.mqtt_rules.all()),

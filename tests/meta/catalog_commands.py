@@ -74,7 +74,7 @@ class CatalogCommands(MembershipCommands):
         return kind(database, table=table.name, if_exists=self.flag(), only_view=self.flag(0.1), **fields)
 
     def widen(self) -> changes.AnyChange:
-        field = changes.ViewFieldType("d", self.table("rollup").id, self.randrange(4), self.choice(NUMBERS))
+        field = changes.ViewFieldType("d", self.table("derivation").id, self.randrange(4), self.choice(NUMBERS))
         return self.alter(changes.SetColumnType, new_type=self.choice(NUMBERS), view_fields=(field,))
 
     def declare_lines(self) -> changes.AnyChange:
@@ -87,20 +87,22 @@ class CatalogCommands(MembershipCommands):
         options = self.flag(0.7), self.flag(0.2), self.one("", "", "x", "y"), self.one(UNSET, "anna"), self.flag(0.3)
         return changes.DeclareLines(database, name, self.near(old.id if old else 0), source, tuple(spelled), *options)
 
-    def define_rollup(self) -> changes.AnyChange:
-        old = self.table("rollup")
+    def define_derived_table(self) -> changes.AnyChange:
+        old = self.table("derivation")
         if old is MISSING or self.flag(0.25):
             old = Table(self.database(), self.name(), (TIME, *self.columns()))
-        source_id = old.rollup.source_id if old.rollup and self.flag() else self.table().id
+        source_id = old.derivation.source_id if old.derivation and self.flag() else self.table().id
         source = "d", source_id, ((self.choice("aab"), self.one(1, 1, 2)),)
-        rollup = catalog.Rollup(self.choice("pq"), "Z", (self.near(9),), self.one(None, "anna", "bert"), *source)
+        derivation = catalog.Derivation(
+            self.choice("pq"), "Z", (self.near(9),), self.one(None, "anna", "bert"), *source
+        )
         options = self.ttl(), self.comment(), self.flag(0.15), self.flag(0.85), self.flag(0.7)
-        return changes.DefineRollup(old.database, old.name, self.similar_columns(old), rollup, *options)
+        return changes.DefineDerivedTable(old.database, old.name, self.similar_columns(old), derivation, *options)
 
     def define_readings(self) -> changes.AnyChange:
-        view = self.known(self.state.tables.materialized_views(), MISSING)
-        old = self.state.tables.readings_of(view)
-        return changes.DefineReadings("d", view.id, self.similar_columns(old) if old else self.columns())
+        view = self.known(self.state.tables.derived_tables(), MISSING)
+        old = self.state.tables.internal_table_of(view)
+        return changes.DefineInternalTable("d", view.id, self.similar_columns(old) if old else self.columns())
 
     def define_view(self) -> changes.AnyChange:
         read = self.some([self.table(), self.table("query")], 0.7)
@@ -115,9 +117,11 @@ class CatalogCommands(MembershipCommands):
         return changes.SetViewTypes("d", view.id, self.one(0, 1), tuple(self.choice(NUMBERS) for _ in view.columns))
 
     def refresh(self) -> changes.AnyChange:
-        view = self.table("rollup")
+        view = self.table("derivation")
         cutoffs = tuple((path, self.randrange(20)) for path in ((), *self.some([("a",), ("b",)])))
-        revision, expected = (view.rollup.revision, view.rollup.expired.by_path) if view.rollup else (0, {(): 0})
+        revision, expected = (
+            (view.derivation.revision, view.derivation.expired.by_path) if view.derivation else (0, {(): 0})
+        )
         windows = self.choice(
             [changes.RecordMissed, changes.RecordStalled if self.level > 10 else changes.RecordMissed]
         )
@@ -169,4 +173,10 @@ class CatalogCommands(MembershipCommands):
 
     def views(self) -> Choices:
         readings = 5 * (self.level > 10), self.define_readings
-        return [(10, self.define_rollup), (10, self.refresh), (6, self.define_view), (1, self.view_types), readings]
+        return [
+            (10, self.define_derived_table),
+            (10, self.refresh),
+            (6, self.define_view),
+            (1, self.view_types),
+            readings,
+        ]

@@ -26,7 +26,7 @@ LIMITS = {
     "meta.table_catalog": {"TABLES_MAX": 6, "TABLE_COLUMNS_MAX": 5, "TABLE_TAGS_MAX": 2, "MATERIALIZED_VIEWS_MAX": 2}
     | {"TABLE_NAME_CHARS_MAX": 4, "TABLE_COMMENT_CHARS_MAX": 2, "DATABASE_SPELLINGS_MAX": 2, "EARLIER_LABELS_MAX": 2},
     "meta.saved_queries": {"SAVED_QUERIES_MAX": 3, "VIEW_DEPTH_MAX": 2},
-    "meta.rollups": {"EXPIRED_PATHS_MAX": 2, "MISSED_RANGES_MAX": 2},
+    "meta.derived_tables": {"EXPIRED_PATHS_MAX": 2, "MISSED_RANGES_MAX": 2},
     "meta.links": {"LINKS_MAX": 2, "DROPPED_TABLES_MAX": 1, "GAPS_MAX": 2},
     "meta.sites": {"SITES_MAX": 2, "SITE_TABLES_MAX": 2, "FORMER_IDENTITIES_MAX": 2},
     "meta.grace": {"HOLDS_MAX": 2, "POLICY_RULES_MAX": 1},

@@ -60,7 +60,7 @@ class Replica:
 def owners(state: MetaState) -> Iterator[tuple[str, str | None]]:
     yield from ((query.name, query.user) for query in state.continuous.all())
     for table in state.tables.all_tables():
-        if definition := table.rollup or table.query:
+        if definition := table.derivation or table.query:
             yield table.full_name, definition.owner
 
 

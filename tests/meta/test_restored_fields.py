@@ -36,10 +36,10 @@ from iotdb_cluster.tables.catalog import (
     Category,
     DefaultPolicy,
     Delivery,
+    Derivation,
     Exemption,
     LineSource,
     QuerySource,
-    Rollup,
     SavedQuery,
     TableColumn,
     TreeSource,
@@ -82,11 +82,11 @@ RESTORED = {
     "DefaultPolicy": "database name ttl_ms",
     "LineSource": "database policy measurement",
     "Table": "database name columns id ttl_ms comment view next_column_id spelling has_truncated_times "
-    "line_source keeps_backslashes imported_from rollup query earlier_labels",
+    "line_source keeps_backslashes imported_from derivation query earlier_labels",
     "EarlierLabel": "name spelling column_id",
     "SavedQuery": "text zone owner sources revision",
     "QuerySource": "written_database written_name database table_id columns used_ids",
-    "Rollup": "query zone windows owner source_database source_id source_columns revision expired_before "
+    "Derivation": "query zone windows owner source_database source_id source_columns revision expired_before "
     "stale_since_ms expired_by_path missed suspect max_age stalled renamed_columns alert is_filling",
     "TableColumn": "name type category id comment source spelling typed_weeks earlier_types",
     "TreeSource": "prefix restrict",
@@ -116,7 +116,7 @@ OWN_SITE = (TagTest("site", ("north",), has_user=True),)
 VIEW_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, source="Flow")
 LINE_TAG = TableColumn("site", ClientType.STRING, Category.TAG, spelling="Site")
 LINE_FIELD = TableColumn("flow", ClientType.DOUBLE, Category.FIELD, spelling="Flow", typed_weeks=(3, 4))
-ROLLUP = Rollup(
+ROLLUP = Derivation(
     "SELECT ...",
     "Europe/Rome",
     (60, 5),
@@ -156,7 +156,7 @@ TABLE_CHANGES = (
         "plant", "valves", 0, LineSource("Plant", "raw", "Valves"), (LINE_FIELD, LINE_TAG), True, False, "old"
     ),
     changes.RenameColumn("plant", table="valves", column="site", new_name="place"),
-    changes.DefineRollup("plant", "hourly", (FIELD,), ROLLUP, 9_000, "means", False, False),
+    changes.DefineDerivedTable("plant", "hourly", (FIELD,), ROLLUP, 9_000, "means", False, False),
     changes.ClearSuspects("plant", 4, ((10, 19),)),
     changes.RecordMissed("plant", 4, ((10, 19),), ()),
     changes.RecordStalled("plant", 4, ((20, 29),), ()),

@@ -50,7 +50,7 @@ class MetadataRestore:
         self._backup = backup
         self._items = backup.export()
         databases = backup.tables.databases()
-        views = {view.id for view in backup.tables.materialized_views() if backup.tables.source_of(view)}
+        views = {view.id for view in backup.tables.derived_tables() if backup.tables.source_of(view)}
         self._stopped_views = [
             table.full_name for table in tables if table.id in views and backup.tables.source_of(table) is None
         ]

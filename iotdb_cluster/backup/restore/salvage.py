@@ -15,7 +15,7 @@ from iotdb_cluster.common.time_ranges import unite
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects import DEFAULT_DIALECT
 from iotdb_cluster.meta import DatabaseRecord, MetaState
-from iotdb_cluster.meta.rollups import NO_SOURCE, record_state
+from iotdb_cluster.meta.derived_tables import NO_SOURCE, record_state
 from iotdb_cluster.schema import SchemaTree, SeriesSpec, build_series_spec, template_series
 from iotdb_cluster.storage import ShardReader
 from iotdb_cluster.storage.disk.manifest import manifest_bytes
@@ -46,17 +46,17 @@ def salvaged_table(backup: MetaState, table: Table, missing: Sequence[MissingDat
     A view is detached from a source that lacks data, because a refresh would erase the only record of that data. Its
     own lost rows become missed windows, which are recomputed or reported as gaps.
     """
-    if (rollup := table.rollup) is None or not missing:
+    if (derivation := table.derivation) is None or not missing:
         return table
     source, incomplete_paths = backup.tables.source_of(table), {item.path for item in missing}
     if source is not None and any(item.path in incomplete_paths for item in source_databases(backup, source)):
-        rollup = structs.replace(rollup, source_id=NO_SOURCE)
-    if rollup.alert:  # it has no windows, and a restored alert evaluates all rows again
-        return structs.replace(table, rollup=rollup)
+        derivation = structs.replace(derivation, source_id=NO_SOURCE)
+    if derivation.alert:  # it has no windows, and a restored alert evaluates all rows again
+        return structs.replace(table, derivation=derivation)
     own = [item for item in missing if item.path == table.storage_path and not item.is_schema]
     lost = unite([((item.first_time, item.last_time),) for item in own])
-    rollup = record_state(rollup, RecordMissed(table.database, table.id, lost, ()))
-    return structs.replace(table, rollup=rollup)
+    derivation = record_state(derivation, RecordMissed(table.database, table.id, lost, ()))
+    return structs.replace(table, derivation=derivation)
 
 
 class RebuiltSchema:

@@ -122,8 +122,8 @@ class SelectiveRestore:
     def _stopped_views(self, restored: list[str]) -> list[str]:
         """Return the materialized views without a source or owner that were restored, or whose source was."""
         state, stopped = self._node.meta.state, []
-        for view in state.tables.materialized_views():
-            owner, old_source = view.rollup.owner if view.rollup else None, self._backup.tables.source_of(view)
+        for view in state.tables.derived_tables():
+            owner, old_source = view.derivation.owner if view.derivation else None, self._backup.tables.source_of(view)
             is_affected = any(table.full_name in restored for table in (view, old_source) if table is not None)
             if is_affected and (state.tables.source_of(view) is None or owner == NO_OWNER):
                 stopped.append(view.full_name)
@@ -159,7 +159,7 @@ class SelectiveRestore:
         tables = [table for table in self._backup.tables.tables(source.name) if name in ("", table.name)]
         if name and not tables:
             raise self._selection.not_found(self._backup)
-        tables += list(filter(None, map(self._backup.tables.readings_of, tables)))
+        tables += list(filter(None, map(self._backup.tables.internal_table_of, tables)))
         database = source if target == source.name else Database(target, source.ttl_ms)
         if self._data.options.without_ttl:
             database = structs.replace(database, ttl_ms=None)
@@ -191,7 +191,7 @@ class SelectiveRestore:
 
     def _with_valid_owner(self, table: Table) -> Table:
         """Stop a materialized view or a saved query if its owner's account is not in this cluster."""
-        if (definition := table.rollup or table.query) is None or definition.owner is None:
+        if (definition := table.derivation or table.query) is None or definition.owner is None:
             return table
         old, new = (state.auth.password_of(definition.owner) for state in (self._backup, self._node.meta.state))
         if old and new and account_id(old) == account_id(new):

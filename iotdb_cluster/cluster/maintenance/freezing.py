@@ -14,11 +14,11 @@ from iotdb_cluster.common.cutoffs import Cutoffs, TagPath
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.meta import DatabaseRecord, MetaState, TtlRules, commands
-from iotdb_cluster.meta.rollups import with_expiry
+from iotdb_cluster.meta.derived_tables import with_expiry
 from iotdb_cluster.meta.ttl_policies import TtlPolicy
 from iotdb_cluster.meta.ttls import SUBTREE_SUFFIX
 from iotdb_cluster.schema.paths import join_path, split_path
-from iotdb_cluster.tables.catalog import Rollup, Table, TreeSource
+from iotdb_cluster.tables.catalog import Derivation, Table, TreeSource
 from iotdb_cluster.tables.changes import RecordExpiry
 from iotdb_cluster.tables.views import node_value
 
@@ -107,19 +107,19 @@ def stores_view(node: NodeContext, database_id: int) -> bool:
     """Return whether a database stores the rows or the last readings of a materialized view."""
     state = node.meta.state
     database = state.database(database_id)
-    views = state.tables.materialized_views()
-    tables = filter(None, [*views, *map(state.tables.readings_of, views)])
+    views = state.tables.derived_tables()
+    tables = filter(None, [*views, *map(state.tables.internal_table_of, views)])
     return database is not None and any(table.storage_path == database.path for table in tables)
 
 
 def _views_with_sources(state: MetaState) -> Iterator[tuple[Table, Table]]:
-    for view in state.tables.materialized_views():
+    for view in state.tables.derived_tables():
         if (source := state.tables.source_of(view)) is not None:
             yield view, source
 
 
 def _freezing_commands(view: Table, cutoffs: Cutoffs, *, keeps_rows: bool = False) -> Iterator[commands.Command]:
-    if view.rollup is not None and not view.rollup.expired.covers(cutoffs):
+    if view.derivation is not None and not view.derivation.expired.covers(cutoffs):
         change = RecordExpiry(view.database, view.id, tuple(cutoffs.by_path.items()), keeps_rows or UNSET)
         yield commands.ChangeTables.of(change=change)
 
@@ -166,10 +166,10 @@ def _past_erased_cutoffs(node: NodeContext, source: Table) -> Cutoffs:
     return Cutoffs({path: time if time <= now else INT64_MIN for path, time in erased.by_path.items()})
 
 
-def without_erased_windows(node: NodeContext, rollup: Rollup) -> Rollup:
+def without_erased_windows(node: NodeContext, derivation: Derivation) -> Derivation:
     """Return a new definition in which the windows are frozen whose source rows expiry may have erased."""
-    source = node.meta.state.tables.by_id(rollup.source_database, rollup.source_id)
-    return rollup if source is None else with_expiry(rollup, _past_erased_cutoffs(node, source))
+    source = node.meta.state.tables.by_id(derivation.source_database, derivation.source_id)
+    return derivation if source is None else with_expiry(derivation, _past_erased_cutoffs(node, source))
 
 
 async def freeze_erased_windows(node: NodeContext, view: Table, deadline: Deadline) -> None:

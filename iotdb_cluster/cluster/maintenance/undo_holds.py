@@ -46,9 +46,9 @@ def lineage_of(state: MetaState, view: Table, source_of: Callable[[Table], Table
     """Describe a materialized view or an alert, or return None if it has no source."""
     view_ids, reaches = set[int](), dict[int, int]()
     reader, reach = view, 0
-    while reader.rollup and reader.id not in view_ids and (source := source_of(reader)):
+    while reader.derivation and reader.id not in view_ids and (source := source_of(reader)):
         view_ids.add(reader.id)
-        reach += 0 if reader.alert else 2 * (reader.rollup.longest_window + reader.rollup.lookback)
+        reach += 0 if reader.alert else 2 * (reader.derivation.longest_window + reader.derivation.lookback)
         reaches |= {database.id: reach for database in source_databases(state, source)}
         reader = source
     source = source_of(view)
@@ -59,9 +59,9 @@ def lineages(state: MetaState, tables: dict[int, Table]) -> list[ViewLineage]:
     """Describe the materialized views among `tables` whose sources are among them too, sources first."""
 
     def source_of(view: Table) -> Table | None:
-        return tables.get(view.rollup.source_id) if view.rollup else None
+        return tables.get(view.derivation.source_id) if view.derivation else None
 
-    found = (lineage_of(state, view, source_of) for view in tables.values() if view.rollup and not view.alert)
+    found = (lineage_of(state, view, source_of) for view in tables.values() if view.derivation and not view.alert)
     return sorted(filter(None, found), key=lambda lineage: (len(lineage.view_ids), lineage.view.id))
 
 

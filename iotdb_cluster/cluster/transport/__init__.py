@@ -39,24 +39,24 @@ from iotdb_cluster.cluster.transport.receipt_messages import (
     TracedBatch,
     TraceResults,
 )
+from iotdb_cluster.cluster.transport.refresh_messages import (
+    AWAIT_REFRESH,
+    DERIVED_TABLE_STATUS,
+    READ_TRACKER,
+    AwaitRefresh,
+    DerivedTableStatus,
+    ReadTracker,
+    RefreshFailure,
+    RefreshOutcome,
+    TrackerResponse,
+    UnjudgedDevices,
+)
 from iotdb_cluster.cluster.transport.restore_messages import (
     RESTORED_SHARDS,
     STAGE_SHARD,
     RestoredShard,
     RestoredShardsRequest,
     StageShard,
-)
-from iotdb_cluster.cluster.transport.rollup_messages import (
-    AWAIT_REFRESH,
-    READ_TRACKER,
-    ROLLUP_STATUS,
-    AwaitRefresh,
-    ReadTracker,
-    RefreshFailure,
-    RefreshOutcome,
-    RollupStatus,
-    TrackerResponse,
-    UnjudgedDevices,
 )
 from iotdb_cluster.cluster.transport.salvage_messages import OFFER_REMAINS, RemainsOffer, ShardRemains
 from iotdb_cluster.cluster.transport.schema_messages import (
@@ -90,6 +90,7 @@ __all__ = [
     "CONFIRM_SHARDS",
     "COPY_ROOM",
     "COUNT_CURRENT_POINTS",
+    "DERIVED_TABLE_STATUS",
     "GROUP_PREFIX",
     "INCARNATIONS_MAX",
     "OFFER_REMAINS",
@@ -100,7 +101,6 @@ __all__ = [
     "REPLICA_EMPTY_SHARDS",
     "REPLICA_LIVE_HASHES",
     "RESTORED_SHARDS",
-    "ROLLUP_STATUS",
     "SNAPSHOT_MATCH",
     "SNAPSHOT_PARTIAL_OFFER",
     "STAGE_SHARD",
@@ -114,6 +114,7 @@ __all__ = [
     "ConfirmShards",
     "CountPoints",
     "Deadline",
+    "DerivedTableStatus",
     "EncodedRows",
     "GroupPending",
     "Introduction",
@@ -142,7 +143,6 @@ __all__ = [
     "RestoredShardsRequest",
     "ResultFate",
     "RetryStep",
-    "RollupStatus",
     "SchemaResponse",
     "ShardRemains",
     "StageShard",

@@ -14,7 +14,7 @@ from iotdb_cluster.coordinator.access.grant_reach import GrantReach, held_grants
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.runtime.turns import TurnBudget, next_turn
 from iotdb_cluster.tables.catalog import Table
-from iotdb_cluster.tables.changes import DefineRollup, DefineView
+from iotdb_cluster.tables.changes import DefineDerivedTable, DefineView
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.grant_coverage import missing_tags
 from iotdb_cluster.tables.statements import Grant
@@ -69,7 +69,7 @@ def check_role(state: MetaState, role: str, user: str) -> None:
         _check_added(state, GrantReach(state), user, added, held_grants(auth, user, is_role=False))
 
 
-async def check_new_view(state: MetaState, change: DefineView | DefineRollup) -> None:
+async def check_new_view(state: MetaState, change: DefineView | DefineDerivedTable) -> None:
     """Raise CallerError if an existing grant would show all of a view to a user who is limited on a new source."""
     auth, view, select = state.auth, ObjectName(change.database, change.table), TablePrivilege.SELECT
     old = state.tables.get(*view)
@@ -79,7 +79,7 @@ async def check_new_view(state: MetaState, change: DefineView | DefineRollup) ->
     if isinstance(change, DefineView):
         owner, source_ids = change.query.owner, {source.table_id for source in change.query.sources}
     else:
-        owner, source_ids = change.rollup.owner, {change.rollup.source_id}
+        owner, source_ids = change.derivation.owner, {change.derivation.source_id}
     source_ids -= set() if old is None else old.source_ids
     sources = [scope_of(table) for table in state.tables.all_tables() if table.id in source_ids]
     # The view of a limited owner has only that owner's devices.

@@ -52,7 +52,7 @@ class GrantReach:
 
     @cached_property
     def _views(self) -> list[Table]:
-        return [*self._catalog.materialized_views(), *self._catalog.saved_queries()]
+        return [*self._catalog.derived_tables(), *self._catalog.saved_queries()]
 
     @cached_property
     def _tables(self) -> dict[int, Table]:

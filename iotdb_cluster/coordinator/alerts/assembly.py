@@ -10,15 +10,17 @@ from iotdb_cluster.coordinator.alerts.receiver_statements import ReceiverStateme
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.alerts.statements import AlertStatements
 from iotdb_cluster.coordinator.alerts.uptime import UptimeWatch
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding
-from iotdb_cluster.coordinator.views.jobs import Refresher, RollupJobs
+from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding
+from iotdb_cluster.coordinator.views.jobs import DerivedTableJobs, Refresher
 from iotdb_cluster.coordinator.views.services import RefreshServices
 
 
 class AlertComponents:
     """The components of alerts. They are evaluated as `jobs` of views. `free_bytes(node)` is its free disk space."""
 
-    def __init__(self, refreshing: RefreshServices, jobs: RollupJobs, free_bytes: Callable[[int], int | None]) -> None:
+    def __init__(
+        self, refreshing: RefreshServices, jobs: DerivedTableJobs, free_bytes: Callable[[int], int | None]
+    ) -> None:
         self.services = AlertServices(
             refreshing,
             jobs,
@@ -30,7 +32,7 @@ class AlertComponents:
         self.statements = AlertStatements(self.services)
         self.receiver_statements = ReceiverStatements(refreshing.node)
 
-    def _create_refresher(self, binding: RollupBinding, counters: Counter[str]) -> Refresher:
+    def _create_refresher(self, binding: DerivedTableBinding, counters: Counter[str]) -> Refresher:
         from iotdb_cluster.coordinator.alerts.refresher import AlertRefresher
 
         return AlertRefresher(self.services, binding, counters)

@@ -19,7 +19,7 @@ from iotdb_cluster.coordinator.alerts.slices import SliceEvaluator
 from iotdb_cluster.coordinator.alerts.sweep import Change
 from iotdb_cluster.coordinator.jobs.scheduler import is_permanent
 from iotdb_cluster.coordinator.read.remote_cursors import QueryInterrupted
-from iotdb_cluster.coordinator.tables.view_binding import RollupStopped
+from iotdb_cluster.coordinator.tables.view_binding import RefreshStopped
 from iotdb_cluster.coordinator.views.changes import ViewChanges
 from iotdb_cluster.coordinator.views.ranges import RefreshResult
 from iotdb_cluster.coordinator.views.trackers import ViewClaim
@@ -97,7 +97,7 @@ class BacklogRunner:
                 try:
                     high = await self._evaluate_slice(work, backlog._replace(low=low))
                 except CallerError as error:
-                    if not is_permanent(error) or isinstance(error, RollupStopped):
+                    if not is_permanent(error) or isinstance(error, RefreshStopped):
                         raise
                     result.add_failed(low, backlog.high, error, self._node.settings.timestamp_precision)
                     break

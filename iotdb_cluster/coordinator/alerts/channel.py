@@ -17,7 +17,7 @@ from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.coordinator.alerts.outlet import Outlet, Sent, Task
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.views.jobs import ViewProgress
+from iotdb_cluster.coordinator.views.jobs import RefreshProgress
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.runtime.messengers import ReceiverKind
 from iotdb_cluster.runtime.world import Pool
@@ -45,7 +45,7 @@ def facts_of(node: NodeContext, alert: Table) -> AlertFacts:
         condition_text(alert, node.settings.timestamp_precision),
         alert.comment,
         rule is not None and rule.is_silence,
-        zone_info(alert.rollup.zone if alert.rollup else "Z"),
+        zone_info(alert.derivation.zone if alert.derivation else "Z"),
         [tag.name for tag in alert.tags],
         [tag.name for tag in source.tags] if source else [],
         chart,
@@ -93,7 +93,7 @@ class AlertChannel:
             self._lagging |= {names[key]: number for key, number in delivery.lagging if key in names}
 
     def tasks(
-        self, alert: Table, delivery: Delivery, progress: ViewProgress | None, hindrance: str | None
+        self, alert: Table, delivery: Delivery, progress: RefreshProgress | None, hindrance: str | None
     ) -> dict[Hashable, Task]:
         """Return the tasks by their subjects. `hindrance` is why the alert misses rows although it has no error."""
         self._alert, self._recorded = alert, delivery
@@ -240,7 +240,7 @@ class AlertChannel:
 
     # --- failures -----------------------------------------------------------------------------------------------------
 
-    def _status_task(self, progress: ViewProgress, hindrance: str | None) -> Task | None:
+    def _status_task(self, progress: RefreshProgress, hindrance: str | None) -> Task | None:
         if (failure := progress.failure) is not None:
             error, due_ms = failure.message, progress.failing_since_ms + (0 if failure.is_lasting else FAILURE_MS)
         elif hindrance is not None:
@@ -262,7 +262,7 @@ class AlertChannel:
         self._knows_failure, self._status_since_ms = error is not None, None
         self._reminder_due_ms = self._clock.monotonic_ms() + self._reminder_gap_ms
 
-    async def _send_unjudged(self, progress: ViewProgress) -> None:
+    async def _send_unjudged(self, progress: RefreshProgress) -> None:
         if (devices := progress.unjudged) is not None:
             facts = facts_of(self._node, self._alert)
             subject = facts.id, "unjudged"

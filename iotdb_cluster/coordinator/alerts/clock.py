@@ -13,7 +13,7 @@ from iotdb_cluster.common.time_ranges import Intervals
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
 from iotdb_cluster.coordinator.alerts.schedule import Schedule
 from iotdb_cluster.coordinator.alerts.services import AlertServices
-from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup
+from iotdb_cluster.coordinator.tables.view_binding import RefreshStopped, bind_derived_table
 from iotdb_cluster.coordinator.views.jobs import SOURCE_FAILS
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.sql import ParseContext
@@ -27,9 +27,9 @@ RESTART_WAIT_MS_MAX = 180_000  # so that the alert does not count as late
 
 def windows_of(node: NodeContext, view: Table) -> RollupWindows:
     """Analyze the query of a materialized view, on a worker. Raises CallerError if the view is stopped."""
-    binding = bind_rollup(node.meta.state, view)
-    times = ParseContext(zone_info(binding.rollup.zone), precision=node.settings.timestamp_precision)
-    return plan_rollup(binding.rollup.query, times, lambda *_: binding.source).windows
+    binding = bind_derived_table(node.meta.state, view)
+    times = ParseContext(zone_info(binding.derivation.zone), precision=node.settings.timestamp_precision)
+    return plan_rollup(binding.derivation.query, times, lambda *_: binding.source).windows
 
 
 class Clock(NamedTuple):
@@ -88,6 +88,6 @@ class AlertClock:
                 self._windows_end = windows.bounds(from_ms(refreshed_ms - self._wait_ms, precision))[0]
         if (end := self._windows_end) is None:
             if self._services.jobs.has_lasting_error(self._plan.source.id):  # statements must not wait for a round
-                raise RollupStopped(SOURCE_FAILS)
+                raise RefreshStopped(SOURCE_FAILS)
             return None
         return Clock(end, max(now, end) + ahead, hidden_from=end)

@@ -14,7 +14,7 @@ from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.coordinator.alerts.queries import AlertQueries
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding
+from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding
 from iotdb_cluster.coordinator.views.job_io import store_differences
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.runtime.world import Pool
@@ -57,12 +57,12 @@ class EpisodeStore:
     remembers nothing.
     """
 
-    def __init__(self, services: RefreshServices, queries: AlertQueries, binding: RollupBinding) -> None:
+    def __init__(self, services: RefreshServices, queries: AlertQueries, binding: DerivedTableBinding) -> None:
         self._services = services
         self._run = partial(services.node.world.workers.run, pool=Pool.LONG)
         self._queries = queries
         self._binding = binding
-        self._table = with_hidden_columns(binding.view)
+        self._table = with_hidden_columns(binding.table)
         self._remembered = no_spans()
         self.recent = OPEN
 
@@ -79,7 +79,7 @@ class EpisodeStore:
     async def remember_from(self, time: int, last: int) -> None:
         """Lower `recent`. The caller has evaluated all devices from that time up to `last`."""
         if time < self.recent:  # if the clocks were set back, later episodes are stored already
-            later = await read_episodes(self._queries, self._binding.view, ALL_GROUPS, (last + 1, TIME_MAX))
+            later = await read_episodes(self._queries, self._binding.table, ALL_GROUPS, (last + 1, TIME_MAX))
             known = self._remembered
             self._remembered = await self._run(lambda: joined([known[~_are_among(known, later)], later]))
             self.recent = time
@@ -122,7 +122,7 @@ class EpisodeStore:
         return int(starts.min()) + delay if len(starts) else OPEN
 
     async def _with_stored(self, scope: GroupScope, starts: tuple[int, int], first_end: int) -> Spans:
-        stored = await read_episodes(self._queries, self._binding.view, scope, starts, first_end)
+        stored = await read_episodes(self._queries, self._binding.table, scope, starts, first_end)
 
         def merged() -> Spans:
             remembered = self._recall(scope, starts, first_end)
@@ -159,7 +159,7 @@ class EpisodeStore:
 
     async def _store(self, differences: RowDifferences) -> None:
         binding = self._binding
-        await store_differences(self._services, binding.view, differences, ignores_ttl=binding.has_pending_ttl)
+        await store_differences(self._services, binding.table, differences, ignores_ttl=binding.has_pending_ttl)
 
     def _differences(self, old: Spans, new: Spans) -> tuple[RowDifferences, Spans]:
         """Return the changes that store the new episodes, and the old ones whose rows must then be deleted."""
@@ -171,8 +171,8 @@ class EpisodeStore:
         """Return deletes of some episodes. Devices share a delete if it can span the times between their other rows."""
         state, times = self._services.node.meta.state, (int(removed["start"].min()), int(removed["start"].max()))
         # A center removes all that the deletes select, and may have rows that this alert never had.
-        is_exact = times[0] == times[1] or state.links.sends(state.tables, self._binding.view)
-        others = no_spans() if is_exact else await read_episodes(self._queries, self._binding.view, scope, times)
+        is_exact = times[0] == times[1] or state.links.sends(state.tables, self._binding.table)
+        others = no_spans() if is_exact else await read_episodes(self._queries, self._binding.table, scope, times)
 
         def compare() -> RowDifferences:
             own = group.own(others)

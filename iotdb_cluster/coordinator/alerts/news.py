@@ -62,7 +62,7 @@ def _timely_ms(services: AlertServices, alert: Table) -> int:
 async def read_events(services: AlertServices, alert: Table, after: int, count: int) -> list[Episode]:
     """Return up to `count` events of an alert that follow a number."""
     node = services.refreshing.node
-    if (table := node.meta.state.tables.readings_of(alert)) is None:
+    if (table := node.meta.state.tables.internal_table_of(alert)) is None:
         return []
     if (stored := await Outbox(services.refreshing, alert, table).read(after, count)) is None:
         return []

@@ -34,7 +34,12 @@ from iotdb_cluster.coordinator.alerts.slices import NEWS_MS, SliceEvaluator
 from iotdb_cluster.coordinator.alerts.sweep import SHORT_TIME_MS, Change, Evaluation
 from iotdb_cluster.coordinator.alerts.unjudged import UnjudgedWatch
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, RollupStopped, bind_rollup, frozen_before
+from iotdb_cluster.coordinator.tables.view_binding import (
+    DerivedTableBinding,
+    RefreshStopped,
+    bind_derived_table,
+    frozen_before,
+)
 from iotdb_cluster.coordinator.views.changes import ViewChanges
 from iotdb_cluster.coordinator.views.gaps import Interruption
 from iotdb_cluster.coordinator.views.ranges import RefreshResult
@@ -66,20 +71,20 @@ class AlertRefresher:
 
     windows = None
 
-    def __init__(self, services: AlertServices, binding: RollupBinding, counters: Counter[str]) -> None:
+    def __init__(self, services: AlertServices, binding: DerivedTableBinding, counters: Counter[str]) -> None:
         node = self._node = services.refreshing.node
         self._services = services
         self.binding = binding
         self._counters = counters
         self._precision = node.settings.timestamp_precision
-        alert, zone = binding.view, zone_info(binding.rollup.zone)
+        alert, zone = binding.table, zone_info(binding.derivation.zone)
         self._rule = _rule_of(binding)
         try:
             self._plan = plan_alert(definition_of(alert), binding.source, ParseContext(zone, precision=self._precision))
         except CallerError as error:
-            raise RollupStopped(f"its condition is no longer valid ({error.message}): replace the alert") from None
+            raise RefreshStopped(f"its condition is no longer valid ({error.message}): replace the alert") from None
         source = self._plan.source
-        session = job_session(alert, binding.owner, binding.rollup.zone)
+        session = job_session(alert, binding.owner, binding.derivation.zone)
         self._queries = AlertQueries(services.refreshing, session, zone, session.client, source)
         self._search = DeviceSearch(self._queries, self._plan)
         self._store = EpisodeStore(services.refreshing, self._queries, binding)
@@ -122,7 +127,7 @@ class AlertRefresher:
         try:
             result = await self._round()
             if result.is_complete and not self._rule.is_filled:
-                await self._change(changes.RecordFill(*self._identity, self.binding.rollup.revision))
+                await self._change(changes.RecordFill(*self._identity, self.binding.derivation.revision))
             if began_ms >= self._corrections_due_ms and result.has_present and not self._backlog_remains:
                 await self._correct_events()
                 self._corrections_due_ms = self._reload_until_ms if began_ms < self._reload_until_ms else math.inf
@@ -138,24 +143,24 @@ class AlertRefresher:
         finally:
             self.busy_ms = clock.monotonic_ms() - began_ms - self._permits.waited_ms
             if self._wrote_events and node.meta.leads:
-                self._services.event_rounds[self.binding.view.id] += 1
+                self._services.event_rounds[self.binding.table.id] += 1
             self._wrote_events = False
 
     @property
     def _identity(self) -> tuple[str, int]:
-        return self.binding.view.database, self.binding.view.id
+        return self.binding.table.database, self.binding.table.id
 
     async def _change(self, change: changes.AnyChange) -> None:
         await change_catalog(self._node, change, self._node.write_deadline())
 
     async def _define_tables(self) -> None:
         """Give the alert all tags of its source, and its table of events. If that was needed, start again."""
-        alert, events = self.binding.view, self.binding.readings
+        alert, events = self.binding.table, self.binding.internal_table
         source = self._node.meta.state.tables.current(self.binding.source)
         if len(alert.tags) < len(self.binding.source.tags):
             await self._change(changes.AddAlertTags(*self._identity, tuple(tag.name for tag in source.tags)))
         elif events is None or len(events.tags) != len(alert.tags):
-            await self._change(changes.DefineReadings(*self._identity, event_columns(alert)))
+            await self._change(changes.DefineInternalTable(*self._identity, event_columns(alert)))
         else:
             return
         await self._node.meta.settle(self._node.write_deadline())
@@ -164,18 +169,18 @@ class AlertRefresher:
     async def _confirm(self) -> None:
         """Raise unless this node still leads the meta group, and what the round has read is still valid."""
         await self._node.meta.barrier(self._node.write_deadline())
-        binding = bind_rollup(self._node.meta.state, self.binding.view)
+        binding = bind_derived_table(self._node.meta.state, self.binding.table)
         if not self._services.refreshing.scheduler.is_active or binding != self.binding:
             raise RefreshSuperseded
         self._rule = _rule_of(binding)
-        if frozen_before(self._node, binding.view) > self._first_evaluated:  # the reads may have lacked expired rows
+        if frozen_before(self._node, binding.table) > self._first_evaluated:  # the reads may have lacked expired rows
             raise RefreshSuperseded
 
     def _first_time(self) -> int:
         """Return the time before which a TTL has frozen the episodes."""
         node = self._node
-        alert = node.meta.state.tables.current(self.binding.view)
-        own = node.valid_from(node.world.clock.wall_ms(), self.binding.view.ttl_ms)
+        alert = node.meta.state.tables.current(self.binding.table)
+        own = node.valid_from(node.world.clock.wall_ms(), self.binding.table.ttl_ms)
         cutoff = max(frozen_before(node, alert), own, -TIME_MAX)
         # A row that expires during the round must not be taken for a deleted one.
         now = self._length(node.world.clock.wall_ms())
@@ -183,24 +188,24 @@ class AlertRefresher:
 
     @property
     def _events_table(self) -> Table:
-        if self.binding.readings is None:
+        if self.binding.internal_table is None:
             raise InvariantViolation("an alert was evaluated without its table of events")
-        return self.binding.readings
+        return self.binding.internal_table
 
     @cached_property
     def _outbox(self) -> Outbox:
-        return Outbox(self._services.refreshing, self.binding.view, self._events_table)
+        return Outbox(self._services.refreshing, self.binding.table, self._events_table)
 
     @cached_property
     def _removed(self) -> RemovedEpisodes:
-        return RemovedEpisodes(self._services.refreshing, self.binding.view, self._events_table)
+        return RemovedEpisodes(self._services.refreshing, self.binding.table, self._events_table)
 
     async def _note(self, events: Events) -> None:
         self._wrote_events = True
         await self._outbox.append(events, max((delivery.number for delivery in self._rule.deliveries), default=0))
 
     async def _correct_events(self) -> None:
-        events = await correcting_events(self._node.world.workers, self._queries, self.binding.view, self._outbox)
+        events = await correcting_events(self._node.world.workers, self._queries, self.binding.table, self._outbox)
         if len(events.episodes):
             await self._confirm()
             await self._note(events)
@@ -208,7 +213,7 @@ class AlertRefresher:
     async def _upkeep(self) -> None:
         await self._removed.trim(self._length(self._node.world.clock.wall_ms() - NEWS_MS))
         await self._outbox.trim(min((item.common_number for item in self._rule.deliveries), default=TIME_MAX))
-        alert = self._node.meta.state.tables.current(self.binding.view)
+        alert = self._node.meta.state.tables.current(self.binding.table)
         await forget_obsolete_exemptions(self._queries, alert, self._plan.source, self._first_time())
 
     # --- a round ------------------------------------------------------------------------------------------------------
@@ -301,7 +306,10 @@ class AlertRefresher:
                 await self._trackers.release(claim, result.refreshed, derived)
             raise
         # Times that a TTL only hides stay claimed, because a longer TTL shows their rows again.
-        erased = ((ALL_TIME[0][0], max(self.binding.rollup.expired.earliest, -TIME_MAX) - 1), (OPEN, ALL_TIME[0][1]))
+        erased = (
+            (ALL_TIME[0][0], max(self.binding.derivation.expired.earliest, -TIME_MAX) - 1),
+            (OPEN, ALL_TIME[0][1]),
+        )
         await self._trackers.release(claim, unite([result.refreshed, erased]), derived)
 
     def _evaluator(self, clock: Clock, recent: int) -> SliceEvaluator:
@@ -352,7 +360,7 @@ class AlertRefresher:
         return min([start, *(low for low, _ in intersect([claimed.times, nearby]))])
 
 
-def _rule_of(binding: RollupBinding) -> AlertRule:
-    if (rule := binding.view.alert) is None:
-        raise InvariantViolation(f"{binding.view.full_name} is not an alert")
+def _rule_of(binding: DerivedTableBinding) -> AlertRule:
+    if (rule := binding.table.alert) is None:
+        raise InvariantViolation(f"{binding.table.full_name} is not an alert")
     return rule

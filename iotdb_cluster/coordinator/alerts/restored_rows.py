@@ -12,7 +12,7 @@ from iotdb_cluster.cluster.maintenance import lineage_of
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.columns import BoolArray
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding
+from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding
 from iotdb_cluster.meta.undo_records import UndoState
 from iotdb_cluster.meta.undo_selections import Selection
 from iotdb_cluster.meta.undo_views import device_selectors, returning_rows
@@ -20,11 +20,11 @@ from iotdb_cluster.table_sql.views.scopes import ViewLabels
 from iotdb_cluster.tables.arrays import to_arrow
 
 
-def restored_rows(node: NodeContext, binding: RollupBinding) -> list[Selection]:
+def restored_rows(node: NodeContext, binding: DerivedTableBinding) -> list[Selection]:
     """Return the rows of an alert's source that are coming back. An undo runs until the alert has evaluated them."""
     state, found = node.meta.state, []
     records = [record for record in state.undo.unfinished if record.state is UndoState.RUNNING]
-    if not records or (lineage := lineage_of(state, binding.view, state.tables.source_of)) is None:
+    if not records or (lineage := lineage_of(state, binding.table, state.tables.source_of)) is None:
         return []
     for record in records:
         for selection in returning_rows(record):

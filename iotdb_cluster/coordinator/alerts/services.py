@@ -8,7 +8,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 
 from iotdb_cluster.coordinator.alerts.uptime import UptimeWatch
-from iotdb_cluster.coordinator.views.jobs import RollupJobs
+from iotdb_cluster.coordinator.views.jobs import DerivedTableJobs
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.runtime.world import Pool
 
@@ -25,7 +25,7 @@ class AlertServices:
     """
 
     refreshing: RefreshServices
-    jobs: RollupJobs
+    jobs: DerivedTableJobs
     uptime: UptimeWatch
     started_ms: int  # the Unix time at which this node started
     present: asyncio.Semaphore = field(default_factory=lambda: asyncio.Semaphore(PRESENT_RUNNING_MAX))

@@ -39,9 +39,9 @@ from iotdb_cluster.tables.catalog import (
     AlertRule,
     Category,
     Delivery,
+    Derivation,
     DeviceTests,
     Exemption,
-    Rollup,
     Table,
     TableColumn,
 )
@@ -124,13 +124,17 @@ class AlertStatements:
         )
         owner = None if session.user == state.auth.administrator else session.user
         used = tuple((column.name, column.id) for column in dict.fromkeys((*plan.fields, *plan.used)))
-        rollup = Rollup(definition.when, zone, (), owner, source.database, source.id, used, suspect=(), alert=rule)
-        if old is not None and old.rollup is not None and old.rollup.source_id != source.id:
+        derivation = Derivation(
+            definition.when, zone, (), owner, source.database, source.id, used, suspect=(), alert=rule
+        )
+        if old is not None and old.derivation is not None and old.derivation.source_id != source.id:
             # The old source's TTL no longer protects the stored episodes.
-            rollup = structs.replace(rollup, expired_before=min(frozen_before(node, old), context.now))
+            derivation = structs.replace(derivation, expired_before=min(frozen_before(node, old), context.now))
         columns = _columns(plan) if old is None or not old.alert else _kept_columns(old, plan)
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
-        change = changes.DefineRollup(statement.table.database, statement.table.table, columns, rollup, *options)
+        change = changes.DefineDerivedTable(
+            statement.table.database, statement.table.table, columns, derivation, *options
+        )
         own_tags = (column.name for column in columns if column.category is Category.TAG)
         copies = dict(zip((tag.name for tag in source.tags), own_tags, strict=False))
         inherited = await tags_of_view(state, statement.table, source, copies)
@@ -274,7 +278,7 @@ def _kept_columns(old: Table, plan: AlertPlan) -> tuple[TableColumn, ...]:
         text = f"the worst values of '{old.full_name}' are of type {old.fields[1].type.name}, and would now be"
         raise semantic_error(f"{text} {plan.worst_type.name}: {advice}")
     names = [tag.name for tag in old.tags]
-    is_same_source = old.rollup is not None and old.rollup.source_id == plan.source.id
+    is_same_source = old.derivation is not None and old.derivation.source_id == plan.source.id
     if not is_same_source and [tag.name for tag in plan.source.tags[: len(names)]] != names:
         raise semantic_error(f"the source of '{old.full_name}' must begin with the tags {', '.join(names)}: {advice}")
     return old.columns

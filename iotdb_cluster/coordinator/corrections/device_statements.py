@@ -289,13 +289,13 @@ class DeviceStatements:
         self, call: StatementCall, statement: st.Delete, context: ParseContext, undo: UndoableStatement | None = None
     ) -> Completion | None:
         access = TableAccess(self._node, call.session)
-        if (table := access.table(statement.table, statement.privilege, by_tag=True)).rollup is None:
+        if (table := access.table(statement.table, statement.privilege, by_tag=True)).derivation is None:
             table = access.stored_table(statement.table, statement.privilege, by_tag=True)
         deletable = restricted(table, access.require_devices(statement.privilege, table))
         try:
             ranges = await self._ranges(deletable, statement.where, context)
         except CallerError as error:  # patterns cannot express the condition; evaluating it reports an invalid one
-            if table.rollup is not None:
+            if table.derivation is not None:
                 kind = "an alert" if table.alert else "a materialized view"
                 text = f"{error.message} ('{table.full_name}' is {kind}; its source accepts any condition)"
                 raise CallerError(error.code, text, detailed_code=error.detailed_code) from None
@@ -312,7 +312,7 @@ class DeviceStatements:
         context: ParseContext,
         undo: UndoableStatement | None,
     ) -> Completion | None:
-        if table.rollup and ranges and max(high for _, high in ranges) >= frozen_before(self._node, table):
+        if table.derivation and ranges and max(high for _, high in ranges) >= frozen_before(self._node, table):
             if table.alert:
                 text = "delete from its source, or limit the time to episodes whose readings have expired"
                 raise semantic_error(f"'{table.full_name}' is an alert: {text}")

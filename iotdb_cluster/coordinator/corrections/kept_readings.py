@@ -38,8 +38,8 @@ class DeletedDevices:
     ) -> None:
         """Delete their kept readings in all views of the table, so that a new device with their tags starts afresh."""
         tables = self._node.meta.state.tables
-        for view in tables.materialized_views() if self._patterns else ():
-            if self._table.id not in view.source_ids or (readings := tables.readings_of(view)) is None:
+        for view in tables.derived_tables() if self._patterns else ():
+            if self._table.id not in view.source_ids or (readings := tables.internal_table_of(view)) is None:
                 continue
             try:
                 await queue.execute(

@@ -13,7 +13,7 @@ from iotdb_cluster.tables.catalog import Table
 
 def source_tables(state: MetaState, table: Table) -> Iterator[Table]:
     """Yield the tables and views from which a materialized view is computed, the direct source first."""
-    while table.rollup is not None and (source := state.tables.source_of(table)) is not None:
+    while table.derivation is not None and (source := state.tables.source_of(table)) is not None:
         yield source
         table = source
 
@@ -21,18 +21,18 @@ def source_tables(state: MetaState, table: Table) -> Iterator[Table]:
 def may_regain_source(state: MetaState, view: Table) -> bool:
     """Return whether a materialized view has stopped, and keeps its rows, because of a drop that can be undone."""
     last = [view, *source_tables(state, view)][-1]
-    return last.rollup is not None and last.rollup.source_id in state.tables.revivable_ids
+    return last.derivation is not None and last.derivation.source_id in state.tables.revivable_ids
 
 
 def view_sources(state: MetaState, view: Table) -> tuple[str, ...]:
     """Return a name for each thing whose loss can remove rows from a materialized view without a delete."""
     names: list[str] = []
     for source in source_tables(state, view):
-        if view.rollup is None:
+        if view.derivation is None:
             break
-        names += f"query {view.id}.{view.rollup.revision}", f"table {source.id}"
+        names += f"query {view.id}.{view.derivation.revision}", f"table {source.id}"
         if source.view is not None:
-            readable = state.auth.readable(view.rollup.owner or state.auth.administrator, schema=False)
+            readable = state.auth.readable(view.derivation.owner or state.auth.administrator, schema=False)
             names += (f"privilege {pattern}" for pattern in (("all",) if readable is None else readable))
             names += (f"database {database.id}" for database in source_databases(state, source))
             names += (f"column {column.id}" for column in source.columns)

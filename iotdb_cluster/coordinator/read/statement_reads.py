@@ -14,7 +14,7 @@ from typing import Any
 
 from iotdb_cluster.auth import AuthState
 from iotdb_cluster.cluster.replicas import ConfirmedReads, NodeContext
-from iotdb_cluster.cluster.transport import ROLLUP_STATUS, Deadline, messages
+from iotdb_cluster.cluster.transport import DERIVED_TABLE_STATUS, Deadline, messages
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, InvariantViolation
 from iotdb_cluster.common.limits import MIB
@@ -37,10 +37,10 @@ from iotdb_cluster.query.requests import (
     FlushTasksInfo,
     GroupInfo,
     ListConnections,
+    ListDerivedTables,
     ListLiveDevices,
     ListPartitionSizes,
     ListQueries,
-    ListRollups,
     ListStatements,
     ListTableDevices,
     MemberInfo,
@@ -170,8 +170,8 @@ class StatementReads:
             case ListPartitionSizes():
                 databases = messages.PartitionSizesRequest(request.database_ids)
                 return await collect_listing(self.node, messages.PARTITION_SIZES, databases, deadline)
-            case ListRollups():
-                return await self.node.send_to_leader(META_GROUP, ROLLUP_STATUS, None, deadline)
+            case ListDerivedTables():
+                return await self.node.send_to_leader(META_GROUP, DERIVED_TABLE_STATUS, None, deadline)
             case DescribeCluster():
                 return await _describe_cluster(self.node)
         raise InvariantViolation(f"there is no handler for {type(request).__name__}")

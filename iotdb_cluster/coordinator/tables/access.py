@@ -154,11 +154,11 @@ class TableAccess:
 
     def sees_condition(self, alert: Table) -> bool:
         """Return whether the user may read an alert's condition. One with a text or a tag can name other customers."""
-        if alert.rollup is None or self.sees_all_devices(alert):
+        if alert.derivation is None or self.sees_all_devices(alert):
             return True
         source = self._node.meta.state.tables.source_of(alert)
         _, when, _, until = definition_of(alert)
-        used = {column_id for _, column_id in alert.rollup.source_columns}
+        used = {column_id for _, column_id in alert.derivation.source_columns}
         return source is not None and "'" not in when + until and used.isdisjoint(tag.id for tag in source.tags)
 
     def sees(self, table: Table) -> bool:
@@ -277,7 +277,7 @@ class TableAccess:
             raise semantic_error(f"'{table.full_name}' is a view and can only be queried: change its source")
         if table.alert:
             raise semantic_error(f"'{table.full_name}' is an alert and cannot be written: change its source")
-        if table.rollup is not None:
+        if table.derivation is not None:
             raise semantic_error(f"'{table.full_name}' is a materialized view and cannot be written: change its source")
         return table
 

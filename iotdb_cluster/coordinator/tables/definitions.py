@@ -114,7 +114,7 @@ class DefinitionStatements:
             st.check_kind(before, statement.kind)
             if isinstance(change, changes.AddColumns) and not statement.columns:
                 return None
-            if before.rollup is not None and not before.alert and isinstance(change, changes.AddColumns):
+            if before.derivation is not None and not before.alert and isinstance(change, changes.AddColumns):
                 advice = "add the column to its query with CREATE OR REPLACE MATERIALIZED VIEW"
                 raise semantic_error(f"'{before.full_name}' is a materialized view: {advice}")
             if not statement.is_forced:
@@ -228,12 +228,12 @@ async def change_catalog(
 
     For `starts`, see `commands.ChangeTables`. A drop is final unless it belongs to `undo`.
     """
-    if isinstance(change, changes.DefineView | changes.DefineRollup):
+    if isinstance(change, changes.DefineView | changes.DefineDerivedTable):
         await check_new_view(node.meta.state, change)
     await freeze_before_drop(node, _dropped_tables(node, change), deadline)
     binds_source = _binds_source(node, change)
-    if binds_source and isinstance(change, changes.DefineRollup):
-        change = structs.replace(change, rollup=without_erased_windows(node, change.rollup))
+    if binds_source and isinstance(change, changes.DefineDerivedTable):
+        change = structs.replace(change, derivation=without_erased_windows(node, change.derivation))
     propose = node.meta.propose if undo is None else undo.drop
     value = await propose(commands.ChangeTables.of(change, starts), deadline)
     if "refused" in value:
@@ -241,7 +241,7 @@ async def change_catalog(
         raise table_error(TableStatus(code), message)
     if (
         binds_source
-        and isinstance(change, changes.DefineRollup)
+        and isinstance(change, changes.DefineDerivedTable)
         and (view := node.meta.state.tables.get(change.database, change.table))
     ):
         await freeze_erased_windows(node, view, deadline)
@@ -249,10 +249,10 @@ async def change_catalog(
 
 def _binds_source(node: NodeContext, change: changes.AnyChange) -> bool:
     """Return whether a change creates a materialized view, or gives one another source."""
-    if not isinstance(change, changes.DefineRollup):
+    if not isinstance(change, changes.DefineDerivedTable):
         return False
     old = node.meta.state.tables.get(change.database, change.table)
-    return old is None or (old.rollup is not None and old.rollup.source_id != change.rollup.source_id)
+    return old is None or (old.derivation is not None and old.derivation.source_id != change.derivation.source_id)
 
 
 def _dropped_tables(node: NodeContext, change: changes.AnyChange) -> list[Table]:

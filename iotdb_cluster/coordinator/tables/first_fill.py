@@ -9,7 +9,7 @@ from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
-from iotdb_cluster.coordinator.tables.view_binding import current_view, is_filling
+from iotdb_cluster.coordinator.tables.view_binding import current_derived_table, is_filling
 from iotdb_cluster.coordinator.tables.view_listing import failure_text, view_label
 from iotdb_cluster.coordinator.tables.view_waiting import refresh_order, wait_until_current
 from iotdb_cluster.tables.catalog import Table
@@ -51,7 +51,9 @@ async def wait_for_fill(
                 access = TableAccess(node, call.session)
                 if not (failure.is_lasting and access.sees(view)):
                     raise filling
-                reason = failure_text(access, current_view(node.meta.state, view.database, view.id)[1], failure)
+                reason = failure_text(
+                    access, current_derived_table(node.meta.state, view.database, view.id)[1], failure
+                )
                 raise semantic_error(
                     f"{view_label(access, view)} has not been filled: {reason}. To read the rows that it has, run "
                     f"ALTER MATERIALIZED VIEW {view.sql_name} ACCEPT GAPS"

@@ -23,27 +23,27 @@ def _unexpired(node: NodeContext, view: Table, ranges: Intervals) -> Intervals:
 
 def frozen_gaps(node: NodeContext, view: Table) -> Intervals:
     """Return the missed time ranges of a view that begin in a frozen window and that its own TTL has not ended."""
-    if view.rollup is None or not view.rollup.missed:
+    if view.derivation is None or not view.derivation.missed:
         return ()
     cutoff = frozen_before(node, view)
-    return _unexpired(node, view, tuple((low, high) for low, high in view.rollup.missed if low < cutoff))
+    return _unexpired(node, view, tuple((low, high) for low, high in view.derivation.missed if low < cutoff))
 
 
 def stalled_windows(node: NodeContext, view: Table) -> Intervals:
-    return _unexpired(node, view, view.rollup.stalled) if view.rollup and view.rollup.stalled else ()
+    return _unexpired(node, view, view.derivation.stalled) if view.derivation and view.derivation.stalled else ()
 
 
 def gap_warning(node: NodeContext, access: TableAccess, table: Table, low: int, high: int) -> WarningText | None:
     """Return a warning if a table is a view, and it or one below it has a gap in the windows from `low` to `high`."""
     tables = node.meta.state.tables
-    view = tables.by_id(table.database, table.id) if table.rollup and low <= high else None
-    while view is not None and view.rollup is not None and not view.alert:
+    view = tables.by_id(table.database, table.id) if table.derivation and low <= high else None
+    while view is not None and view.derivation is not None and not view.alert:
         if intersect([gaps_of(node, view), ((low, high),)]):
             return WarningText(
                 f"The result may be incomplete, because {view_label(access, view)} lacks changes in some of the "
                 "selected windows. SHOW MATERIALIZED VIEWS lists these gaps, and says how to repair or accept them."
             )
-        first, last = view.rollup.windows[:2]
+        first, last = view.derivation.windows[:2]
         high += last - first  # the last window reaches that far into its source
         view = tables.source_of(view)
     return None

@@ -7,7 +7,7 @@ import msgspec
 from iotdb_cluster.auth.table_privileges import TablePrivilege
 from iotdb_cluster.auth.tag_conditions import TagTest
 from iotdb_cluster.cluster.replicas import NodeContext
-from iotdb_cluster.cluster.transport import RefreshFailure, RollupStatus, UnjudgedDevices
+from iotdb_cluster.cluster.transport import DerivedTableStatus, RefreshFailure, UnjudgedDevices
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.precision import PER_MS
 from iotdb_cluster.common.wording import count_of, format_utc
@@ -15,9 +15,9 @@ from iotdb_cluster.coordinator.access.grant_reach import scope_of
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.view_binding import frozen_before
 from iotdb_cluster.meta.records import NO_OWNER
-from iotdb_cluster.query.requests import ListRollups, Steps
+from iotdb_cluster.query.requests import ListDerivedTables, Steps
 from iotdb_cluster.tables.alert_statements import condition_text
-from iotdb_cluster.tables.catalog import AlertRule, Rollup, Table
+from iotdb_cluster.tables.catalog import AlertRule, Derivation, Table
 from iotdb_cluster.tables.information_schema import Row
 
 
@@ -28,24 +28,28 @@ def view_label(access: TableAccess, view: Table) -> str:
     return "a materialized view on which you have no privilege"
 
 
-def failure_text(access: TableAccess, rollup: Rollup, failure: RefreshFailure) -> str:
+def failure_text(access: TableAccess, derivation: Derivation, failure: RefreshFailure) -> str:
     """Return the message of a failure, unless it could show source rows to a user who may not read them."""
-    if failure.may_quote_rows and not access.acts_as(rollup.owner):
+    if failure.may_quote_rows and not access.acts_as(derivation.owner):
         return "a refresh failed: the view's owner and the administrator can see the reason"
     return failure.message
 
 
-def _with_statuses(access: TableAccess, *, are_alerts: bool) -> Steps[list[tuple[Table, Rollup, RollupStatus]]]:
+def _with_statuses(
+    access: TableAccess, *, are_alerts: bool
+) -> Steps[list[tuple[Table, Derivation, DerivedTableStatus]]]:
     """Return the materialized views, or the alerts, on which the user has some privilege."""
     tables = (table for database in access.databases() for table in access.tables(database.name))
-    views = [(table, table.rollup) for table in tables if table.rollup and bool(table.alert) is are_alerts]
-    statuses: list[RollupStatus] = (yield ListRollups()) if views else []
+    views = [(table, table.derivation) for table in tables if table.derivation and bool(table.alert) is are_alerts]
+    statuses: list[DerivedTableStatus] = (yield ListDerivedTables()) if views else []
     by_id = {status.table: status for status in statuses}
-    return [(view, rollup, by_id[view.id]) for view, rollup in views if view.id in by_id]  # others were just dropped
+    return [
+        (view, derivation, by_id[view.id]) for view, derivation in views if view.id in by_id
+    ]  # others were just dropped
 
 
-def _owner(node: NodeContext, rollup: Rollup) -> str | None:
-    return None if rollup.owner == NO_OWNER else rollup.owner or node.meta.state.auth.administrator
+def _owner(node: NodeContext, derivation: Derivation) -> str | None:
+    return None if derivation.owner == NO_OWNER else derivation.owner or node.meta.state.auth.administrator
 
 
 def _exemptions_text(node: NodeContext, alert: Table, rule: AlertRule) -> str | None:
@@ -70,9 +74,9 @@ def _mutes_json(node: NodeContext, rule: AlertRule) -> str:
     return msgspec.json.encode([{"tags": item.devices, "until": item.end // per_ms} for item in mutes]).decode()
 
 
-def _unjudged_text(access: TableAccess, alert: Table, rollup: Rollup, unjudged: UnjudgedDevices) -> str | None:
+def _unjudged_text(access: TableAccess, alert: Table, derivation: Derivation, unjudged: UnjudgedDevices) -> str | None:
     """Return why an alert cannot judge some devices, unless that could show rows to a user who may not read them."""
-    if access.acts_as(rollup.owner):
+    if access.acts_as(derivation.owner):
         return unjudged.reason
     return "the alert's owner and the administrator can see the reason" if access.sees_all_devices(alert) else None
 
@@ -80,7 +84,7 @@ def _unjudged_text(access: TableAccess, alert: Table, rollup: Rollup, unjudged: 
 def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
     """Return a row for each alert on which the user has some privilege. Mutes can name any customer's devices."""
     rows = list[Row]()
-    for alert, rollup, status in (yield from _with_statuses(access, are_alerts=True)):
+    for alert, derivation, status in (yield from _with_statuses(access, are_alerts=True)):
         if (rule := alert.alert) is None:
             continue
         source = node.meta.state.tables.source_of(alert)
@@ -98,15 +102,15 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
                 rule.is_silence,
                 receivers or None,
                 _exemptions_text(node, alert, rule) if access.sees_all_devices(alert) else None,
-                _owner(node, rollup),
+                _owner(node, derivation),
                 status.state,
                 status.lag_ms / 1000,
-                None if status.failure is None else failure_text(access, rollup, status.failure),
+                None if status.failure is None else failure_text(access, derivation, status.failure),
                 access.permits(TablePrivilege.ALTER, scope_of(alert)),
                 access.permits(TablePrivilege.DROP, scope_of(alert)),
                 _mutes_json(node, rule) if access.sees_all_devices(alert) else None,
                 (unjudged.count if unjudged else 0) if access.sees_all_devices(alert) else None,
-                unjudged and _unjudged_text(access, alert, rollup, unjudged),
+                unjudged and _unjudged_text(access, alert, derivation, unjudged),
             )
         )
     return rows
@@ -115,19 +119,19 @@ def alert_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
 def rollup_rows(node: NodeContext, access: TableAccess) -> Steps[list[Row]]:
     """Return a row for each materialized view on which the user has some privilege."""
     state, rows = node.meta.state, list[Row]()
-    for view, rollup, status in (yield from _with_statuses(access, are_alerts=False)):
+    for view, derivation, status in (yield from _with_statuses(access, are_alerts=False)):
         source, frozen = state.tables.source_of(view), frozen_before(node, view)
         rows.append(
             (
                 view.database,
                 view.name,
                 None if source is None else source.full_name,
-                _owner(node, rollup),
+                _owner(node, derivation),
                 status.state,
                 status.lag_ms / 1000,
-                None if status.failure is None else failure_text(access, rollup, status.failure),
+                None if status.failure is None else failure_text(access, derivation, status.failure),
                 None if frozen == INT64_MIN else frozen,
-                rollup.query,
+                derivation.query,
             )
         )
     return rows

@@ -119,7 +119,7 @@ async def _effective(progress: Progress, record: UndoRecord, target: _Target, ga
     """Return the gains that include a device or series that would come back."""
     if not gains or target.database is None:
         return gains
-    if target.table is not None and target.table.rollup is not None and not all(gain.reach.nodes for gain in gains):
+    if target.table is not None and target.table.derivation is not None and not all(gain.reach.nodes for gain in gains):
         # A materialized view is refreshed afterwards, so it matters to a reader of all devices even if it is empty.
         limited = [gain for gain in gains if gain.reach.nodes]
         return [gain for gain in gains if not gain.reach.nodes] + await _effective(progress, record, target, limited)

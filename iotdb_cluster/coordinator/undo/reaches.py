@@ -133,8 +133,8 @@ def charted_series(chart: Chart) -> Iterator[Reach]:
 
 
 def _reads_column(view: Table, source: Table, column_id: int) -> bool:
-    if view.rollup is not None:
-        return column_id in dict(view.rollup.source_columns).values()
+    if view.derivation is not None:
+        return column_id in dict(view.derivation.source_columns).values()
     return (
         any(own.table_id == source.id and column_id in own.used_ids for own in view.query.sources)
         if view.query
@@ -157,7 +157,9 @@ def views_over(
             continue
         positions = {tag.id: position for position, tag in enumerate(source.table.tags)}
         column_ids = (
-            {tag.name: tag.id for tag in source.table.tags} | dict(view.rollup.source_columns) if view.rollup else {}
+            {tag.name: tag.id for tag in source.table.tags} | dict(view.derivation.source_columns)
+            if view.derivation
+            else {}
         )
         copied = {position: positions.get(column_ids.get(tag.name, -1)) for position, tag in enumerate(view.tags)}
         levels = {

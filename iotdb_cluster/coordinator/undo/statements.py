@@ -142,7 +142,7 @@ class UndoStatements:
         return list(filter(None, (catalog.by_id(table.database, table.id) for table in tables)))
 
     async def _resume_readers(self, table: Table) -> WarningText | None:
-        if table.rollup is not None:  # rows of its source may have expired meanwhile
+        if table.derivation is not None:  # rows of its source may have expired meanwhile
             await freeze_erased_windows(self._node, table, self._node.write_deadline())
         return await self._review_readers(table)
 

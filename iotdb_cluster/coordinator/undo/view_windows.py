@@ -13,7 +13,7 @@ from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect, subtract, unite
-from iotdb_cluster.coordinator.tables.view_binding import current_view
+from iotdb_cluster.coordinator.tables.view_binding import current_derived_table
 from iotdb_cluster.coordinator.views.earlier_cutoffs import ViewCutoffs, cutoffs_at, present_moment
 from iotdb_cluster.coordinator.views.thawing import ThawingWriter
 from iotdb_cluster.meta.freezing_history import Moment
@@ -91,7 +91,7 @@ class UndoneWindows:
     def _cells(self, selections: Sequence[Selection]) -> _Cells:
         """Return the windows and groups that changes of these rows affect, apart from the next step of a counter."""
         binding, labels = self._writer.binding, self._writer.reads.labels
-        used_ids, lookback = dict(binding.rollup.source_columns).values(), binding.rollup.lookback
+        used_ids, lookback = dict(binding.derivation.source_columns).values(), binding.derivation.lookback
         times, groups = list[Intervals](), [NOTHING]
         for item in selections:
             if item.database_id not in binding.databases:
@@ -190,7 +190,9 @@ class UndoneWindows:
         return gaps, subtract(intersect([self._missed(), corrected]), gaps)
 
     def _missed(self) -> Intervals:
-        return current_view(self._node.meta.state, self._lineage.view.database, self._lineage.view.id)[1].missed
+        return current_derived_table(self._node.meta.state, self._lineage.view.database, self._lineage.view.id)[
+            1
+        ].missed
 
     async def _false_gaps(self, changed: Intervals, earlier_gaps: Intervals) -> Intervals:
         """Return the gaps that only the statement or its undo has caused, in windows that were frozen before both."""

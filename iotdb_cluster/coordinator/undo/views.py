@@ -16,7 +16,7 @@ from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect
 from iotdb_cluster.coordinator.access.internal_sessions import administrator_session
 from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup
+from iotdb_cluster.coordinator.tables.view_binding import RefreshStopped, bind_derived_table
 from iotdb_cluster.coordinator.tables.view_waiting import refresh_order, wait_until_current
 from iotdb_cluster.coordinator.undo.progress import Progress, UndoServices
 from iotdb_cluster.coordinator.views.earlier_cutoffs import cutoffs_at, present_moment
@@ -44,7 +44,7 @@ def moment_of(node: NodeContext, record: UndoRecord) -> Moment:
 
 
 def _missed(view: Table) -> Intervals:
-    return view.rollup.missed if view.rollup else ()
+    return view.derivation.missed if view.derivation else ()
 
 
 class UndoneViews:
@@ -61,7 +61,7 @@ class UndoneViews:
         self._moment = moment_of(self._node, record)
         self._tables: dict[int, Table] = {}  # as of the last search for views, like the next
         self._interrupted: set[int] = set()
-        self._earlier_gaps = {view.id: _missed(view) for view in self._node.meta.state.tables.materialized_views()}
+        self._earlier_gaps = {view.id: _missed(view) for view in self._node.meta.state.tables.derived_tables()}
 
     def _reached(self) -> Iterator[tuple[ViewLineage, Intervals]]:
         """Yield the views, sources first, each with times that enclose its changed windows."""
@@ -84,7 +84,7 @@ class UndoneViews:
         state = self._node.meta.state
         # The last source is included, because it decides which databases of the tree matter.
         views = {key: self._tables[key] for key in lineage.view_ids}
-        sources = (self._tables.get(view.rollup.source_id) for view in views.values() if view.rollup)
+        sources = (self._tables.get(view.derivation.source_id) for view in views.values() if view.derivation)
         tables = views | {source.id: source for source in filter(None, sources)}
         for other in reversed(state.undo.all()):
             is_drop = other.state is UndoState.AVAILABLE and not isinstance(other.subject, ChangedRows)
@@ -96,9 +96,9 @@ class UndoneViews:
                 yield other
 
     async def _windows(self, lineage: ViewLineage, progress: Progress) -> UndoneWindows:
-        """Analyze a view. Raises `RollupStopped` if it cannot be refreshed."""
+        """Analyze a view. Raises `RefreshStopped` if it cannot be refreshed."""
         refreshing, state = self._services.refreshing, self._node.meta.state
-        binding = bind_rollup(state, lineage.view)
+        binding = bind_derived_table(state, lineage.view)
         interrupted = bool(self._interrupted & lineage.view_ids)
         await refreshing.queries.load()
 
@@ -129,7 +129,7 @@ class UndoneViews:
                 continue
             try:
                 windows = await self._windows(lineage, Progress(self._services, lambda: None, ""))
-            except RollupStopped:
+            except RefreshStopped:
                 continue  # its gaps are reported after the undo
             if number := await windows.newest_obstacle():
                 raise refusal(
@@ -153,7 +153,7 @@ class UndoneViews:
     async def await_alerts(self) -> None:
         """Let the alerts evaluate the rows that are back while the undo runs, so that they do not report them again."""
         state = self._node.meta.state
-        for alert in [view for view in state.tables.materialized_views() if view.alert]:
+        for alert in [view for view in state.tables.derived_tables() if view.alert]:
             lineage = lineage_of(state, alert, state.tables.source_of)
             if lineage is not None and lineage.reached_times(returning_rows(self._record)):
                 try:
@@ -169,7 +169,7 @@ class UndoneViews:
         try:
             windows = await self._windows(lineage, progress)
             gaps, corrected = await windows.thaw(self._earlier_gaps.get(view.id, ()))
-        except RollupStopped:
+        except RefreshStopped:
             if any(drop.id < self._record.id for drop in self._drops_of(lineage)):  # that undo goes further back
                 return ()
             gaps, corrected = intersect([times, self._frozen_until(lineage, present_moment(node))]), ()

@@ -28,7 +28,7 @@ from iotdb_cluster.coordinator.views.nesting import check_nesting
 from iotdb_cluster.coordinator.views.saved_queries import QUERY_CHARS_MAX, SavedQueryStatements, checked_zone
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.coordinator.views.ttl_limits import check_own_ttl, check_source_ttls
-from iotdb_cluster.meta.rollups import inherits_readings
+from iotdb_cluster.meta.derived_tables import inherits_readings
 from iotdb_cluster.rpc.clients.replies import EXECUTED
 from iotdb_cluster.rpc.handler import Completion
 from iotdb_cluster.rpc.zones import zone_info
@@ -36,7 +36,7 @@ from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.tables import changes
 from iotdb_cluster.tables import statements as st
-from iotdb_cluster.tables.catalog import Rollup, Table
+from iotdb_cluster.tables.catalog import Derivation, Table
 from iotdb_cluster.tables.errors import semantic_error
 
 if TYPE_CHECKING:
@@ -49,11 +49,11 @@ _ALIGNED_TO_UTC = WarningText(
 )
 
 
-def _needs_fill(old: Table | None, rollup: Rollup) -> bool:
+def _needs_fill(old: Table | None, derivation: Derivation) -> bool:
     """Return whether a definition makes a view's rows incomplete, or outdated by another query, until a refresh."""
-    if old is None or old.rollup is None or old.rollup.is_filling:
+    if old is None or old.derivation is None or old.derivation.is_filling:
         return True
-    return (old.rollup.query, old.rollup.zone) != (rollup.query, rollup.zone)
+    return (old.derivation.query, old.derivation.zone) != (derivation.query, derivation.zone)
 
 
 class RollupStatements:
@@ -105,28 +105,32 @@ class RollupStatements:
         session.require_open()
         owner = None if session.user == node.meta.state.auth.administrator else session.user
         source = plan.source.database, plan.source.id, plan.source_columns
-        rollup = Rollup(statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms, suspect=())
+        derivation = Derivation(
+            statement.query, zone, windows, owner, *source, stale_since_ms=context.now_ms, suspect=()
+        )
         if plan.hold is not None:
-            rollup = structs.replace(rollup, max_age=plan.hold.max_age)
+            derivation = structs.replace(derivation, max_age=plan.hold.max_age)
         old = node.meta.state.tables.get(*statement.table)
         if old is not None and statement.replace and not statement.if_not_exists:
-            self._check_replacement(old, rollup)
+            self._check_replacement(old, derivation)
         if is_effective:
-            self._check_ttls(access, statement, old, plan.source, rollup)
-        if node.meta.state.features.first_fills and _needs_fill(old, rollup):
-            rollup = structs.replace(rollup, is_filling=True)
-        if old is not None and old.rollup is not None and old.rollup.source_id != plan.source.id:
+            self._check_ttls(access, statement, old, plan.source, derivation)
+        if node.meta.state.features.first_fills and _needs_fill(old, derivation):
+            derivation = structs.replace(derivation, is_filling=True)
+        if old is not None and old.derivation is not None and old.derivation.source_id != plan.source.id:
             # The old source's TTL no longer protects the stored rows, and the new one's expiry was not recorded.
-            cutoff = max(shifted_cutoff(frozen_before(node, old), -rollup.lookback), hidden_before(node, plan.source))
+            cutoff = max(
+                shifted_cutoff(frozen_before(node, old), -derivation.lookback), hidden_before(node, plan.source)
+            )
             trusted_ms = node.clock.without_steps(node.meta.state.grace, context.now_ms)
-            latest = max(old.rollup.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
-            rollup = structs.replace(rollup, expired_before=min(cutoff, latest))
+            latest = max(old.derivation.expired.latest, from_ms(trusted_ms, context.precision))  # despite a wrong clock
+            derivation = structs.replace(derivation, expired_before=min(cutoff, latest))
         if old is not None and statement.replace and not statement.if_not_exists:
-            rollup, orphans = await self._with_orphans_frozen(call, old, plan, rollup)
-            warnings += present(orphans, self._lost_reading_warning(old, plan, rollup))
+            derivation, orphans = await self._with_orphans_frozen(call, old, plan, derivation)
+            warnings += present(orphans, self._lost_reading_warning(old, plan, derivation))
         options = statement.ttl_ms, statement.comment, statement.if_not_exists, statement.replace
         (database, name), deadline = statement.table, self._node.write_deadline()
-        change = changes.DefineRollup(database, name, plan.columns, rollup, *options, may_add_fields=True)
+        change = changes.DefineDerivedTable(database, name, plan.columns, derivation, *options, may_add_fields=True)
         copies = {plan.source.tags[tag].name: plan.columns[index].name for tag, index in plan.tag_columns.items()}
         inherited = await tags_of_view(node.meta.state, statement.table, plan.source, copies)
         await change_catalog(node, structs.replace(change, granted_tags=inherited or UNSET), deadline)
@@ -138,7 +142,12 @@ class RollupStatements:
         return Completion(EXECUTED, warnings=warnings) if warnings else None
 
     def _check_ttls(
-        self, access: TableAccess, statement: st.CreateMaterializedView, old: Table | None, source: Table, new: Rollup
+        self,
+        access: TableAccess,
+        statement: st.CreateMaterializedView,
+        old: Table | None,
+        source: Table,
+        new: Derivation,
     ) -> None:
         """Refuse a TTL of the source or of the view that is too short for it, or for a view that reads it."""
         state, precision = self._node.meta.state, self._node.settings.timestamp_precision
@@ -146,23 +155,27 @@ class RollupStatements:
         if statement.ttl_ms == changes.DEFAULT_TTL:
             return
         check_own_ttl(new, statement.ttl_ms, precision)
-        for view in state.tables.materialized_views() if old else ():
-            if old and view.rollup and view.rollup.source_id == old.id and not view.alert:
-                check_source_ttls(view_label(access, view), view.rollup, [statement.ttl_ms], precision)
+        for view in state.tables.derived_tables() if old else ():
+            if old and view.derivation and view.derivation.source_id == old.id and not view.alert:
+                check_source_ttls(view_label(access, view), view.derivation, [statement.ttl_ms], precision)
 
     async def _with_orphans_frozen(
-        self, call: StatementCall, old: Table, plan: RollupPlan, rollup: Rollup
-    ) -> tuple[Rollup, WarningText | None]:
+        self, call: StatementCall, old: Table, plan: RollupPlan, derivation: Derivation
+    ) -> tuple[Derivation, WarningText | None]:
         """Freeze the windows that a new source would empty, if the old one is gone. Also return any warning."""
         from iotdb_cluster.coordinator.views.orphaned_windows import OrphanSearch
 
         node = self._node
-        if old.rollup is None or old.rollup.windows != rollup.windows or node.meta.state.tables.source_of(old):
-            return rollup, None
+        if (
+            old.derivation is None
+            or old.derivation.windows != derivation.windows
+            or node.meta.state.tables.source_of(old)
+        ):
+            return derivation, None
         current, last = plan.windows.bounds(current_time(node))
-        first = plan.windows.first_start_from(shifted_cutoff(rollup.expired_before, rollup.lookback))
+        first = plan.windows.first_start_from(shifted_cutoff(derivation.expired_before, derivation.lookback))
         if (end := await OrphanSearch(self._services, call, old, plan).newest(first, last)) is None:
-            return rollup, None
+            return derivation, None
         before = min(end + 1, current)
         current_loss = " The current window cannot be frozen, and loses the rows that the source lacks."
         warning = WarningText(
@@ -172,13 +185,19 @@ class RollupStatements:
             f"{sql_name(old.time.name)} >= START AND {sql_name(old.time.name)} < END."
             + (current_loss if end >= current else "")
         )
-        return structs.replace(rollup, expired_before=max(rollup.expired_before, before - rollup.lookback)), warning
+        return structs.replace(
+            derivation, expired_before=max(derivation.expired_before, before - derivation.lookback)
+        ), warning
 
-    def _lost_reading_warning(self, old: Table, plan: RollupPlan, rollup: Rollup) -> WarningText | None:
+    def _lost_reading_warning(self, old: Table, plan: RollupPlan, derivation: Derivation) -> WarningText | None:
         """Return a warning if the counters of a new query cannot use the readings that the view has kept."""
-        if old.rollup is None or plan.counters is None or inherits_readings(old.rollup, rollup, plan.source):
+        if (
+            old.derivation is None
+            or plan.counters is None
+            or inherits_readings(old.derivation, derivation, plan.source)
+        ):
             return None
-        if self._node.meta.state.tables.readings_of(old) is None or frozen_before(self._node, old) == INT64_MIN:
+        if self._node.meta.state.tables.internal_table_of(old) is None or frozen_before(self._node, old) == INT64_MIN:
             return None
         return WarningText(
             "The view forgets the last readings that it has kept, because the source's columns or the owner differ. "
@@ -196,12 +215,13 @@ class RollupStatements:
             f"REFRESH MATERIALIZED VIEW {view.sql_name} WHERE {sql_name(view.time.name)} >= START."
         )
 
-    def _check_replacement(self, old: Table, rollup: Rollup) -> None:
+    def _check_replacement(self, old: Table, derivation: Derivation) -> None:
         """Explain the refusals of CREATE OR REPLACE whose cause is not in the text of the query."""
-        if old.rollup is None:
+        if old.derivation is None:
             return
-        if old.rollup.windows != rollup.windows and old.rollup.zone != rollup.zone:
+        if old.derivation.windows != derivation.windows and old.derivation.zone != derivation.zone:
             raise semantic_error(
                 f"the new query of '{old.full_name}' must have the same windows as the old one. The view uses the time "
-                f"zone {old.rollup.zone}, and this statement {rollup.zone}: add WITH (time_zone='{old.rollup.zone}')"
+                f"zone {old.derivation.zone}, and this statement {derivation.zone}: "
+                f"add WITH (time_zone='{old.derivation.zone}')"
             )

@@ -33,7 +33,7 @@ def cutoffs_at(node: NodeContext, view: Table, source: Table, moment: Moment) ->
     def policy(database: DatabaseRecord) -> TtlPolicy:
         return history.ttls_since(index, database.id, state.ttl_policy(database))
 
-    current = view.rollup.expired if view.rollup else Cutoffs.uniform(INT64_MIN)
+    current = view.derivation.expired if view.derivation else Cutoffs.uniform(INT64_MIN)
     stored = current & (history.cutoffs_since(index, view.id, current) | erased_cutoffs(node, source))
     ttls = SourceTtls.of_policies(source, list(map(policy, source_databases(state, source))))
     hidden = ttls.cutoffs(time_ms, node.settings.timestamp_precision)
@@ -41,5 +41,5 @@ def cutoffs_at(node: NodeContext, view: Table, source: Table, moment: Moment) ->
         hidden |= Cutoffs.uniform(node.valid_from(time_ms, source.ttl_ms))
     storage = state.table_storage(view.storage_path)
     own = Cutoffs.uniform(node.valid_from(time_ms, view.ttl_ms if storage is None else policy(storage).ttl_ms))
-    lookback = view.rollup.lookback if view.rollup else 0
+    lookback = view.derivation.lookback if view.derivation else 0
     return ViewCutoffs(stored.shifted(lookback), (stored | hidden).shifted(lookback) | own)

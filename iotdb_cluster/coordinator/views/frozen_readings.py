@@ -19,7 +19,7 @@ from iotdb_cluster.data.changed_devices import DeviceChange
 from iotdb_cluster.runtime.world import Pool
 from iotdb_cluster.table_sql.views.last_readings import MERGED_TIME, is_defined_for, reading_columns
 from iotdb_cluster.table_sql.views.scopes import EVERYTHING, GroupScope
-from iotdb_cluster.tables.changes import DefineReadings
+from iotdb_cluster.tables.changes import DefineInternalTable
 
 MERGE_PAUSE_MS = HOUR_MS  # each merge writes a row for every device
 
@@ -43,8 +43,8 @@ class FrozenReadings:
     async def define(self) -> None:
         """Create, change or drop the table of last readings if the query needs that, and raise `RefreshSuperseded`."""
         node, binding, plan = self._node, self._writer.binding, self._reads.plan
-        if node.meta.state.features.kept_readings and not is_defined_for(plan, binding.readings):
-            change = DefineReadings(binding.view.database, binding.view.id, reading_columns(plan))
+        if node.meta.state.features.kept_readings and not is_defined_for(plan, binding.internal_table):
+            change = DefineInternalTable(binding.table.database, binding.table.id, reading_columns(plan))
             await change_catalog(node, change, node.write_deadline())
             await node.meta.settle(node.write_deadline())
             raise RefreshSuperseded
@@ -84,12 +84,12 @@ class FrozenReadings:
             return
         trusted_ms = node.clock.without_steps(node.meta.state.grace, node.clock.wall_ms())
         # The undo of a statement from before a FREEZE needs the readings that were the last frozen ones then.
-        frozen = node.meta.state.grace.history.cutoffs_since(0, writer.binding.view.id, writer.expired)
-        cutoff = max(frozen.earliest, node.valid_from(trusted_ms, writer.binding.view.ttl_ms))
+        frozen = node.meta.state.grace.history.cutoffs_since(0, writer.binding.table.id, writer.expired)
+        cutoff = max(frozen.earliest, node.valid_from(trusted_ms, writer.binding.table.ttl_ms))
         if (end := writer.windows.first_start_from(cutoff)) == self._merged_before or end <= MERGED_TIME + 1:
             return
         oldest = await self._reads.oldest_kept_time(MERGED_TIME + 1, end - 1)
-        if oldest is not None or writer.binding.view.ttl_ms is not None:  # a TTL also ends readings that are merged
+        if oldest is not None or writer.binding.table.ttl_ms is not None:  # a TTL also ends readings that are merged
             self._merge_due_ms = node.world.clock.monotonic_ms() + MERGE_PAUSE_MS
             for scope in await self._parts.scopes_of(EVERYTHING):
                 await writer.merge_readings(scope, Cutoffs.uniform(cutoff))

@@ -10,7 +10,7 @@ from iotdb_cluster.common.cutoffs import Cutoffs, shifted_cutoff
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, bounded, coarsen, intersect, subtract, unite
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, current_view, frozen_before
+from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding, current_derived_table, frozen_before
 from iotdb_cluster.coordinator.views.health import is_stuck
 from iotdb_cluster.data.change_tracking import ChangeTracker
 from iotdb_cluster.data.changed_ranges import RANGES_MAX
@@ -42,7 +42,7 @@ def _between(low: int, end: int) -> Intervals:
 
 async def update_stalled(node: NodeContext, view: Table, added: Intervals, removed: Intervals) -> None:
     """Add and remove windows that have a stalled row. Nothing is logged if that changes nothing."""
-    recorded = current_view(node.meta.state, view.database, view.id)[1].stalled or ()
+    recorded = current_derived_table(node.meta.state, view.database, view.id)[1].stalled or ()
     change = RecordStalled(view.database, view.id, subtract(added, recorded), intersect([removed, recorded]))
     if (change.added or change.removed) and node.meta.state.features.kept_readings:
         await change_catalog(node, change, node.write_deadline())
@@ -51,7 +51,9 @@ async def update_stalled(node: NodeContext, view: Table, added: Intervals, remov
 class MissedWindows:
     """The windows of one view that lack changes, as stored in its catalog entry."""
 
-    def __init__(self, node: NodeContext, binding: RollupBinding, windows: RollupWindows, reads: RollupReads) -> None:
+    def __init__(
+        self, node: NodeContext, binding: DerivedTableBinding, windows: RollupWindows, reads: RollupReads
+    ) -> None:
         self._node = node
         self._binding = binding
         self._windows = windows
@@ -59,12 +61,12 @@ class MissedWindows:
         self._awaited_inserts: Intervals = ()  # the times of claimed rows that have not reached the view yet
 
     def _recorded(self) -> Intervals:
-        view = self._binding.view
-        return current_view(self._node.meta.state, view.database, view.id)[1].missed
+        view = self._binding.table
+        return current_derived_table(self._node.meta.state, view.database, view.id)[1].missed
 
     def unfrozen(self) -> Intervals:
         """Return the times in which no row of the view is frozen."""
-        view, _ = current_view(self._node.meta.state, self._binding.view.database, self._binding.view.id)
+        view, _ = current_derived_table(self._node.meta.state, self._binding.table.database, self._binding.table.id)
         return ((self._windows.first_start_from(frozen_before(self._node, view)), INT64_MAX),)
 
     def computable(self) -> Intervals:
@@ -75,17 +77,17 @@ class MissedWindows:
     def _held_ttl_ms(self) -> int | None:
         """Return the view's own TTL, ignoring a change that can still be undone."""
         storage = self._node.meta.state.database(self._binding.storage_id)
-        return self._binding.view.ttl_ms if storage is None else self._node.erasure_policy(storage).ttl_ms
+        return self._binding.table.ttl_ms if storage is None else self._node.erasure_policy(storage).ttl_ms
 
     async def update(self, missed: Intervals, corrected: Intervals) -> None:
         """Add the `missed` windows and remove the `corrected` ones. Nothing is logged if that changes nothing."""
-        node, view = self._node, self._binding.view
+        node, view = self._node, self._binding.table
         recorded = self._recorded()
         if not (missed or recorded):
             return
         expired = _between(INT64_MIN, node.valid_from(node.world.clock.wall_ms(), self._held_ttl_ms()))
         # The stored cutoff, unlike the clock, shows that these windows can never be part of the view again.
-        erased = intersect([expired, _between(INT64_MIN, self._binding.rollup.expired.earliest)])
+        erased = intersect([expired, _between(INT64_MIN, self._binding.derivation.expired.earliest)])
         added = subtract(intersect([missed, (self._windows.domain,)]), unite([recorded, corrected, expired]))
         removed = intersect([recorded, unite([corrected, erased])])
         if added or removed:
@@ -99,12 +101,12 @@ class MissedWindows:
         """
         node = self._node
         now_ms = node.world.clock.wall_ms()
-        view, _ = current_view(node.meta.state, self._binding.view.database, self._binding.view.id)
+        view, _ = current_derived_table(node.meta.state, self._binding.table.database, self._binding.table.id)
         pending = unite([tracker.pending for tracker in trackers])
         changed = unite([pending, *(tracker.claimed for tracker in trackers)])
         lost: list[Intervals] = []
         if interruption.late_since_ms is not None:
-            erased = shifted_cutoff(interruption.erased_before, self._binding.rollup.lookback)
+            erased = shifted_cutoff(interruption.erased_before, self._binding.derivation.lookback)
             already_frozen = max(self._hidden(interruption.late_since_ms).latest, erased)
             starts = (already_frozen, self._hidden(now_ms).latest)
             lost.append(intersect([changed, _between(*map(self._windows.first_start_from, starts))]))
@@ -114,7 +116,7 @@ class MissedWindows:
             # A release cuts "all times" down to the domain, and a slot move makes the rest of that claim pending again.
             dated = bounded(pending, self._windows.domain)
             lost.append(await self._new_windows(dated, frozen_before(node, view)))
-        if self._binding.rollup.lookback and (interruption.is_new_leader or interruption.was_stopped):
+        if self._binding.derivation.lookback and (interruption.is_new_leader or interruption.was_stopped):
             lost.append(await self._unfinished_windows(changed))
         await self._record(unite(lost))
 
@@ -133,15 +135,15 @@ class MissedWindows:
         if not inserts:
             return ()
         node, binding, windows = self._node, self._binding, self._windows
-        _, rollup = current_view(node.meta.state, binding.view.database, binding.view.id)
+        _, derivation = current_derived_table(node.meta.state, binding.table.database, binding.table.id)
         hidden = self._hidden(max(node.world.clock.wall_ms(), self._reads.latest_ms))
-        cutoffs = hidden | rollup.expired.shifted(rollup.lookback)
+        cutoffs = hidden | derivation.expired.shifted(derivation.lookback)
         if cutoffs.by_path != hidden.by_path or len(self._reads.plan.tag_columns) < len(binding.source.tags):
             return intersect([inserts, _between(INT64_MIN, windows.first_start_from(cutoffs.latest))])
 
         # Each device has rows of its own, and accepts inserts only from its own cutoff on.
         frozen = [
-            _between(windows.bounds(shifted_cutoff(cutoff, -rollup.lookback))[0], windows.first_start_from(cutoff))
+            _between(windows.bounds(shifted_cutoff(cutoff, -derivation.lookback))[0], windows.first_start_from(cutoff))
             for cutoff in set(cutoffs.by_path.values())
         ]
         return intersect([inserts, unite([_between(INT64_MIN, cutoffs.earliest), *frozen])])
@@ -162,11 +164,11 @@ class MissedWindows:
         start = frozen[0][0]
         if await self._reads.newest_stored_time(INT64_MAX) != start:  # no value was lasting
             return ()
-        return intersect([frozen, ((start, self._windows.bounds(start)[1] + self._binding.rollup.lookback),)])
+        return intersect([frozen, ((start, self._windows.bounds(start)[1] + self._binding.derivation.lookback),)])
 
     def _hidden(self, now_ms: int) -> Cutoffs:
         """Return the times before which the source's current TTLs freeze windows at `now_ms`."""
         node, binding = self._node, self._binding
         cutoffs = binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
         cutoffs |= Cutoffs.uniform(node.valid_from(now_ms, binding.source.ttl_ms))
-        return cutoffs.shifted(binding.rollup.lookback)
+        return cutoffs.shifted(binding.derivation.lookback)

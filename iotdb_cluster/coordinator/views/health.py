@@ -65,12 +65,12 @@ def is_stuck(node: NodeContext, view: Table, windows: RollupWindows | None) -> b
     """
     now, cutoff = current_time(node), frozen_before(node, view)
     source = node.meta.state.tables.source_of(view)
-    if view.rollup is None or source is None or windows is None or not now - windows.length < cutoff <= now:
+    if view.derivation is None or source is None or windows is None or not now - windows.length < cutoff <= now:
         return cutoff > now
-    start, now_ms = windows.bounds(now)[0] - view.rollup.lookback, node.world.clock.wall_ms()
+    start, now_ms = windows.bounds(now)[0] - view.derivation.lookback, node.world.clock.wall_ms()
     hidden = SourceTtls.of(node.meta.state, source).cutoffs(now_ms, node.settings.timestamp_precision)
     hidden |= Cutoffs.uniform(node.valid_from(now_ms, source.ttl_ms))
-    return hidden.earliest > start or not (hidden | Cutoffs.uniform(start)).covers(view.rollup.expired)
+    return hidden.earliest > start or not (hidden | Cutoffs.uniform(start)).covers(view.derivation.expired)
 
 
 def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -> Defect | None:
@@ -84,10 +84,10 @@ def find_defect(node: NodeContext, view: Table, windows: RollupWindows | None) -
             f"new rows do not reach it, because the windows before {cutoff} are frozen: correct the clock or the TTL "
             f"of its source, and if it stays frozen, run {recompute}",
         )
-    if view.rollup is None or not (gaps := frozen_gaps(node, view)):
+    if view.derivation is None or not (gaps := frozen_gaps(node, view)):
         return _stalled_defect(node, view, recompute) or _suspect_defect(node, view, recompute)
     advice = f"restore the source's rows and run {recompute}"
-    if gaps[0][0] >= view.rollup.expired.latest + view.rollup.lookback:
+    if gaps[0][0] >= view.derivation.expired.latest + view.derivation.lookback:
         advice = "the source's rows are only hidden so far, so correct the clock or raise the source's TTL"
     return Defect(
         INCOMPLETE,
@@ -110,10 +110,10 @@ def _stalled_defect(node: NodeContext, view: Table, recompute: str) -> Defect | 
 
 def frozen_suspects(node: NodeContext, view: Table) -> Intervals:
     """Return the suspect time ranges of a view that begin in a frozen window, and that no refresh will correct."""
-    if view.rollup is None or not view.rollup.suspect:
+    if view.derivation is None or not view.derivation.suspect:
         return ()
     cutoff = frozen_before(node, view)
-    return tuple((low, high) for low, high in view.rollup.suspect if low < cutoff)
+    return tuple((low, high) for low, high in view.derivation.suspect if low < cutoff)
 
 
 def _suspect_defect(node: NodeContext, view: Table, recompute: str) -> Defect | None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from msgspec import UNSET
 
 from iotdb_cluster.auth.table_privileges import ObjectName, TablePrivilege
-from iotdb_cluster.cluster.transport import ROLLUP_STATUS, RefreshFailure
+from iotdb_cluster.cluster.transport import DERIVED_TABLE_STATUS, RefreshFailure
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals
@@ -18,7 +18,12 @@ from iotdb_cluster.coordinator.read.queries import StatementCall
 from iotdb_cluster.coordinator.tables.access import TableAccess
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.statement_handlers import StatementHandlers
-from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, bind_rollup, current_view, frozen_before
+from iotdb_cluster.coordinator.tables.view_binding import (
+    RefreshStopped,
+    bind_derived_table,
+    current_derived_table,
+    frozen_before,
+)
 from iotdb_cluster.coordinator.tables.view_listing import failure_text, view_label
 from iotdb_cluster.coordinator.tables.view_waiting import REFRESH_TIMEOUT_MS, refresh_order, wait_until_current
 from iotdb_cluster.coordinator.views import health
@@ -58,10 +63,10 @@ class HistoryStatements:
         return TableAccess(self._node, call.session).relation(scope, privilege, st.RelationKind.MATERIALIZED_VIEW)
 
     def _error(self, call: StatementCall, view: Table, failure: RefreshFailure) -> CallerError:
-        _, rollup = current_view(self._node.meta.state, view.database, view.id)
+        _, derivation = current_derived_table(self._node.meta.state, view.database, view.id)
         access = TableAccess(self._node, call.session)
         if access.sees(view):
-            text = f"cannot refresh '{view.full_name}': {failure_text(access, rollup, failure)}"
+            text = f"cannot refresh '{view.full_name}': {failure_text(access, derivation, failure)}"
         else:
             text = f"cannot refresh a source of this view, which is {view_label(access, view)}: ask the administrator"
         return semantic_error(text) if failure.is_lasting else CallerError(Status.TIME_OUT, text)
@@ -73,7 +78,9 @@ class HistoryStatements:
 
     async def _defect_warning(self, view: Table) -> WarningText | None:
         """Return a warning if a view is stuck or has gaps."""
-        for status in await self._node.send_to_leader(META_GROUP, ROLLUP_STATUS, None, self._node.write_deadline()):
+        for status in await self._node.send_to_leader(
+            META_GROUP, DERIVED_TABLE_STATUS, None, self._node.write_deadline()
+        ):
             if status.table == view.id and status.failure and status.state in (health.STUCK, health.INCOMPLETE):
                 return WarningText(f"'{view.full_name}' is {status.state}: {status.failure.message}.")
         return None
@@ -91,7 +98,7 @@ class HistoryStatements:
     async def _recomputer(self, view: Table) -> RangeRecomputer:
         await self._services.queries.load()
         await self._node.meta.barrier(self._node.write_deadline())
-        binding = bind_rollup(self._node.meta.state, view)
+        binding = bind_derived_table(self._node.meta.state, view)
 
         def create() -> RangeRecomputer:
             from iotdb_cluster.coordinator.views.recomputation import RangeRecomputer
@@ -127,7 +134,7 @@ class HistoryStatements:
         except CallerError as error:
             if not is_permanent(error):
                 raise
-            failure = RefreshFailure(error.message, True, not isinstance(error, RollupStopped))
+            failure = RefreshFailure(error.message, True, not isinstance(error, RefreshStopped))
             raise self._error(call, view, failure) from None
 
     def _describe(self, view: Table, outcome: RecomputedRange) -> list[str]:
@@ -146,7 +153,7 @@ class HistoryStatements:
         return [*sentences, self._frozen_text(view)]
 
     def _frozen_text(self, view: Table) -> str:
-        view, _ = current_view(self._node.meta.state, view.database, view.id)
+        view, _ = current_derived_table(self._node.meta.state, view.database, view.id)
         cutoff = frozen_before(self._node, view)
         return f"Windows before {health.time_text(cutoff, self._precision)} are frozen." if cutoff > INT64_MIN else ""
 
@@ -167,9 +174,9 @@ class HistoryStatements:
         await self._node.meta.barrier(self._node.write_deadline())
         await clear_suspects(self._node, view, ALL_TIME)
         await update_stalled(self._node, view, (), ALL_TIME)
-        _, rollup = current_view(self._node.meta.state, view.database, view.id)
-        if rollup.is_filling:  # its first fill fails, or that of its source
-            change = changes.RecordRefresh(view.database, view.id, rollup.stale_since_ms, rollup.revision)
+        _, derivation = current_derived_table(self._node.meta.state, view.database, view.id)
+        if derivation.is_filling:  # its first fill fails, or that of its source
+            change = changes.RecordRefresh(view.database, view.id, derivation.stale_since_ms, derivation.revision)
             await change_catalog(self._node, change, self._node.write_deadline())
             await self._node.meta.settle(self._node.write_deadline())
 
@@ -181,9 +188,9 @@ class HistoryStatements:
         limit = health.current_time(node)
         try:
             limit = (await self._recomputer(view)).windows.bounds(limit)[0]
-        except RollupStopped:
+        except RefreshStopped:
             warning = WarningText(f"'{view.full_name}' is stopped, so its frozen windows may lack recent changes.")
-        limit -= view.rollup.lookback if view.rollup else 0
+        limit -= view.derivation.lookback if view.derivation else 0
         if statement.before > limit:
             raise semantic_error(
                 f"new rows would not reach '{view.full_name}': freeze it before a time of at most "

@@ -15,12 +15,12 @@ from msgspec import UNSET
 
 from iotdb_cluster.cluster.transport import (
     AWAIT_REFRESH,
-    ROLLUP_STATUS,
+    DERIVED_TABLE_STATUS,
     AwaitRefresh,
     Deadline,
+    DerivedTableStatus,
     RefreshFailure,
     RefreshOutcome,
-    RollupStatus,
     UnjudgedDevices,
 )
 from iotdb_cluster.common.errors import CallerError
@@ -31,10 +31,10 @@ from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob, is_permanent
 from iotdb_cluster.coordinator.jobs.time_shares import fair_share
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
 from iotdb_cluster.coordinator.tables.view_binding import (
-    RollupBinding,
-    RollupStopped,
-    bind_rollup,
-    current_view,
+    DerivedTableBinding,
+    RefreshStopped,
+    bind_derived_table,
+    current_derived_table,
     is_filling,
 )
 from iotdb_cluster.coordinator.tables.view_gaps import gaps_of
@@ -74,7 +74,7 @@ SOURCE_FAILS = "its source cannot be refreshed: see that materialized view"
 class Refresher(Protocol):
     """Keeps a materialized view or an alert current, for as long as its binding stays the same."""
 
-    binding: RollupBinding
+    binding: DerivedTableBinding
 
     @property
     def windows(self) -> RollupWindows | None:
@@ -90,15 +90,15 @@ class Refresher(Protocol):
 
 
 @dataclass(slots=True)
-class ViewProgress:
-    """The leader's state of one view. It reflects all changes before the wall-clock time `current_ms`.
+class RefreshProgress:
+    """The leader's state of one view or alert. It reflects all changes before the wall-clock time `current_ms`.
 
     Refreshes are numbered as they begin. `finished` is the last one that ended, `completed` the last one that left
     nothing to do, and a client is waiting for one from `requested` on. `due_ms` is on the monotonic clock.
     `attempted_ms` is like `current_ms`, but also advances while some windows fail.
     """
 
-    view: Table
+    table: Table
     current_ms: int
     attempted_ms: int | None = None
     erased_before: int = INT64_MIN  # the view's stored cutoff at the last attempt that was not late
@@ -129,29 +129,29 @@ class ViewProgress:
         self.demand = 0
 
 
-class RollupJobs:
+class DerivedTableJobs:
     """Provides the scheduler with one job per materialized view or alert. `progress` is by table id, on the leader.
 
     The components of alerts set `create_alert_refresher`, which is called on a worker.
     """
 
-    create_alert_refresher: Callable[[RollupBinding, Counter[str]], Refresher]
+    create_alert_refresher: Callable[[DerivedTableBinding, Counter[str]], Refresher]
 
     def __init__(self, services: RefreshServices) -> None:
         self._services, self._node, self._clock = services, services.node, services.node.world.clock
-        self.progress: dict[int, ViewProgress] = {}
+        self.progress: dict[int, RefreshProgress] = {}
         self._begun = 0
         self._nesting = NestingAudit(services)
         services.scheduler.sources.append(self._jobs)
         self._node.calls.serve(AWAIT_REFRESH, self._await_refresh)
-        self._node.calls.serve(ROLLUP_STATUS, self._serve_status)
+        self._node.calls.serve(DERIVED_TABLE_STATUS, self._serve_status)
 
     def _jobs(self) -> list[RecurringJob]:
         current, jobs = {}, []
-        for view in self._node.meta.state.tables.materialized_views():
-            stale_since_ms = view.rollup.stale_since_ms if view.rollup else None
-            progress = self.progress.get(view.id) or ViewProgress(view, stale_since_ms or self._clock.wall_ms())
-            current[view.id], progress.view = progress, view
+        for view in self._node.meta.state.tables.derived_tables():
+            stale_since_ms = view.derivation.stale_since_ms if view.derivation else None
+            progress = self.progress.get(view.id) or RefreshProgress(view, stale_since_ms or self._clock.wall_ms())
+            current[view.id], progress.table = progress, view
             if progress.failure is None and needs_assessment(self._node, view):  # it must not pass as current meanwhile
                 progress.completed = 0
                 progress.due_ms = 0
@@ -165,7 +165,7 @@ class RollupJobs:
                 progress.retire_refresher()
         return jobs
 
-    def _delay_ms(self, progress: ViewProgress) -> float:
+    def _delay_ms(self, progress: RefreshProgress) -> float:
         if progress.requested > progress.finished:
             return 0
         now_ms = self._clock.monotonic_ms()
@@ -173,16 +173,18 @@ class RollupJobs:
         is_awaited = progress.requested > progress.completed and now_ms < progress.awaited_ms + 2 * AWAIT_MS
         return (due_ms if is_awaited else max(due_ms, progress.rested_ms)) - now_ms
 
-    async def _catch_up(self, progress: ViewProgress) -> None:
+    async def _catch_up(self, progress: RefreshProgress) -> None:
         while (
             self._services.scheduler.is_active
-            and self.progress.get(progress.view.id) is progress
+            and self.progress.get(progress.table.id) is progress
             and self._delay_ms(progress) <= 0
         ):
             number = self._begun = self._begun + 1
             failure = await self._attempt(progress, number)
-            if failure is not None and failure != progress.failure and progress.view.id in self.progress:
-                logger.warning("%s %s is not current: %s", progress.view.noun, progress.view.full_name, failure.message)
+            if failure is not None and failure != progress.failure and progress.table.id in self.progress:
+                logger.warning(
+                    "%s %s is not current: %s", progress.table.noun, progress.table.full_name, failure.message
+                )
             if progress.failure is None:
                 progress.failing_since_ms = self._clock.monotonic_ms()
             progress.is_first_failure = failure is not None and progress.failure is None
@@ -191,13 +193,13 @@ class RollupJobs:
             progress.ended.set()
             progress.ended.clear()
 
-    async def _attempt(self, progress: ViewProgress, number: int) -> RefreshFailure | None:
+    async def _attempt(self, progress: RefreshProgress, number: int) -> RefreshFailure | None:
         """Run one refresh and schedule the next. Return its failure, if any."""
         began_ms, upstream = self._clock.monotonic_ms(), self._upstream(progress)
         current_ms = self._clock.wall_ms() if upstream is None else upstream.current_ms
         progress.due_ms = began_ms + ROUND_MS_MIN
-        source_id = progress.view.rollup and progress.view.rollup.source_id
-        has_whole_source = upstream is None or not is_filling(self._node.meta.state, upstream.view)
+        source_id = progress.table.derivation and progress.table.derivation.source_id
+        has_whole_source = upstream is None or not is_filling(self._node.meta.state, upstream.table)
         try:
             refresher = await self._refresher(progress)
             began_ms = self._clock.monotonic_ms()  # loading the libraries is not a recurring cost
@@ -206,13 +208,13 @@ class RollupJobs:
             return None
         except CallerError as error:
             is_lasting = is_permanent(error)
-            if isinstance(error, RollupStopped):
+            if isinstance(error, RefreshStopped):
                 progress.retire_refresher()
-            progress.was_stopped |= isinstance(error, RollupStopped)
+            progress.was_stopped |= isinstance(error, RefreshStopped)
             progress.due_ms = self._clock.monotonic_ms() + (PAUSE_MS_MIN if is_lasting else RETRY_MS)
-            return RefreshFailure(error.message, is_lasting, not isinstance(error, RollupStopped))
+            return RefreshFailure(error.message, is_lasting, not isinstance(error, RefreshStopped))
         except Exception as error:
-            tasks, name = self._node.tasks, _task_name(progress.view)
+            tasks, name = self._node.tasks, _task_name(progress.table)
             tasks.record_failure(name, error)
             progress.due_ms = self._clock.monotonic_ms() + max(LAG_TARGET_MS, tasks.pause_ms(name))
             return RefreshFailure(f"internal error: {error!r}", is_lasting=True, may_quote_rows=True)
@@ -223,8 +225,8 @@ class RollupJobs:
                 progress.timely_ms = self._clock.monotonic_ms()
         if result.is_complete:
             progress.attempted_ms = current_ms
-            if self._clock.wall_ms() - current_ms < CURRENT_LAG_MS_MAX and progress.view.rollup:
-                progress.erased_before = progress.view.rollup.expired.earliest
+            if self._clock.wall_ms() - current_ms < CURRENT_LAG_MS_MAX and progress.table.derivation:
+                progress.erased_before = progress.table.derivation.expired.earliest
             now_ms = self._clock.monotonic_ms()
             progress.due_ms = now_ms + self._pause_ms(refresher, result, now_ms - began_ms)
         for downstream in self.progress.values():
@@ -234,11 +236,11 @@ class RollupJobs:
             return RefreshFailure(result.window_error.message, is_lasting=True, may_quote_rows=True)
         if result.is_complete:
             progress.completed, progress.current_ms = number, current_ms
-            if has_whole_source and refresher.binding.rollup.source_id == source_id:
-                progress.filled_revision = refresher.binding.rollup.revision
+            if has_whole_source and refresher.binding.derivation.source_id == source_id:
+                progress.filled_revision = refresher.binding.derivation.revision
         return None
 
-    async def _refresh_in_share(self, progress: ViewProgress, refresher: Refresher) -> RefreshResult:
+    async def _refresh_in_share(self, progress: RefreshProgress, refresher: Refresher) -> RefreshResult:
         """Run a refresh, and let the view rest until the time of that work is within its share."""
         result = None
         try:
@@ -256,16 +258,16 @@ class RollupJobs:
                 rest_ms = min(rest_ms, refresher.busy_ms)
             progress.rested_ms = self._clock.monotonic_ms() + rest_ms
 
-    def _interruption(self, progress: ViewProgress) -> Interruption:
+    def _interruption(self, progress: RefreshProgress) -> Interruption:
         since_ms = progress.current_ms if progress.attempted_ms is None else progress.attempted_ms
         is_late = self._clock.wall_ms() - since_ms >= CURRENT_LAG_MS_MAX
         return Interruption(
             progress.attempted_ms is None, progress.was_stopped, since_ms if is_late else None, progress.erased_before
         )
 
-    def _upstream(self, progress: ViewProgress) -> ViewProgress | None:
+    def _upstream(self, progress: RefreshProgress) -> RefreshProgress | None:
         """Return the progress of a view's source, if that is a materialized view too."""
-        return self.progress.get(progress.view.rollup.source_id) if progress.view.rollup else None
+        return self.progress.get(progress.table.derivation.source_id) if progress.table.derivation else None
 
     def refreshed_windows(self, view_id: int) -> tuple[RollupWindows, int] | None:
         """Return the windows of a view, and the Unix time before which it has attempted all changes, if known."""
@@ -273,15 +275,15 @@ class RollupJobs:
         windows = progress and progress.refresher and progress.refresher.windows
         return None if not (progress and windows) or progress.attempted_ms is None else (windows, progress.attempted_ms)
 
-    async def _refresher(self, progress: ViewProgress) -> Refresher:
+    async def _refresher(self, progress: RefreshProgress) -> Refresher:
         await self._node.meta.barrier(self._node.write_deadline())
-        await assess_view(self._services, progress.view)
-        binding = bind_rollup(self._node.meta.state, progress.view)
+        await assess_view(self._services, progress.table)
+        binding = bind_derived_table(self._node.meta.state, progress.table)
 
         def create() -> Refresher:
             from iotdb_cluster.coordinator.views.refresher import ViewRefresher
 
-            if binding.view.alert:
+            if binding.table.alert:
                 return self.create_alert_refresher(binding, progress.counters)
             return ViewRefresher(self._services, binding, progress.counters)
 
@@ -301,31 +303,33 @@ class RollupJobs:
         """Return the longest pause after which each window is still refreshed before a TTL freezes it."""
         if refresher.windows is None:
             return ALERT_PAUSE_MS_MAX
-        reach = refresher.windows.length + refresher.binding.rollup.lookback
+        reach = refresher.windows.length + refresher.binding.derivation.lookback
         window_ms = reach / PER_MS[self._node.settings.timestamp_precision]
         ttls_ms = {refresher.binding.ttl_ms, *refresher.binding.source_ttls.by_path.values()}
         margins_ms = [ttl_ms - window_ms for ttl_ms in ttls_ms if ttl_ms is not None and ttl_ms > window_ms]
         return min([math.inf, *(max(ROUND_MS_MIN, margin_ms / 4) for margin_ms in margins_ms)])
 
-    async def _record(self, progress: ViewProgress) -> None:
+    async def _record(self, progress: RefreshProgress) -> None:
         """Store in the catalog that a view is filled, and since when it is stale, so that both outlast this leader."""
         try:
-            view, rollup = current_view(self._node.meta.state, progress.view.database, progress.view.id)
-            stale_since_ms = rollup.stale_since_ms
+            view, derivation = current_derived_table(self._node.meta.state, progress.table.database, progress.table.id)
+            stale_since_ms = derivation.stale_since_ms
             if progress.failure is not None or progress.completed == progress.finished:
                 stale_since_ms = progress.current_ms if progress.failure else None
-            ends_fill = rollup.is_filling and progress.filled_revision == rollup.revision
-            if (ends_fill or stale_since_ms != rollup.stale_since_ms) and self._services.scheduler.is_active:
-                change = RecordRefresh(view.database, view.id, stale_since_ms, rollup.revision if ends_fill else UNSET)
+            ends_fill = derivation.is_filling and progress.filled_revision == derivation.revision
+            if (ends_fill or stale_since_ms != derivation.stale_since_ms) and self._services.scheduler.is_active:
+                change = RecordRefresh(
+                    view.database, view.id, stale_since_ms, derivation.revision if ends_fill else UNSET
+                )
                 await change_catalog(self._node, change, self._node.write_deadline())
         except CallerError as error:
-            logger.info("cannot record the state of %s: %s", progress.view.full_name, error.message)
+            logger.info("cannot record the state of %s: %s", progress.table.full_name, error.message)
 
     # --- requests of other nodes --------------------------------------------------------------------------------------
 
     async def _await_refresh(self, request: AwaitRefresh, deadline: Deadline) -> RefreshOutcome:
         await self._services.scheduler.require_leadership(deadline)
-        progress = self.progress[current_view(self._node.meta.state, request.database, request.table)[0].id]
+        progress = self.progress[current_derived_table(self._node.meta.state, request.database, request.table)[0].id]
         process, ticket = (self._node.id, self._node.requests.start), request.ticket
         if ticket is None or ticket[:2] != process:
             ticket = *process, self._begun
@@ -339,52 +343,52 @@ class RollupJobs:
         failure = progress.failure if progress.finished > ticket[2] else None
         return RefreshOutcome(ticket, progress.completed > ticket[2], failure, progress.is_first_failure)
 
-    async def _serve_status(self, _: None, deadline: Deadline) -> list[RollupStatus]:
+    async def _serve_status(self, _: None, deadline: Deadline) -> list[DerivedTableStatus]:
         await self._services.scheduler.require_leadership(deadline)
         return list(map(self.status, self.progress.values()))
 
     def warnings(self) -> Iterator[Finding]:
         """Yield warnings for the operator about views that need a user's action."""
-        views = [item for item in self.progress.values() if not item.view.alert]
+        views = [item for item in self.progress.values() if not item.table.alert]
         count = sum(item.failure is not None and item.failure.is_lasting for item in views)
         advice = "see last_error in information_schema.materialized_views"
         if count:
             yield Finding.problem(f"{count} of {len(views)} materialized views cannot be refreshed", advice)
         yield from self._alert_findings()
-        defects = [(item.view.full_name, defect) for item in views if (defect := self._defect(item))]
+        defects = [(item.table.full_name, defect) for item in views if (defect := self._defect(item))]
         for state, problem in ((STUCK, "are stuck and ignore new rows"), (INCOMPLETE, "have gaps in their history")):
             if names := [name for name, defect in defects if defect.state == state and not defect.is_suspect]:
                 listed = ", ".join(names[:VIEWS_NAMED_MAX])
                 what = f"{len(names)} of {len(views)} materialized views {problem} ({listed})"
                 yield Finding.problem(what, advice)
-        if names := [item.view.full_name for item in self.progress.values() if self._stays_suspect(item)]:
+        if names := [item.table.full_name for item in self.progress.values() if self._stays_suspect(item)]:
             what = f"materialized views may have wrong values from release 0.6.0 ({', '.join(names)})"
             yield Finding.problem(what, "recompute or accept them; see docs/upgrade-notes.md, Wrong values of 0.6.0")
         yield from self._nesting.findings()
 
     def _alert_findings(self) -> Iterator[Finding]:
-        alerts = [item for item in self.progress.values() if item.view.alert]
-        if names := [item.view.full_name for item in alerts if self._is_failing(item) or self.hindrance(item)]:
+        alerts = [item for item in self.progress.values() if item.table.alert]
+        if names := [item.table.full_name for item in alerts if self._is_failing(item) or self.hindrance(item)]:
             what = f"alerts cannot run ({', '.join(names[:VIEWS_NAMED_MAX])})"
             yield Finding.problem(what, "see last_error in SHOW ALERTS")
-        if names := [item.view.full_name for item in alerts if item.unjudged]:
+        if names := [item.table.full_name for item in alerts if item.unjudged]:
             what = f"alerts cannot judge some devices ({', '.join(names[:VIEWS_NAMED_MAX])})"
             yield Finding.advice(what, "see unjudged_reason in SHOW ALERTS")
 
-    def _stays_suspect(self, progress: ViewProgress) -> bool:
+    def _stays_suspect(self, progress: RefreshProgress) -> bool:
         """Return whether a view has suspect windows that are frozen, or that it cannot refresh."""
-        view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
-        if view is None or view.rollup is None or not view.rollup.suspect:
+        view = self._node.meta.state.tables.by_id(progress.table.database, progress.table.id)
+        if view is None or view.derivation is None or not view.derivation.suspect:
             return False
         return bool(frozen_suspects(self._node, view) or (progress.failure and progress.failure.is_lasting))
 
-    def gap_count(self, progress: ViewProgress) -> int:
-        view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
+    def gap_count(self, progress: RefreshProgress) -> int:
+        view = self._node.meta.state.tables.by_id(progress.table.database, progress.table.id)
         return 0 if view is None else len(gaps_of(self._node, view))
 
-    def _defect(self, progress: ViewProgress) -> Defect | None:
+    def _defect(self, progress: RefreshProgress) -> Defect | None:
         """Return the defect of a view, or else that of the view from which it is computed."""
-        view = self._node.meta.state.tables.by_id(progress.view.database, progress.view.id)
+        view = self._node.meta.state.tables.by_id(progress.table.database, progress.table.id)
         windows = None if progress.refresher is None else progress.refresher.windows
         if view is not None and not view.alert and (defect := find_defect(self._node, view, windows)):
             return defect
@@ -393,7 +397,7 @@ class RollupJobs:
             return None
         return defect._replace(message=f"its source is {defect.state}: repair that materialized view")
 
-    def _is_failing(self, progress: ViewProgress | None) -> bool:
+    def _is_failing(self, progress: RefreshProgress | None) -> bool:
         """Return whether a view, or one from which it is computed, has an error that needs a user's action."""
         if progress is None:
             return False
@@ -402,14 +406,14 @@ class RollupJobs:
     def has_lasting_error(self, view_id: int) -> bool:
         return self._is_failing(self.progress.get(view_id))
 
-    def hindrance(self, progress: ViewProgress) -> str | None:
+    def hindrance(self, progress: RefreshProgress) -> str | None:
         """Return why a view or an alert misses new rows, apart from an error of its own."""
         if self._is_failing(self._upstream(progress)):
             return SOURCE_FAILS
-        is_late = progress.view.alert and self._clock.monotonic_ms() - progress.timely_ms >= LATE_MS
+        is_late = progress.table.alert and self._clock.monotonic_ms() - progress.timely_ms >= LATE_MS
         return LATE if is_late and self._services.scheduler.is_active else None
 
-    def status(self, progress: ViewProgress) -> RollupStatus:
+    def status(self, progress: RefreshProgress) -> DerivedTableStatus:
         lag_ms = max(0, self._clock.wall_ms() - progress.current_ms)
         failure = progress.failure
         if not self._services.scheduler.is_active:
@@ -419,7 +423,7 @@ class RollupJobs:
         elif (defect := self._defect(progress)) is not None:
             state = defect.state
             failure = RefreshFailure(defect.message, is_lasting=True)
-        elif is_filling(self._node.meta.state, progress.view):
+        elif is_filling(self._node.meta.state, progress.table):
             state = "REFRESHING"
         elif 0 < progress.completed == progress.finished and lag_ms < CURRENT_LAG_MS_MAX:
             state = "CURRENT"
@@ -427,7 +431,7 @@ class RollupJobs:
             state = "REFRESHING"
         if failure is None and (hindrance := self.hindrance(progress)):
             failure = RefreshFailure(hindrance, is_lasting=True)
-        return RollupStatus(progress.view.id, state, lag_ms, failure, progress.unjudged)
+        return DerivedTableStatus(progress.table.id, state, lag_ms, failure, progress.unjudged)
 
 
 def _task_name(view: Table) -> str:

@@ -10,7 +10,7 @@ from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
 from iotdb_cluster.coordinator.jobs.scheduler import RecurringJob
-from iotdb_cluster.coordinator.tables.view_binding import RollupStopped, with_query_names
+from iotdb_cluster.coordinator.tables.view_binding import RefreshStopped, with_query_names
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.meta import MetaState
 from iotdb_cluster.rpc.zones import zone_info
@@ -28,10 +28,10 @@ def _crossing(state: MetaState, query: str, times: ParseContext, lookup: Callabl
 
     def definition_of(view: Table) -> Definition:
         source = state.tables.source_of(view)
-        if source is None or view.rollup is None:
-            raise RollupStopped("its source was dropped")
-        bound = with_query_names(source, view.rollup)
-        return Definition(view.rollup.query, replace(times, zone=zone_info(view.rollup.zone)), lambda *_: bound)
+        if source is None or view.derivation is None:
+            raise RefreshStopped("its source was dropped")
+        bound = with_query_names(source, view.derivation)
+        return Definition(view.derivation.query, replace(times, zone=zone_info(view.derivation.zone)), lambda *_: bound)
 
     return describe_crossing(Definition(query, times, lookup), definition_of)
 
@@ -51,14 +51,14 @@ def _splits_windows(state: MetaState, view: Table, times: ParseContext, replacem
         return replacement if replacement and replacement.id == table_id else state.tables.by_id(database, table_id)
 
     try:
-        if view.rollup is None:
+        if view.derivation is None:
             expanded = expand_view(view, find, lambda *_: state.auth.administrator, zone_info)
             return bool(_crossing(state, "SELECT * FROM saved", times, lambda *_: expanded))
         if (source := state.tables.source_of(view)) is None:
             return False
-        bound = with_query_names(source, view.rollup)
-        times = replace(times, zone=zone_info(view.rollup.zone))
-        return bool(_crossing(state, view.rollup.query, times, lambda *_: bound))
+        bound = with_query_names(source, view.derivation)
+        times = replace(times, zone=zone_info(view.derivation.zone))
+        return bool(_crossing(state, view.derivation.query, times, lambda *_: bound))
     except CallerError:  # it cannot run at all, which its status or its next query reports
         return False
 
@@ -91,8 +91,8 @@ class NestingAudit:
         tables = self._node.meta.state.tables
         stacked = [
             view
-            for view in tables.materialized_views()
-            if not view.alert and (source := tables.source_of(view)) and source.rollup
+            for view in tables.derived_tables()
+            if not view.alert and (source := tables.source_of(view)) and source.derivation
         ]
         return [*stacked, *tables.saved_queries()]
 
@@ -126,7 +126,7 @@ class NestingAudit:
 
 
 def _revisions(views: Sequence[Table]) -> list[tuple[int, int]]:
-    return [(view.id, definition.revision) for view in views if (definition := view.rollup or view.query)]
+    return [(view.id, definition.revision) for view in views if (definition := view.derivation or view.query)]
 
 
 def _definitions(state: MetaState, view: Table) -> Hashable:

@@ -20,7 +20,7 @@ from iotdb_cluster.tables.scans.interface import BatchCursor, DeviceFilter, Devi
 
 
 class ScopedReader(ClusterTableReader):
-    """A reader that resolves any name to one table. `bind_rollup` has checked the privileges on it.
+    """A reader that resolves any name to one table. `bind_derived_table` has checked the privileges on it.
 
     It lists only the devices in `scope`. `keys` has the table's column for each label that is a key of the view.
     If it `ignores_ttls`, it also reads the rows that have expired but are not erased yet.

@@ -20,7 +20,7 @@ from iotdb_cluster.common.precision import PER_SECOND
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, covers, unite
 from iotdb_cluster.coordinator.read.queries import QueryExecutor, StatementCall
 from iotdb_cluster.coordinator.table_queries.execution import TableQueries
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, check_result_types
+from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding, check_result_types
 from iotdb_cluster.coordinator.views.counter_readers import CounterSourceReader, LastReadingsReader
 from iotdb_cluster.coordinator.views.health import current_time
 from iotdb_cluster.coordinator.views.job_io import FETCH_ROWS, fetch_all, run_steps
@@ -77,32 +77,32 @@ class RollupReads:
         executor: QueryExecutor,
         queries: TableQueries,
         next_query_id: Callable[[], int],
-        binding: RollupBinding,
+        binding: DerivedTableBinding,
     ) -> None:
         self._node, self._executor, self._queries = node, executor, queries
         self._next_query_id, self._binding = next_query_id, binding
         self.latest_ms = 0
         self.ignores_ttls = False
         self._logged: set[str] = set()  # the warnings about the source's values, of which there are only a few texts
-        client, database = f"materialized view {binding.view.full_name}", binding.view.database
+        client, database = f"materialized view {binding.table.full_name}", binding.table.database
         self._session = Session(
-            0, binding.owner, binding.rollup.zone, client, CURRENT_DIALECT, tables=True, database=database
+            0, binding.owner, binding.derivation.zone, client, CURRENT_DIALECT, tables=True, database=database
         )
         times = ParseContext(zone_info(self._session.zone), precision=node.settings.timestamp_precision)
         reader = ScopedReader(node, self._session, 0, binding.source, {}, ALL_GROUPS)
-        self.plan = plan_rollup(binding.rollup.query, times, reader.table)
+        self.plan = plan_rollup(binding.derivation.query, times, reader.table)
         check_result_types(binding, self.plan.columns)
         hidden: tuple[TableColumn, ...] = HIDDEN_COLUMNS if self.plan.counters else ()
         self.last_readings: LastReadings | None = None
-        if binding.readings is not None and is_defined_for(self.plan, binding.readings):
+        if binding.internal_table is not None and is_defined_for(self.plan, binding.internal_table):
             per_second = PER_SECOND[node.settings.timestamp_precision]
-            self.last_readings = LastReadings(self.plan, binding.source, binding.readings, per_second)
+            self.last_readings = LastReadings(self.plan, binding.source, binding.internal_table, per_second)
             hidden = *hidden, KEPT_COLUMN
-        self.view = structs.replace(binding.view, columns=(*binding.view.columns, *hidden))
-        self.labels = ViewLabels(binding.source, binding.view, self.plan.key_columns)
+        self.view = structs.replace(binding.table, columns=(*binding.table.columns, *hidden))
+        self.labels = ViewLabels(binding.source, binding.table, self.plan.key_columns)
 
     def _call(self, text: str = "") -> StatementCall:
-        text, zone = text or self._binding.rollup.query, zone_info(self._session.zone)
+        text, zone = text or self._binding.derivation.query, zone_info(self._session.zone)
         return StatementCall(self._session, text, zone, FETCH_ROWS, 0, self._next_query_id())
 
     def _key_columns(self, table: Table) -> dict[int, TableColumn]:
@@ -280,8 +280,8 @@ class RollupReads:
 
         Under HOLD, an earlier row that may last until `low` counts too, and the source has nothing in the future.
         """
-        source, lookback = self._binding.source, self._binding.rollup.lookback
-        times = await self._edge(self._binding.view, low, high)
+        source, lookback = self._binding.source, self._binding.derivation.lookback
+        times = await self._edge(self._binding.table, low, high)
         if self.last_readings is not None:  # HAVING can leave them without a row of the view
             times += await self._edge(self.last_readings.table, low, high)
         if low <= (last := min(high, current_time(self._node)) if lookback else high):
@@ -290,11 +290,11 @@ class RollupReads:
 
     async def newest_stored_time(self, high: int) -> int | None:
         """Return the time of the view's last row up to `high`, or None if it has none."""
-        return max(await self._edge(self._binding.view, INT64_MIN, high, newest=True), default=None)
+        return max(await self._edge(self._binding.table, INT64_MIN, high, newest=True), default=None)
 
     async def stored_extent(self, low: int, high: int) -> Intervals:
         """Return the time range from the view's first to its last row in [low, high]."""
-        return await self._extent(structs.replace(self._binding.view, ttl_ms=None), low, high)
+        return await self._extent(structs.replace(self._binding.table, ttl_ms=None), low, high)
 
     async def source_extent(self, low: int, high: int, devices: Collection[str] = ()) -> Intervals:
         """Return the time range from the source's first to its last row in [low, high], of some or of all devices."""
@@ -370,7 +370,7 @@ class RollupReads:
         if not self.plan.key_columns:
             return []
         # The view can have groups whose devices are gone.
-        samples = [await self._run(partial(sample, table)) for table in (self._binding.source, self._binding.view)]
+        samples = [await self._run(partial(sample, table)) for table in (self._binding.source, self._binding.table)]
         return await self._node.world.workers.run(spaced, samples, pool=Pool.LONG)
 
     async def _run[T](self, steps: Callable[[int], Steps[T]]) -> T:

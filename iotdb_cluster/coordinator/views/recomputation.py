@@ -10,7 +10,7 @@ from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
+from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding, bind_derived_table
 from iotdb_cluster.coordinator.views.changes import StaleRange
 from iotdb_cluster.coordinator.views.gaps import MissedWindows, update_stalled
 from iotdb_cluster.coordinator.views.ranges import RangeRefresher, RefreshResult
@@ -45,12 +45,14 @@ class RangeRecomputer(SliceWriter):
     The data groups take its writes for changes of the view, so the leader corrects any that a newer change overtakes.
     """
 
-    def __init__(self, services: RefreshServices, binding: RollupBinding) -> None:
+    def __init__(self, services: RefreshServices, binding: DerivedTableBinding) -> None:
         super().__init__(services, binding, Counter())
         self._ranges = RangeRefresher(self._node, self)
         self._missed = MissedWindows(self._node, binding, self.windows, self.reads)
-        self._lookback = binding.rollup.lookback
-        self._stored = binding.rollup.expired.shifted(self._lookback)  # as the times before which windows are frozen
+        self._lookback = binding.derivation.lookback
+        self._stored = binding.derivation.expired.shifted(
+            self._lookback
+        )  # as the times before which windows are frozen
         self._is_overriding = True  # while it is set, the stored cutoffs are ignored and nothing is deleted
         self._outcome = RecomputedRange()
         self._released = (1, 0)  # a stalled window that was selected alone, and so is computed from what is left
@@ -60,10 +62,10 @@ class RangeRecomputer(SliceWriter):
         """Raise unless the cluster accepts writes, and the view's definition and privileges are unchanged."""
         await self._node.meta.barrier(self._node.write_deadline())
         state = self._node.meta.state
-        binding = bind_rollup(state, self.binding.view)
+        binding = bind_derived_table(state, self.binding.table)
         if state.read_only or state.restoring or binding != self.binding:
             raise RefreshSuperseded
-        self.expired = Cutoffs.uniform(INT64_MIN) if self._is_overriding else binding.rollup.expired
+        self.expired = Cutoffs.uniform(INT64_MIN) if self._is_overriding else binding.derivation.expired
         self._ignored = self._stored if self._is_overriding else Cutoffs.uniform(INT64_MIN)
 
     def _step_policy(self) -> StepPolicy:
@@ -92,7 +94,7 @@ class RangeRecomputer(SliceWriter):
         selected = await self._node.world.workers.run(self.windows.starting_in, starts, pool=Pool.LONG)
         outcome = self._outcome
         outcome.incomplete = await self._incomplete_windows(selected)
-        stalled = self.binding.rollup.stalled or ()
+        stalled = self.binding.derivation.stalled or ()
         if self._is_one_window(selected) and intersect([selected, stalled]):
             self._released = selected[0]
         complete = subtract(selected, outcome.incomplete)
@@ -100,7 +102,7 @@ class RangeRecomputer(SliceWriter):
             for scope in await self._scopes_of_readings():
                 await self.correct_frozen_readings(scope, low)
         computed = await self._compute(complete)
-        gaps = intersect([unite([self.binding.rollup.missed, stalled]), computed])
+        gaps = intersect([unite([self.binding.derivation.missed, stalled]), computed])
         corrected = [await self._extent_in_source(*gap) for gap in gaps]
         unfrozen = await self._unfreeze(computed)
         # The leader has ignored the changes that arrived in these windows since they were read.
@@ -110,8 +112,8 @@ class RangeRecomputer(SliceWriter):
             await self.merge_readings(scope, self.expired)
         await self._compute(unite([unfrozen, await self.reads.dependent_times(computed)]))
         await self._missed.update((), unite(corrected))
-        await update_stalled(self._node, self.binding.view, (), subtract(unite(corrected), self._stalled))
-        await clear_suspects(self._node, self.binding.view, self._after_kept_rows(computed))
+        await update_stalled(self._node, self.binding.table, (), subtract(unite(corrected), self._stalled))
+        await clear_suspects(self._node, self.binding.table, self._after_kept_rows(computed))
         outcome.written_rows = self._counters["written"]
         return outcome
 
@@ -195,8 +197,8 @@ class RangeRecomputer(SliceWriter):
         targets |= self._cutoffs()  # expiry may be deleting the rows that a TTL hides
         if targets.covers(self._stored):
             return ()
-        view = self.binding.view
+        view = self.binding.table
         cutoffs = [tuple(each.shifted(-self._lookback).by_path.items()) for each in (self._stored, targets)]
-        change = UnfreezeWindows(view.database, view.id, self.binding.rollup.revision, *cutoffs)
+        change = UnfreezeWindows(view.database, view.id, self.binding.derivation.revision, *cutoffs)
         await change_catalog(self._node, change, self._node.write_deadline())
         return intersect([computed, ((targets.earliest, self.windows.bounds(self._stored.latest)[1]),)])

@@ -10,7 +10,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, complement, intersect, subtract, unite
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding
+from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding
 from iotdb_cluster.coordinator.views.changes import StaleRange, ViewChanges, clipped, stale_ranges
 from iotdb_cluster.coordinator.views.frozen_readings import FrozenReadings
 from iotdb_cluster.coordinator.views.gaps import Interruption, MissedWindows
@@ -35,7 +35,7 @@ COUNTER_RULES = " counter dips"  # the version of 0.9.0 lacked it, so that relea
 class ViewRefresher:
     """Refreshes a view for as long as its binding stays the same. Create it on a worker: that analyzes the query."""
 
-    def __init__(self, services: RefreshServices, binding: RollupBinding, counters: Counter[str]) -> None:
+    def __init__(self, services: RefreshServices, binding: DerivedTableBinding, counters: Counter[str]) -> None:
         node = self._node = services.node
         self.binding = binding
         self._writer = SliceWriter(services, binding, counters)
@@ -46,7 +46,7 @@ class ViewRefresher:
         self._lasting = LastingChanges(node, self._reads)
         self._frozen = FrozenReadings(node, self._writer, self._ranges.parts)
         self._trackers = TrackerClient(node, binding.storage_id)
-        source, used = binding.source, dict(binding.rollup.source_columns)
+        source, used = binding.source, dict(binding.derivation.source_columns)
         attributes = tuple(attribute_key(column) for column in source.attributes if column.name in used)
         version = binding.version + self._plan.zone_rules  # other rules can move any window
         if self._plan.has_counter_function:
@@ -93,9 +93,9 @@ class ViewRefresher:
 
     async def _narrow_suspects(self) -> None:
         """Clear the suspect windows without rows, if they or their rows may have changed since the last search."""
-        suspects = suspect_windows(self._node, self.binding.view)
+        suspects = suspect_windows(self._node, self.binding.table)
         if suspects != self._searched_suspects:
-            await clear_empty_suspects(self._node, self.binding.view, self._reads)
+            await clear_empty_suspects(self._node, self.binding.table, self._reads)
             self._searched_suspects = suspects
 
     def _has_work(self, trackers: list[ChangeTracker], groups: int) -> bool:
@@ -232,7 +232,7 @@ class ViewRefresher:
         self._frozen.record_release(claim)
 
     async def _clear_suspects(self, result: RefreshResult) -> None:
-        await clear_suspects(self._node, self.binding.view, intersect([result.refreshed, self._missed.unfrozen()]))
+        await clear_suspects(self._node, self.binding.table, intersect([result.refreshed, self._missed.unfrozen()]))
 
     async def _refresh_in_order(self, stale: list[StaleRange], new: Intervals, result: RefreshResult) -> None:
         """Refresh in phases, so that no backlog delays newer changes, and no failing window blocks the backlog."""

@@ -16,7 +16,7 @@ from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, MIB
 from iotdb_cluster.common.precision import from_ms
 from iotdb_cluster.common.time_ranges import Intervals, coarsen
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
+from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding, bind_derived_table
 from iotdb_cluster.coordinator.views.gaps import update_stalled
 from iotdb_cluster.coordinator.views.job_io import store_differences
 from iotdb_cluster.coordinator.views.open_windows import OpenWindows
@@ -74,7 +74,7 @@ class SliceWriter:
     `expired` are the view's stored cutoffs at the last confirmation. `busy_ms` adds up the time of its work.
     """
 
-    def __init__(self, services: RefreshServices, binding: RollupBinding, counters: Counter[str]) -> None:
+    def __init__(self, services: RefreshServices, binding: DerivedTableBinding, counters: Counter[str]) -> None:
         self._node = services.node
         self._services = services
         self._counters = counters
@@ -82,11 +82,11 @@ class SliceWriter:
         self.reads = RollupReads(services.node, services.executor, services.queries, services.next_query_id, binding)
         self._plan = self.reads.plan
         self.windows = self._plan.windows
-        self.expired = binding.rollup.expired
+        self.expired = binding.derivation.expired
         self._ignored = Cutoffs.uniform(INT64_MIN)  # the stored cutoffs that a recomputation leaves out of `expired`
         self.open_windows = OpenWindows(services.node, services.states, self._plan, self.reads.labels)
         self.busy_ms = 0.0
-        self._lock = services.slice_lock(binding.view.id)
+        self._lock = services.slice_lock(binding.table.id)
         self._last_turn = self._lock.turns
 
     async def confirm_binding(self) -> None:
@@ -94,9 +94,9 @@ class SliceWriter:
         await self._node.meta.barrier(self._node.write_deadline())
         if not self._services.scheduler.is_active:
             raise RefreshSuperseded
-        if (binding := bind_rollup(self._node.meta.state, self.binding.view)) != self.binding:
+        if (binding := bind_derived_table(self._node.meta.state, self.binding.table)) != self.binding:
             raise RefreshSuperseded
-        self.expired = binding.rollup.expired
+        self.expired = binding.derivation.expired
 
     def _cutoffs(self) -> Cutoffs:
         """Return the times from which no window, and no row that it needs, had expired at the last confirmation."""
@@ -107,7 +107,7 @@ class SliceWriter:
         hidden = self.binding.source_ttls.cutoffs(now_ms, node.settings.timestamp_precision)
         of_source = self.expired | hidden | Cutoffs.uniform(node.valid_from(now_ms, self.binding.source_ttl_ms))
         own = Cutoffs.uniform(node.valid_from(now_ms, self.binding.ttl_ms))
-        return of_source.shifted(self.binding.rollup.lookback) | own
+        return of_source.shifted(self.binding.derivation.lookback) | own
 
     def _reading_cutoffs(self, low: int, now_ms: int) -> Cutoffs:
         """Return the times before which the kept readings apply to the windows from `low` on."""
@@ -231,7 +231,7 @@ class SliceWriter:
         return self.windows.covering(coarsen(self.windows.cells_of(times), RANGES_MAX))
 
     async def _report_stalled(self, windows: Intervals) -> None:
-        await update_stalled(self._node, self.binding.view, windows, ())
+        await update_stalled(self._node, self.binding.table, windows, ())
 
     # --- the last readings in frozen windows --------------------------------------------------------------------------
 
@@ -251,7 +251,7 @@ class SliceWriter:
         if (kept := self.reads.last_readings) is None:
             return
         # A retired device is forgotten when the view has outlived its rows in the source by its own TTL.
-        ttl_ms, erased = self.binding.view.ttl_ms, self.expired.earliest
+        ttl_ms, erased = self.binding.table.ttl_ms, self.expired.earliest
         oldest = (
             INT64_MIN if ttl_ms is None else shifted_cutoff(erased, -from_ms(ttl_ms, node.settings.timestamp_precision))
         )
@@ -273,7 +273,7 @@ class SliceWriter:
 
     async def _apply(self, differences: RowDifferences) -> int:
         """Store a slice's rows of the view. Return the time before which its own TTL may have rejected rows."""
-        return await self._store(self.binding.view, differences)
+        return await self._store(self.binding.table, differences)
 
     async def _apply_to_readings(self, table: Table, differences: RowDifferences) -> None:
         await self._store(table, differences)

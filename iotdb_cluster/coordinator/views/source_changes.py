@@ -25,7 +25,7 @@ from iotdb_cluster.schema import PathPattern
 from iotdb_cluster.sql import ParseContext
 from iotdb_cluster.sql.ast.statements import SetStorageGroup, SetTtl, UnsetTtl
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import Rollup, Table
+from iotdb_cluster.tables.catalog import Derivation, Table
 from iotdb_cluster.tables.changes import ViewFieldType
 from iotdb_cluster.tables.errors import semantic_error
 
@@ -50,8 +50,8 @@ async def view_field_types(
 
     Raises CallerError if a view could not be refreshed with that definition.
     """
-    views = node.meta.state.tables.materialized_views()
-    if not any(view.rollup and view.rollup.source_id == table.id for view in views):
+    views = node.meta.state.tables.derived_tables()
+    if not any(view.derivation and view.derivation.source_id == table.id for view in views):
         return ()
     await queries.load()
     types = _changed_types(table, views, node.settings.timestamp_precision)
@@ -68,22 +68,24 @@ async def view_field_types(
 def _changed_types(source: Table, views: Sequence[Table], precision: str) -> Iterator[ViewFieldType]:
     column_ids = {column.id for column in source.columns}
     for view in views:
-        if (rollup := view.rollup) is None or rollup.source_id != source.id or view.alert:
+        if (derivation := view.derivation) is None or derivation.source_id != source.id or view.alert:
             continue
-        if not column_ids.issuperset(number for _, number in rollup.source_columns):  # it is already stopped
+        if not column_ids.issuperset(number for _, number in derivation.source_columns):  # it is already stopped
             continue
-        if changed := list(_view_types(view, rollup, source, precision)):
+        if changed := list(_view_types(view, derivation, source, precision)):
             yield from changed
             widened = with_wider_fields(view, {field.column_id: field.type for field in changed})
             yield from _changed_types(widened, views, precision)
 
 
-def _view_types(view: Table, rollup: Rollup, source: Table, precision: str) -> Iterator[ViewFieldType]:
+def _view_types(view: Table, derivation: Derivation, source: Table, precision: str) -> Iterator[ViewFieldType]:
     from iotdb_cluster.table_sql.views.analysis import plan_rollup
 
-    bound = with_query_names(source, rollup)
+    bound = with_query_names(source, derivation)
     try:
-        plan = plan_rollup(rollup.query, ParseContext(zone_info(rollup.zone), precision=precision), lambda *_: bound)
+        plan = plan_rollup(
+            derivation.query, ParseContext(zone_info(derivation.zone), precision=precision), lambda *_: bound
+        )
     except CallerError as error:
         raise _ViewWouldFail(view, error.message) from None
     for column, result in zip(view.columns, plan.columns, strict=False):
@@ -108,14 +110,14 @@ class SourceChangeGuard:
     ) -> WarningText | None:
         """Refresh the views of a table if its TTL becomes shorter, and warn of a change that stops them."""
         catalog, warning = self._node.meta.state.tables, None
-        views = [view for view in catalog.materialized_views() if view.rollup and view.rollup.source_id == table.id]
+        views = [view for view in catalog.derived_tables() if view.derivation and view.derivation.source_id == table.id]
         ttl_ms = catalog.ttl_for(table, change.ttl_ms) if isinstance(change, changes.SetTableTtl) else None
         if ttl_ms is not None and (table.ttl_ms is None or ttl_ms < table.ttl_ms):
-            if table.rollup is not None and not table.alert:
-                check_own_ttl(table.rollup, ttl_ms, self._precision)
+            if table.derivation is not None and not table.alert:
+                check_own_ttl(table.derivation, ttl_ms, self._precision)
             return await self._before_shorter_ttls(call, [(view, [ttl_ms]) for view in views])
         for view in views:
-            if view.rollup and _stops_view(change, table, view.rollup):
+            if view.derivation and _stops_view(change, table, view.derivation):
                 warning = _STOPPED_ALERTS if view.alert else warning or _STOPPED_VIEWS
         return warning
 
@@ -134,7 +136,7 @@ class SourceChangeGuard:
         elif not statement.any_path:
             paths = [database.path for database in state.databases(PathPattern.parse(statement.path))]
         shortened = []
-        for view in state.tables.materialized_views():
+        for view in state.tables.derived_tables():
             if (source := state.tables.source_of(view)) is not None and source.view is not None:
                 ttls = SourceTtls.of(state, source)
                 if ttls_ms := await node.world.workers.run(_shortened_ttls, ttls, paths, ttl_ms):
@@ -149,9 +151,9 @@ class SourceChangeGuard:
         """Check views against the new TTLs of their sources, and refresh them if rows may now expire."""
         access, warning = TableAccess(self._node, call.session), None
         # An alert is seconds behind, and must not keep a TTL from freeing space.
-        views = [(view, view.rollup, ttls_ms) for view, ttls_ms in shortened if view.rollup and not view.alert]
-        for view, rollup, ttls_ms in views:
-            check_source_ttls(view_label(access, view), rollup, ttls_ms, self._precision)
+        views = [(view, view.derivation, ttls_ms) for view, ttls_ms in shortened if view.derivation and not view.alert]
+        for view, derivation, ttls_ms in views:
+            check_source_ttls(view_label(access, view), derivation, ttls_ms, self._precision)
         for view, _, _ in views if has_rows else ():
             warning = await self._refresh(call, view) or warning
         return warning
@@ -193,8 +195,8 @@ def _shortened_ttls(ttls: SourceTtls, paths: Sequence[str], ttl_ms: int | None) 
     ] or [None]
 
 
-def _stops_view(change: changes.AnyChange, source: Table, rollup: Rollup) -> bool:
+def _stops_view(change: changes.AnyChange, source: Table, derivation: Derivation) -> bool:
     if isinstance(change, changes.DropColumn):
         column = source.by_name.get(change.column)
-        return column is not None and column.id in dict(rollup.source_columns).values()
+        return column is not None and column.id in dict(derivation.source_columns).values()
     return isinstance(change, changes.DropTable) or (isinstance(change, changes.CreateTable) and change.replace)

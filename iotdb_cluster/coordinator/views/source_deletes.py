@@ -49,7 +49,7 @@ def _warning(node: NodeContext, session: Session, is_affected: Callable[[Table],
     state = node.meta.state
     views = [
         view
-        for view in state.tables.materialized_views()
+        for view in state.tables.derived_tables()
         if not view.alert
         and (source := state.tables.source_of(view))
         and is_affected(source)

@@ -9,7 +9,7 @@ from msgspec import UNSET
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.time_ranges import ALL_TIME, Intervals, intersect, subtract, unite
 from iotdb_cluster.coordinator.tables.definitions import change_catalog
-from iotdb_cluster.coordinator.tables.view_binding import current_view
+from iotdb_cluster.coordinator.tables.view_binding import current_derived_table
 from iotdb_cluster.coordinator.tables.view_waiting import refresh_order
 from iotdb_cluster.coordinator.views.services import RefreshServices
 from iotdb_cluster.runtime.world import Pool
@@ -22,20 +22,20 @@ if TYPE_CHECKING:
 
 def suspect_windows(node: NodeContext, view: Table) -> Intervals:
     """Return the suspect windows of a view. Raises CallerError if it was dropped."""
-    return current_view(node.meta.state, view.database, view.id)[1].suspect or ()
+    return current_derived_table(node.meta.state, view.database, view.id)[1].suspect or ()
 
 
 def needs_assessment(node: NodeContext, view: Table) -> bool:
-    return view.rollup is not None and view.rollup.suspect is UNSET and node.meta.state.features.suspect_windows
+    return view.derivation is not None and view.derivation.suspect is UNSET and node.meta.state.features.suspect_windows
 
 
 async def assess_view(services: RefreshServices, view: Table) -> None:
     """Decide once, when no node runs 0.6.0 any more, whether the windows of an older view are suspect."""
     node = services.node
-    view, _ = current_view(node.meta.state, view.database, view.id)
+    view, _ = current_derived_table(node.meta.state, view.database, view.id)
     if not needs_assessment(node, view):
         return
-    queries = [item.rollup.query for item in refresh_order(node, view) if item.rollup is not None]
+    queries = [item.derivation.query for item in refresh_order(node, view) if item.derivation is not None]
 
     def is_affected() -> bool:
         from iotdb_cluster.table_sql.views.long_lists import depended_on_row_order

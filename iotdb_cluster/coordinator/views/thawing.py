@@ -10,7 +10,7 @@ from iotdb_cluster.common.blocks import times_of
 from iotdb_cluster.common.cutoffs import Cutoffs
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.common.time_ranges import Intervals, coarsen, subtract, unite
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding
+from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding
 from iotdb_cluster.coordinator.views.changes import StaleRange
 from iotdb_cluster.coordinator.views.earlier_cutoffs import cutoffs_at
 from iotdb_cluster.coordinator.views.job_io import store_differences
@@ -32,7 +32,7 @@ class ThawingWriter(SliceWriter):
     """
 
     def __init__(
-        self, services: RefreshServices, binding: RollupBinding, moment: Moment, check: Callable[[], None]
+        self, services: RefreshServices, binding: DerivedTableBinding, moment: Moment, check: Callable[[], None]
     ) -> None:
         super().__init__(services, binding, Counter())
         self.reads.ignores_ttls = True
@@ -45,7 +45,7 @@ class ThawingWriter(SliceWriter):
     async def confirm_binding(self) -> None:
         self._check()
         await super().confirm_binding()
-        view = self._node.meta.state.tables.current(self.binding.view)
+        view = self._node.meta.state.tables.current(self.binding.table)
         self._frozen = cutoffs_at(self._node, view, self.binding.source, self.moment).all
 
     def _cutoffs_at(self, _now_ms: int, /) -> Cutoffs:

@@ -22,7 +22,7 @@ from iotdb_cluster.table_sql.parse.parser import parse
 from iotdb_cluster.table_sql.plan.held_spans import time_limit, window_around
 from iotdb_cluster.table_sql.plan.nodes import Aggregate
 from iotdb_cluster.table_sql.views.windows import RollupWindows
-from iotdb_cluster.tables.catalog import Rollup, Table
+from iotdb_cluster.tables.catalog import Derivation, Table
 
 COMPARED_YEARS = 5  # before and after now; zones had other offsets long ago
 MILLISECOND_US = 1_000
@@ -77,16 +77,16 @@ def describe_crossing(new: Definition, definition_of: Callable[[Table], Definiti
     return ""
 
 
-def _stored_windows(rollup: Rollup, outer: Bins) -> Bins | None:
+def _stored_windows(derivation: Derivation, outer: Bins) -> Bins | None:
     """Recognize the windows of a view whose query cannot be planned by their stored samples, or return None."""
-    first, last, *_ = rollup.windows
+    first, last, *_ = derivation.windows
     candidates = [
         unit_bins(unit, replace(outer.calendar, zone=zone), outer.source)
         for unit in _CALENDAR_UNITS
         for zone in (outer.calendar.zone, UTC)
     ]
     candidates.append(Bins(replace(outer.calendar, zone=UTC), outer.source, width=last - first + 1, origin=first))
-    matching = (bins.simplified() for bins in candidates if RollupWindows(bins).signature() == rollup.windows)
+    matching = (bins.simplified() for bins in candidates if RollupWindows(bins).signature() == derivation.windows)
     return next(matching, None)
 
 
@@ -103,7 +103,7 @@ def _windows_below(
         try:
             groupings = list(_Groupings(definition_of(view)).all())
         except CallerError:  # the view's status has the reason
-            yield None if view.rollup is None else _stored_windows(view.rollup, outer)
+            yield None if view.derivation is None else _stored_windows(view.derivation, outer)
             continue
         for grouping in groupings:
             if grouping.is_label:
@@ -122,7 +122,9 @@ class _Groupings:
         self._time_keys = workspace.time_keys
         self._keys = [key for node in nodes if isinstance(node, Aggregate) for key in node.key_sql.values()]
         self._grouped = {sql for key in self._keys for sql in self._copies(key)}
-        self._views = {scan.time: scan.table for scan in workspace.scans if scan.table.rollup and not scan.table.alert}
+        self._views = {
+            scan.time: scan.table for scan in workspace.scans if scan.table.derivation and not scan.table.alert
+        }
 
     def all(self) -> Iterator[_Grouping]:
         for key in self._keys:

@@ -31,7 +31,7 @@ class ChartedAlert:
     charts: Sequence[Reach]
 
     def _used_ids(self) -> set[int]:
-        return {column_id for _, column_id in self.alert.rollup.source_columns} if self.alert.rollup else set()
+        return {column_id for _, column_id in self.alert.derivation.source_columns} if self.alert.derivation else set()
 
     def _shows_values(self, reach: Reach) -> bool:
         """Return whether a chart has all fields that the alert reads, from which its worst values are computed."""

@@ -52,7 +52,7 @@ class CatalogRelation(NamedTuple):
             return None
         if self.table.query is not None:
             return self.table.query.text
-        return definition(self.table) if self.table.rollup is None else self.table.rollup.query
+        return definition(self.table) if self.table.derivation is None else self.table.derivation.query
 
     def column(self, number: int) -> CatalogColumn:
         if self.table is None:
@@ -68,7 +68,7 @@ class CatalogRelation(NamedTuple):
 
 def user_relation(table: Table) -> CatalogRelation:
     """Describe a table or view. Its OID comes from its id, so it is the same on all nodes and survives a rename."""
-    kind = "v" if not table.has_storage else "m" if table.rollup is not None and not table.alert else "r"
+    kind = "v" if not table.has_storage else "m" if table.derivation is not None and not table.alert else "r"
     return CatalogRelation(FIRST_TABLE_OID + table.id, PUBLIC, table.name, kind, table)
 
 

@@ -487,7 +487,7 @@ def test_return_from_a_step_back_reports_no_gap_in_erased_windows(plant: Plant) 
     advance_clocks(plant, YEARS_5)
     plant.wait(3_000)
     plant.sql("REFRESH MATERIALIZED VIEW v")
-    assert plant.state().tables.get("plant", "v").rollup.missed == ()
+    assert plant.state().tables.get("plant", "v").derivation.missed == ()
 
 
 def test_gap_whose_rows_are_only_hidden_asks_for_a_correction_of_the_clock(plant: Plant) -> None:

@@ -24,7 +24,7 @@ from iotdb_cluster.cluster.transport import (
 from iotdb_cluster.cluster.transport import load_messages as loads
 from iotdb_cluster.cluster.transport import messages as m
 from iotdb_cluster.cluster.transport import receipt_messages as receipts
-from iotdb_cluster.cluster.transport import rollup_messages as rollups
+from iotdb_cluster.cluster.transport import refresh_messages as refreshes
 from iotdb_cluster.cluster.transport import tracker_messages as trackers
 from iotdb_cluster.cluster.transport.failures import error_response, unwrap_response
 from iotdb_cluster.common import nodetool
@@ -45,7 +45,7 @@ from iotdb_cluster.storage import ShardId
 
 METHODS = {
     method.name: method
-    for module in (m, schema_messages, rollups, receipts, trackers, loads)
+    for module in (m, schema_messages, refreshes, receipts, trackers, loads)
     for method in vars(module).values()
     if isinstance(method, PeerMethod)
 }
@@ -77,7 +77,7 @@ READ_POINTS = m.ReadPoints(
 # Each row has the method name, the released JSON (or raw bytes), and the equivalent typed message.
 REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ("propose", b"\x00\x00\x00\x03entry", b"\0\0\0\3entry"),
-    ("read tracker", '{"group":3,"view":7}', rollups.ReadTracker(3, 7)),
+    ("read tracker", '{"group":3,"view":7}', refreshes.ReadTracker(3, 7)),
     (
         "read link trackers",
         '{"group":3,"link":9,"tables":[{"table":7,"databases":[5],"version":"v","is_buffered":true}]}',
@@ -85,7 +85,7 @@ REQUESTS: list[tuple[str, str | bytes, Any]] = [
     ),
     ("read link buffer", '{"group":3,"link":9,"after":4,"keep_ms":2.5}', trackers.ReadBuffer(3, 9, 4, 2.5)),
     ("await link buffer", '{"group":3,"link":9,"after":4,"wait_ms":2.5}', trackers.AwaitBuffer(3, 9, 4, 2.5)),
-    ("await refresh", '{"database":"plant","table":7,"ticket":[1,2,3]}', rollups.AwaitRefresh("plant", 7, (1, 2, 3))),
+    ("await refresh", '{"database":"plant","table":7,"ticket":[1,2,3]}', refreshes.AwaitRefresh("plant", 7, (1, 2, 3))),
     ("rollup status", "null", None),
     ("purge columns", '{"group":3,"database":"plant","table":7}', m.PurgeColumns(3, "plant", 7)),
     ("announce widening", '{"database":"plant","table":"m","column":"n","type":4}', m.Widening("plant", "m", "n", 4)),
@@ -320,7 +320,7 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
         '{"tracker":{"source":{"databases":[5],"attributes":["2"],"width":10,"origin":1,'
         '"version":"v"},"claim":[1,2,3],"pending":[[1,10]],"claimed":[[21,30]],"pending_devices":["a"],'
         '"claimed_devices":["b"]},"is_receiving":false}',
-        rollups.TrackerResponse(
+        refreshes.TrackerResponse(
             ChangeTracker(TrackedSource((5,), ("2",), 10, 1, "v"), (1, 2, 3), ((1, 10),), ((21, 30),), ("a",), ("b",)),
             False,
         ),
@@ -328,12 +328,12 @@ RESPONSES: list[tuple[str, str | bytes, Any]] = [
     (
         "await refresh",
         '{"ticket":[1,2,3],"is_current":false,"failure":{"message":"m","is_lasting":true,"may_quote_rows":true}}',
-        rollups.RefreshOutcome((1, 2, 3), False, rollups.RefreshFailure("m", True, True)),
+        refreshes.RefreshOutcome((1, 2, 3), False, refreshes.RefreshFailure("m", True, True)),
     ),
     (
         "rollup status",
         '[{"table":7,"state":"CURRENT","lag_ms":9,"failure":null}]',
-        [rollups.RollupStatus(7, "CURRENT", 9, None)],
+        [refreshes.DerivedTableStatus(7, "CURRENT", 9, None)],
     ),
     ("purge columns", "null", None),
     ("announce widening", "null", None),

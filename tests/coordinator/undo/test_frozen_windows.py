@@ -97,13 +97,13 @@ class Twins:
 
     def gaps(self, database: str, view: str) -> list[tuple[float, float]]:
         """Return the missed windows, in hours after `start`."""
-        missed = self.trial.state().tables.get(database, view).rollup.missed
+        missed = self.trial.state().tables.get(database, view).derivation.missed
         return [((low - self.start) / HOUR, (high + 1 - self.start) / HOUR) for low, high in missed]
 
     def erased_hours(self, database: str) -> float:
         """Return up to which hour after `start` expiry has erased pumps."""
-        rollup = self.trial.state().tables.get(database, self.views[0]).rollup
-        return (rollup.expired.latest - self.start) / HOUR
+        derivation = self.trial.state().tables.get(database, self.views[0]).derivation
+        return (derivation.expired.latest - self.start) / HOUR
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ from typing import Any
 
 from iotdb_cluster.common.request_ids import NO_REQUEST
 from iotdb_cluster.common.time_ranges import Intervals, unite
-from iotdb_cluster.coordinator.tables.view_binding import RollupBinding, bind_rollup
+from iotdb_cluster.coordinator.tables.view_binding import DerivedTableBinding, bind_derived_table
 from iotdb_cluster.data.changed_devices import DeviceChange
 from iotdb_cluster.meta import MetaState, command_codec, commands
 from iotdb_cluster.sql import ParseContext
@@ -42,11 +42,11 @@ def dumped_catalog() -> bytes:
 
 
 @cache
-def analyzed(name: str = "hourly") -> tuple[RollupBinding, RollupPlan, ViewLabels]:
+def analyzed(name: str = "hourly") -> tuple[DerivedTableBinding, RollupPlan, ViewLabels]:
     state = MetaState.load(dumped_catalog())
-    binding = bind_rollup(state, state.tables.get("plant", name))
+    binding = bind_derived_table(state, state.tables.get("plant", name))
     plan = plan_rollup(QUERIES[name], ParseContext(UTC), lambda *_: binding.source)
-    return binding, plan, ViewLabels(binding.source, binding.view, plan.key_columns)
+    return binding, plan, ViewLabels(binding.source, binding.table, plan.key_columns)
 
 
 def hours(*numbers: int, origin: int = 0) -> Intervals:

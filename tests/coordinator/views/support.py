@@ -1,4 +1,4 @@
-"""A table of meters and its hourly rollup, on a simulated cluster."""
+"""A table of meters and its hourly view, on a simulated cluster."""
 
 from collections.abc import Iterable
 from typing import Any
@@ -54,7 +54,7 @@ def status(sql: SqlSession) -> dict[str, Any]:
 
 
 def metric(trial: Trial, name: str) -> float:
-    """Return the value of a rollup metric for the only view."""
+    """Return the value of a metric of the only view."""
     metrics = trial.nodes[trial.leader(0)].metrics()
     ((_, value),) = next(item.samples for item in metrics if item.name == f"rollup_{name}")
     return value

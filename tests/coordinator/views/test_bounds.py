@@ -10,7 +10,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.time_ranges import unite
-from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
+from iotdb_cluster.coordinator.tables.view_binding import bind_derived_table
 from iotdb_cluster.coordinator.views import nan_gaps, orphaned_windows, parts
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.dialects import V0_12
@@ -28,7 +28,7 @@ FREEZE = "ALTER MATERIALIZED VIEW hourly FREEZE BEFORE"
 
 def reads_of(trial, sql):
     refreshed(sql)
-    node, binding = trial.nodes[1], bind_rollup(trial.state(), trial.state().tables.get("plant", "hourly"))
+    node, binding = trial.nodes[1], bind_derived_table(trial.state(), trial.state().tables.get("plant", "hourly"))
     services = node.coordinator.queries, node.coordinator.table_queries, sql.service.next_query_id
     return RollupReads(node.context, *services, binding)
 

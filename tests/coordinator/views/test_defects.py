@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
+from iotdb_cluster.coordinator.tables.view_binding import bind_derived_table
 from iotdb_cluster.coordinator.tables.view_gaps import gaps_of
 from iotdb_cluster.coordinator.views import health
 from iotdb_cluster.coordinator.views.gaps import Interruption, MissedWindows
@@ -69,13 +69,15 @@ def test_frozen_deletes_are_missed_only_after_an_interruption_and_inserts_always
 
     node.set_ttl(4 * HOUR)
     reads = SimpleNamespace(newest_stored_time=newest_stored_time, latest_ms=0, plan=analyzed(name)[1])
-    missed = MissedWindows(node, bind_rollup(node.meta.state, node.table(name)), analyzed(name)[1].windows, reads)
+    missed = MissedWindows(
+        node, bind_derived_table(node.meta.state, node.table(name)), analyzed(name)[1].windows, reads
+    )
     changed, applied = hours(*range(-9, 0), origin=START), node.meta.state.applied
     detail = TrackerDetail(1, pending_inserts=changed if kind == "inserted" else ())
     tracker = ChangeTracker(None, detail=detail, **{"claimed" if kind == "claimed" else "pending": changed})
     for _ in range(2):
         node.run(missed.record_frozen_changes([tracker], ROUTINE._replace(**reasons)))
-    assert node.table(name).rollup.missed == hours(*expected, origin=START)
+    assert node.table(name).derivation.missed == hours(*expected, origin=START)
     assert node.meta.state.applied == applied + bool(expected)
 
 
@@ -86,11 +88,11 @@ def test_rest_of_a_claim_for_all_times_is_no_gap_of_a_stopped_view(node):
     node.set_ttl(4 * HOUR)
     windows = analyzed("hourly")[1].windows
     reads = SimpleNamespace(newest_stored_time=newest_stored_time)
-    missed = MissedWindows(node, bind_rollup(node.meta.state, node.table("hourly")), windows, reads)
+    missed = MissedWindows(node, bind_derived_table(node.meta.state, node.table("hourly")), windows, reads)
     hidden = ((windows.domain[0], START - 4 * HOUR - 1),)
     tracker = ChangeTracker(None, pending=hidden, detail=TrackerDetail(5000))
     node.run(missed.record_frozen_changes([tracker], ROUTINE._replace(was_stopped=True)))
-    assert node.table("hourly").rollup.missed == ()
+    assert node.table("hourly").derivation.missed == ()
 
 
 def test_reported_times_are_exact_and_few():

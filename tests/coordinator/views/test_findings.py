@@ -39,9 +39,9 @@ def leader(node, monkeypatch):
 def recreate(node, name, suspect):
     """Create a view again with these suspect windows, as if it came from release 0.6.0."""
     view, source = node.table(name), node.table("hourly" if name == "daily" else "meters")
-    definition = structs.replace(view.rollup, source_id=source.id, suspect=suspect)
+    definition = structs.replace(view.derivation, source_id=source.id, suspect=suspect)
     node.meta.change(changes.DropTable("plant", table=name))
-    node.meta.change(changes.DefineRollup("plant", name, view.columns, definition, None, None, False, False))
+    node.meta.change(changes.DefineDerivedTable("plant", name, view.columns, definition, None, None, False, False))
 
 
 def impose(node, name, condition):

@@ -54,7 +54,7 @@ def warnings(trial: Trial) -> str:
 
 def store_cutoff(trial: Trial, cutoff: int) -> None:
     """Freeze the only view as expiry does before it erases rows."""
-    (view,) = trial.state().tables.materialized_views()
+    (view,) = trial.state().tables.derived_tables()
     trial.decide(commands.ChangeTables.of(RecordExpiry("plant", view.id, (((), cutoff),))))
 
 
@@ -285,7 +285,7 @@ def test_rows_that_expire_before_a_refresh_leave_a_gap(
         assert state(sql) == "CURRENT"
         sql(f"DELETE FROM meters WHERE time BETWEEN {start - 5 * HOUR} AND {start - 3 * HOUR}")
     assert state(sql) == ("CURRENT" if cause is None else "INCOMPLETE")
-    assert trial.state().tables.materialized_views()[0].rollup.missed == (
+    assert trial.state().tables.derived_tables()[0].derivation.missed == (
         () if cause is None else ((start - 3 * HOUR, start - 2 * HOUR - 1),)
     )
 

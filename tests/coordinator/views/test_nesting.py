@@ -90,7 +90,7 @@ def test_chains_and_saved_queries_are_followed(sql: SqlSession) -> None:
 def test_doctor_reports_stored_views_until_they_are_repaired(trial: Trial, sql: SqlSession) -> None:
     def findings() -> list[str]:
         trial.simulation.run_until(3_000)
-        return [finding.what for finding in trial.nodes[1].coordinator.rollup_jobs.warnings()]
+        return [finding.what for finding in trial.nodes[1].coordinator.derived_jobs.warnings()]
 
     define(sql, "sums", "date_bin(1h, time)", "meters")
     define(sql, "right", "date_bin(1d, time)", "sums", "VIEW")

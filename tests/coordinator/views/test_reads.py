@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
+from iotdb_cluster.coordinator.tables.view_binding import bind_derived_table
 from iotdb_cluster.coordinator.views import reads
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.slices import SliceWriter
@@ -62,7 +62,7 @@ def trial() -> Iterator[Trial]:
 def reads_of(trial: Trial, view: str) -> RollupReads:
     state = trial.state()
     services = trial.nodes[1].coordinator.link_services.refreshing
-    return SliceWriter(services, bind_rollup(state, state.tables.get("plant", view)), Counter()).reads
+    return SliceWriter(services, bind_derived_table(state, state.tables.get("plant", view)), Counter()).reads
 
 
 def view_rows(view: str, readings: list[Reading]) -> dict[tuple[int, str], int]:

@@ -158,7 +158,7 @@ class StepView(MemoryView):
 
     @property
     def missed(self):
-        return self.node.table().rollup.missed
+        return self.node.table().derivation.missed
 
 
 def offsets(*numbers):

@@ -14,10 +14,10 @@ from iotdb_cluster.common.errors import CallerError, OutcomeUnknown
 from iotdb_cluster.common.limits import INT64_MIN
 from iotdb_cluster.coordinator.jobs import scheduler
 from iotdb_cluster.coordinator.read.queries import StatementCall
-from iotdb_cluster.coordinator.tables.view_binding import RollupStopped
+from iotdb_cluster.coordinator.tables.view_binding import RefreshStopped
 from iotdb_cluster.coordinator.tables.view_waiting import wait_until_current
 from iotdb_cluster.coordinator.views import refresher
-from iotdb_cluster.coordinator.views.jobs import RollupJobs
+from iotdb_cluster.coordinator.views.jobs import DerivedTableJobs
 from iotdb_cluster.coordinator.views.ranges import RefreshResult
 from iotdb_cluster.coordinator.views.services import RefreshSuperseded
 from iotdb_cluster.coordinator.views.source_changes import SourceChangeGuard
@@ -30,7 +30,7 @@ from tests.support.simulated_sessions import SqlSession
 DONE, BACKLOG = RefreshResult(True), RefreshResult(False)
 BAD_WINDOW = RefreshResult(True, window_error=semantic_error("a zero"))
 LOST, FULL = OutcomeUnknown("lost"), OutcomeUnknown(DISK_FULL_ADVICE)
-REJECTED, STOPPED, BUG = semantic_error("rejected"), RollupStopped("stopped"), KeyError("bug")
+REJECTED, STOPPED, BUG = semantic_error("rejected"), RefreshStopped("stopped"), KeyError("bug")
 CALL = StatementCall(SqlSession(None).session, "", UTC, 0, 0, 1)
 EXECUTOR = SimpleNamespace(compute=lambda call, work: asyncio.wait_for(work(None), call.timeout_ms / 1000))
 
@@ -51,7 +51,7 @@ class Leader:
         node.meta.wait_for_change = self.has_ended.wait
         self.scheduler = scheduler.JobScheduler(node)
         queries = SimpleNamespace(load=do_nothing)
-        self.jobs = RollupJobs(SimpleNamespace(node=node, scheduler=self.scheduler, queries=queries))
+        self.jobs = DerivedTableJobs(SimpleNamespace(node=node, scheduler=self.scheduler, queries=queries))
 
     def start_job(self, job, _name):
         self.node.simulation.spawn(job).add_done_callback(lambda _: (self.has_ended.set(), self.has_ended.clear()))
@@ -72,7 +72,7 @@ class Leader:
                 raise outcome.with_traceback(None)
             return outcome
 
-        name = binding.view.name
+        name = binding.table.name
         scripted = SimpleNamespace(binding=binding, windows=analyzed(name)[1].windows, refresh=refresh)
         scripted.close = lambda: self.open_bindings.remove(binding)
         self.open_bindings.append(binding)
@@ -125,7 +125,7 @@ def test_outcome_decides_the_pause_and_the_state(node, leader, duration_ms, outc
     assert flags == (failure and (is_lasting, failure != "stopped"))
     assert len(list(leader.jobs.warnings())) == is_lasting
     assert len(leader.open_bindings) == (failure != "stopped")
-    assert node.table().rollup.stale_since_ms == (failure and START)
+    assert node.table().derivation.stale_since_ms == (failure and START)
     assert node.meta.state.applied == applied + bool(failure)
 
 
@@ -167,7 +167,10 @@ def test_refresh_learns_why_changes_have_waited_and_the_lag_is_stored_until_it_e
     for number, (_, interruption, stale_since_ms) in enumerate(history, 1):
         node.freeze(number)
         leader.pauses(number)
-        assert (leader.refreshes["hourly"][-1][2], node.table().rollup.stale_since_ms) == (interruption, stale_since_ms)
+        assert (leader.refreshes["hourly"][-1][2], node.table().derivation.stale_since_ms) == (
+            interruption,
+            stale_since_ms,
+        )
 
 
 def test_refresher_ends_with_its_definition_and_with_the_leadership(node, leader):

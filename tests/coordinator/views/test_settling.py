@@ -112,7 +112,7 @@ def test_only_long_and_independent_windows_open(node, cache, monkeypatch, name, 
 
 def test_change_ends_exactly_the_states_and_rows_that_it_touches(node, windows, cache):
     binding = analyzed()[0]
-    for minute, table in product(range(3), (None, binding.source, binding.view)):
+    for minute, table in product(range(3), (None, binding.source, binding.table)):
         keep(windows)
         windows.keep_written(*CURRENT, LEFT, rows_at(START))
         by_device = change_of("a", since(minute), table), change_of("z", since(0))

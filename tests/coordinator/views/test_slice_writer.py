@@ -9,7 +9,7 @@ import pytest
 
 from iotdb_cluster.common.errors import CallerError, Status
 from iotdb_cluster.coordinator.table_queries.reader import ClusterTableReader
-from iotdb_cluster.coordinator.tables.view_binding import bind_rollup
+from iotdb_cluster.coordinator.tables.view_binding import bind_derived_table
 from iotdb_cluster.coordinator.views import slices
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.services import RefreshSuperseded
@@ -53,7 +53,7 @@ class View:
         self.counters = Counter[str]()
         self.table = trial.state().tables.get("plant", "hourly")
         services = trial.nodes[1].coordinator.link_services.refreshing
-        self.writer = SliceWriter(services, bind_rollup(trial.state(), self.table), self.counters)
+        self.writer = SliceWriter(services, bind_derived_table(trial.state(), self.table), self.counters)
 
     def freeze(self, offset: int) -> None:
         change = changes.RecordExpiry("plant", self.table.id, (((), self.start + offset),))

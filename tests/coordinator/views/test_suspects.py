@@ -10,7 +10,7 @@ from iotdb_cluster.coordinator.table_queries.execution import TableQueries
 from iotdb_cluster.coordinator.views import creation
 from iotdb_cluster.meta import ALL_FEATURES, MetaState
 from iotdb_cluster.table_sql.views.long_lists import depended_on_row_order
-from iotdb_cluster.tables.catalog import Rollup
+from iotdb_cluster.tables.catalog import Derivation
 from tests.coordinator.views.support import CREATE_HOURLY, DAY, WEEK, create_meters, insert, refreshed
 from tests.support.doctor import findings
 from tests.support.simulated_backups import files_below, run_job, target_with
@@ -55,12 +55,15 @@ def old() -> Iterator[Trial]:
 
     def unassessed(*fields, **named_fields):
         del named_fields["suspect"]
-        return Rollup(*fields, **named_fields)
+        return Derivation(*fields, **named_fields)
 
     with trial:
         sql = create_meters(trial)
         insert(sql, [(0, "a", 10), (DAY, "a", 3), (2 * DAY, "a", 30)])
-        with patch.object(TableQueries, "execute_in_range", miscompute), patch.object(creation, "Rollup", unassessed):
+        with (
+            patch.object(TableQueries, "execute_in_range", miscompute),
+            patch.object(creation, "Derivation", unassessed),
+        ):
             sql(CREATE_HOURLY)
             sql(f"CREATE MATERIALIZED VIEW daily AS {QUERY.format(FORMULA, 'meters')}")
             sql(f"CREATE MATERIALIZED VIEW copy AS {QUERY.format('sum(kw)', 'daily')}")
@@ -89,7 +92,7 @@ def test_unfrozen_windows_are_corrected_by_the_upgrade(old: Trial) -> None:
     for name in "daily", "newer":
         sql(f"ALTER MATERIALIZED VIEW {name} FREEZE BEFORE {DAY}")
     assert named_by_doctor(old) == []
-    assert [view.rollup.suspect for view in old.state().tables.materialized_views()] == [()] * 4
+    assert [view.derivation.suspect for view in old.state().tables.derived_tables()] == [()] * 4
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The calls that maintain materialized views."""
+"""The calls that maintain materialized views and alerts."""
 
 from __future__ import annotations
 
@@ -64,8 +64,8 @@ class UnjudgedDevices(PeerMessage, frozen=True):
     reason: str
 
 
-class RollupStatus(PeerMessage, frozen=True):
-    """The state of a materialized view. It reflects all changes that are older than `lag_ms`."""
+class DerivedTableStatus(PeerMessage, frozen=True):
+    """The state of a materialized view or an alert. It reflects all changes that are older than `lag_ms`."""
 
     table: int
     state: str
@@ -76,4 +76,4 @@ class RollupStatus(PeerMessage, frozen=True):
 
 READ_TRACKER = PeerMethod("read tracker", ReadTracker, TrackerResponse, read=True)
 AWAIT_REFRESH = PeerMethod("await refresh", AwaitRefresh, RefreshOutcome)
-ROLLUP_STATUS = PeerMethod("rollup status", NoneType, list[RollupStatus], read=True)
+DERIVED_TABLE_STATUS = PeerMethod("rollup status", NoneType, list[DerivedTableStatus], read=True)

@@ -1,4 +1,4 @@
-"""The catalog's rules for materialized views."""
+"""The catalog's rules for derived tables: materialized views and alerts."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from iotdb_cluster.common.limits import INT64_MIN, TTL_RULES_MAX
 from iotdb_cluster.common.time_ranges import coarsen, complement, subtract, unite
 from iotdb_cluster.meta import alerts
 from iotdb_cluster.tables import changes
-from iotdb_cluster.tables.catalog import Rollup, Table, TableColumn
+from iotdb_cluster.tables.catalog import Derivation, Table, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 
 NO_SOURCE = -1  # the source id of a view that was restored without its source
@@ -19,28 +19,30 @@ EXPIRED_PATHS_MAX = 4 * TTL_RULES_MAX  # per view; beyond that, the latest cutof
 MISSED_RANGES_MAX = 256  # per view; beyond that, the closest ranges are merged
 
 
-def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[[Table], Table | None]) -> Table:
+def replace_query(old: Table, change: changes.DefineDerivedTable, source_of: Callable[[Table], Table | None]) -> Table:
     """Return a materialized view with a new query, source and owner. Its stored rows must remain meaningful."""
-    if change.rollup.alert and old.alert is None:
+    if change.derivation.alert and old.alert is None:
         raise semantic_error(f"'{old.full_name}' is not an alert")
-    if old.rollup is None or (old.alert and not change.rollup.alert):
+    if old.derivation is None or (old.alert and not change.derivation.alert):
         raise semantic_error(f"'{old.full_name}' is not a materialized view")
     layouts = [[(item.name, item.type, item.category) for item in columns] for columns in (old.columns, change.columns)]
-    if layouts[0] != layouts[1] or old.rollup.windows != change.rollup.windows:
+    if layouts[0] != layouts[1] or old.derivation.windows != change.derivation.windows:
         raise semantic_error(
             f"the new query of '{old.full_name}' must have the same columns and windows as the old one"
             f"{', and can only add fields' if change.may_add_fields else ''}: "
             "create a materialized view with another name"
         )
-    expired = old.rollup.expired
-    if change.rollup.source_id != old.rollup.source_id:  # the paths refer to the tags of the old source
+    expired = old.derivation.expired
+    if change.derivation.source_id != old.derivation.source_id:  # the paths refer to the tags of the old source
         expired = Cutoffs.uniform(expired.latest)
-    rollup = with_expiry(structs.replace(change.rollup, revision=old.rollup.revision + 1), expired)
-    rollup = structs.replace(rollup, missed=old.rollup.missed, suspect=old.rollup.suspect, stalled=old.rollup.stalled)
-    if old.alert and rollup.alert:
-        rollup = structs.replace(rollup, alert=alerts.replace_rule(old.alert, rollup.alert))
+    derivation = with_expiry(structs.replace(change.derivation, revision=old.derivation.revision + 1), expired)
+    derivation = structs.replace(
+        derivation, missed=old.derivation.missed, suspect=old.derivation.suspect, stalled=old.derivation.stalled
+    )
+    if old.alert and derivation.alert:
+        derivation = structs.replace(derivation, alert=alerts.replace_rule(old.alert, derivation.alert))
     ttl_ms = old.ttl_ms if change.ttl_ms == changes.DEFAULT_TTL else change.ttl_ms
-    new = structs.replace(old, rollup=rollup, ttl_ms=ttl_ms, comment=change.comment or old.comment)
+    new = structs.replace(old, derivation=derivation, ttl_ms=ttl_ms, comment=change.comment or old.comment)
     source = source_of(new)
     while source is not None:
         if source.id == old.id:
@@ -49,7 +51,7 @@ def replace_query(old: Table, change: changes.DefineRollup, source_of: Callable[
     return new
 
 
-def inherits_readings(old: Rollup, new: Rollup, new_source: Table | None) -> bool:
+def inherits_readings(old: Derivation, new: Derivation, new_source: Table | None) -> bool:
     """Return whether the last readings that a view has kept under one definition apply under the next.
 
     They are stored by column id, so another source must agree on the ids and names that both queries use. A step
@@ -66,50 +68,52 @@ def _is_unambiguous(columns: set[tuple[str, int]]) -> bool:
     return len(columns) == len({name for name, _ in columns}) == len({number for _, number in columns})
 
 
-def with_latest_names(rollup: Rollup, source: Table) -> Rollup:
+def with_latest_names(derivation: Derivation, source: Table) -> Derivation:
     """Return a definition that records the names which the columns of its query now have in the source."""
     names = {column.id: column.name for column in source.columns}
-    columns = tuple((names.get(number, name), number) for name, number in rollup.source_columns)
-    return structs.replace(rollup, renamed_columns=UNSET if columns == rollup.source_columns else columns)
+    columns = tuple((names.get(number, name), number) for name, number in derivation.source_columns)
+    return structs.replace(derivation, renamed_columns=UNSET if columns == derivation.source_columns else columns)
 
 
-def record_state(rollup: Rollup, change: changes.RollupStateChange) -> Rollup:
+def record_state(derivation: Derivation, change: changes.DerivedStateChange) -> Derivation:
     if isinstance(change, changes.AlertStateChange):
-        rule = rollup.alert and alerts.record_state(rollup.alert, rollup.revision, change)
-        return structs.replace(rollup, alert=rule)
+        rule = derivation.alert and alerts.record_state(derivation.alert, derivation.revision, change)
+        return structs.replace(derivation, alert=rule)
     if isinstance(change, changes.RecordExpiry):
-        return with_expiry(rollup, Cutoffs(dict(change.cutoffs)))
+        return with_expiry(derivation, Cutoffs(dict(change.cutoffs)))
     if isinstance(change, changes.RecordMissed):
-        missed = subtract(unite([rollup.missed, change.added]), change.removed)
-        return structs.replace(rollup, missed=coarsen(missed, MISSED_RANGES_MAX))
+        missed = subtract(unite([derivation.missed, change.added]), change.removed)
+        return structs.replace(derivation, missed=coarsen(missed, MISSED_RANGES_MAX))
     if isinstance(change, changes.RecordStalled):
-        stalled = subtract(unite([rollup.stalled or (), change.added]), change.removed)
-        return structs.replace(rollup, stalled=coarsen(stalled, MISSED_RANGES_MAX) or UNSET)
+        stalled = subtract(unite([derivation.stalled or (), change.added]), change.removed)
+        return structs.replace(derivation, stalled=coarsen(stalled, MISSED_RANGES_MAX) or UNSET)
     if isinstance(change, changes.ClearSuspects):
-        if rollup.suspect is not UNSET:
-            return structs.replace(rollup, suspect=coarsen(subtract(rollup.suspect, change.cleared), MISSED_RANGES_MAX))
+        if derivation.suspect is not UNSET:
+            return structs.replace(
+                derivation, suspect=coarsen(subtract(derivation.suspect, change.cleared), MISSED_RANGES_MAX)
+            )
         suspect = complement(change.cleared)
         # A new revision makes the trackers report all windows as changed.
-        return structs.replace(rollup, suspect=suspect, revision=rollup.revision + bool(suspect))
+        return structs.replace(derivation, suspect=suspect, revision=derivation.revision + bool(suspect))
     if isinstance(change, changes.UnfreezeWindows):
-        lowered = rollup.expired.lowered(Cutoffs(dict(change.expected)), Cutoffs(dict(change.targets)))
-        unfrozen = structs.replace(rollup, expired_before=INT64_MIN, expired_by_path=())
-        return with_expiry(unfrozen, lowered) if change.revision == rollup.revision else rollup
-    is_filling = UNSET if change.filled_revision == rollup.revision else rollup.is_filling
-    return structs.replace(rollup, stale_since_ms=change.stale_since_ms, is_filling=is_filling)
+        lowered = derivation.expired.lowered(Cutoffs(dict(change.expected)), Cutoffs(dict(change.targets)))
+        unfrozen = structs.replace(derivation, expired_before=INT64_MIN, expired_by_path=())
+        return with_expiry(unfrozen, lowered) if change.revision == derivation.revision else derivation
+    is_filling = UNSET if change.filled_revision == derivation.revision else derivation.is_filling
+    return structs.replace(derivation, stale_since_ms=change.stale_since_ms, is_filling=is_filling)
 
 
-def with_expiry(rollup: Rollup, cutoffs: Cutoffs) -> Rollup:
+def with_expiry(derivation: Derivation, cutoffs: Cutoffs) -> Derivation:
     """Return a definition in which the windows that start before `cutoffs` are frozen, too."""
-    expired = rollup.expired | cutoffs
+    expired = derivation.expired | cutoffs
     if len(expired.by_path) > EXPIRED_PATHS_MAX:
         expired = Cutoffs.uniform(expired.latest)
     (_, before), *by_path = expired.by_path.items()
-    return structs.replace(rollup, expired_before=before, expired_by_path=tuple(by_path))
+    return structs.replace(derivation, expired_before=before, expired_by_path=tuple(by_path))
 
 
-def with_reading_columns(table: Table, columns: Sequence[TableColumn]) -> Table | None:
-    """Return a table of last readings with exactly these columns, or None if its values do not fit them."""
+def with_internal_columns(table: Table, columns: Sequence[TableColumn]) -> Table | None:
+    """Return an internal table with exactly these columns, or None if its values do not fit them."""
     if not {tag.name for tag in table.tags} <= {column.name for column in columns}:
         return None
     defined = []
