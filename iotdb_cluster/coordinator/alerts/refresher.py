@@ -28,6 +28,7 @@ from iotdb_cluster.coordinator.alerts.quiet import QuietPeriod
 from iotdb_cluster.coordinator.alerts.readings import ReadingSource
 from iotdb_cluster.coordinator.alerts.removed_episodes import RemovedEpisodes
 from iotdb_cluster.coordinator.alerts.restored_rows import restored_rows
+from iotdb_cluster.coordinator.alerts.round_states import EventCheck, Order, Pause
 from iotdb_cluster.coordinator.alerts.search import DeviceSearch
 from iotdb_cluster.coordinator.alerts.services import AlertServices
 from iotdb_cluster.coordinator.alerts.slices import NEWS_MS, SliceEvaluator
@@ -101,12 +102,12 @@ class AlertRefresher:
         self._tracked = TrackedSource(binding.databases, attributes, self._length(CELL_MS), 0, version)
         self._followed: object = None  # identifies the last claim whose changes have reached what is remembered
         self._reload_until_ms = math.inf
-        self._corrections_due_ms = -math.inf  # of the events that an interrupted round may have left
+        self._event_check = EventCheck.DUE
         self._uploading: set[str] = set()  # see `SliceEvaluator`
         self._first_evaluated = -TIME_MAX
-        self._skipped_pause = False  # the last round did; never two in a row, or late rows would double the rounds
-        self._backlog_remains = False  # the last round ran out of time, so the next evaluates the present first
-        self._wrote_events = False  # in this round
+        self._pause = Pause.TAKEN
+        self._order = Order.PAST_FIRST
+        self._append_count = 0  # of this round's attempts to store events
         self._upkeep_due_ms = -math.inf
         self._device_count = 0
         self.busy_ms = 0.0
@@ -128,11 +129,11 @@ class AlertRefresher:
             result = await self._round()
             if result.is_complete and not self._rule.is_filled:
                 await self._change(changes.RecordFill(*self._identity, self.binding.derivation.revision))
-            if began_ms >= self._corrections_due_ms and result.has_present and not self._backlog_remains:
+            if self._must_check_events(began_ms) and result.has_present and self._order is Order.PAST_FIRST:
                 await self._correct_events()
-                self._corrections_due_ms = self._reload_until_ms if began_ms < self._reload_until_ms else math.inf
+                self._event_check = EventCheck.PROVISIONAL if began_ms < self._reload_until_ms else EventCheck.DONE
             # The upkeep deletes events, so it waits until they have been checked.
-            if clock.monotonic_ms() >= self._upkeep_due_ms and self._corrections_due_ms > -math.inf:
+            if clock.monotonic_ms() >= self._upkeep_due_ms and self._event_check is not EventCheck.DUE:
                 self._upkeep_due_ms = clock.monotonic_ms() + UPKEEP_MS
                 await self._upkeep()
             return result
@@ -142,9 +143,14 @@ class AlertRefresher:
             raise
         finally:
             self.busy_ms = clock.monotonic_ms() - began_ms - self._permits.waited_ms
-            if self._wrote_events and node.meta.leads:
+            if self._append_count and node.meta.leads:
                 self._services.event_rounds[self.binding.table.id] += 1
-            self._wrote_events = False
+            self._append_count = 0
+
+    def _must_check_events(self, now_ms: float) -> bool:
+        if self._event_check is EventCheck.PROVISIONAL:
+            return now_ms >= self._reload_until_ms
+        return self._event_check is EventCheck.DUE
 
     @property
     def _identity(self) -> tuple[str, int]:
@@ -201,7 +207,7 @@ class AlertRefresher:
         return RemovedEpisodes(self._services.refreshing, self.binding.table, self._events_table)
 
     async def _note(self, events: Events) -> None:
-        self._wrote_events = True
+        self._append_count += 1
         await self._outbox.append(events, max((delivery.number for delivery in self._rule.deliveries), default=0))
 
     async def _correct_events(self) -> None:
@@ -261,7 +267,7 @@ class AlertRefresher:
 
     def _has_settled(self, claim: ViewClaim, result: RefreshResult) -> bool:
         """Return whether a round has met no change, and has left nothing for the next one."""
-        has_work = self._corrections_due_ms < math.inf or self._store.recent == OPEN or not result.is_complete
+        has_work = self._event_check is not EventCheck.DONE or self._store.recent == OPEN or not result.is_complete
         return not (self._plan.is_silence or claim.new_changes.times or has_work)
 
     async def _evaluate(self, claim: ViewClaim, clock: Clock, result: RefreshResult) -> None:
@@ -283,23 +289,21 @@ class AlertRefresher:
             async with self._permits.for_present():
                 await evaluator.evaluate_present(change, device_count, is_history=is_history)
                 await self._store.remember_from(recent, change.high)
-            # An episode that waits for the next round must not wait long, but late rows must not double the rounds.
-            self._skipped_pause = bool(self._uploading) and not self._skipped_pause
-            result.pause_ms = 0 if self._skipped_pause else PAUSE_MS_PER_DEVICE * device_count
+            self._pause = Pause.SKIPPED if self._uploading and self._pause is Pause.TAKEN else Pause.TAKEN
+            result.pause_ms = 0 if self._pause is Pause.SKIPPED else PAUSE_MS_PER_DEVICE * device_count
             self._uploading.clear()
             result.add_refreshed(live_low, now)
             result.has_present = True
 
-        # A late row is evaluated first, so that a message has the true start, unless the backlog is long.
-        is_present_first = self._backlog_remains
+        order = self._order
         try:
-            if is_present_first:
+            if order is Order.PRESENT_FIRST:
                 await evaluate_present()
-            self._backlog_remains = False
+            self._order = Order.PAST_FIRST
             work = PastWork(evaluator, self._rule, claim, claimed, device_count, result)
             if not await self._backlog.run(work, first, live_low - 1):
-                self._backlog_remains, result.is_complete = True, False
-            if not is_present_first:
+                self._order, result.is_complete = Order.PRESENT_FIRST, False
+            if order is Order.PAST_FIRST:
                 await evaluate_present()
         except CallerError:
             if result.refreshed:  # without this, frequent faults could keep a long backlog from shrinking
@@ -346,7 +350,7 @@ class AlertRefresher:
         if self._followed != (claim.replaced_ids, losses):
             self._store.forget()
             self._reload_until_ms = now_ms + RELOAD_MS
-            self._corrections_due_ms = -math.inf
+            self._event_check = EventCheck.DUE
         has_own_changes = any(self._labels.selects_view(change.selectors) for change in claim.new_changes.by_device)
         if has_own_changes or now_ms < self._reload_until_ms:
             await self._store.reload()
