@@ -148,4 +148,8 @@ def _backlogs(changed: ViewChanges, claimed: Sequence[DeviceChange], within: Int
     for low, high in coarsen(scoped, SCOPED_RANGES_MAX):
         causes = (change for change in (*changed.by_device, *claimed) if intersect([change.times, ((low, high),)]))
         backlogs.append(_Backlog(low, high, set[str]().union(*(change.selectors for change in causes)), is_new))
-    return backlogs + [_Backlog(low, high, None, is_new) for low, high in intersect([changed.common, within])]
+    common = [_Backlog(low, high, None, is_new) for low, high in intersect([changed.common, within])]
+    # A range that continues a common one waits for it. Otherwise each slice would leave a small gap in the changes of
+    # its devices, and a tracker with too many ranges closes the smallest gaps again.
+    continuations = {backlog.high + 1 for backlog in common}
+    return sorted(backlogs + common, key=lambda backlog: backlog.low in continuations)

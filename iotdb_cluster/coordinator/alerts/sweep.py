@@ -107,24 +107,28 @@ class Sweep:
         covering = self._known[self._known["start"] < change.low]
         covering = covering[np.argsort(covering["start"], kind="stable")]
         covering = covering[np.unique(covering["position"], return_index=True)[1]]
+        lookback_rows = 0
         if rules.is_silence or not change.knows_short_spans:
             first = max(rules.lookback(change.low), self._evaluation.first)
-            async for _ in self._reads(~self._flags(covering), first, change.low - 1):
+            async for _, row_count in self._reads(~self._flags(covering), first, change.low - 1):
                 self._ended.clear()
+                lookback_rows += row_count
         self._state = joined([self._state, _resumed(covering, change.low)])
 
-        await self._read_change()
+        await self._read_change(lookback_rows)
         replaced_until = await self._follow()
         if rules.is_silence and self.change.high < self._evaluation.last:
             replaced_until[:] = self.change.high
         return await self._evaluation.workers.run(self._result, covering, replaced_until, pool=Pool.LONG)
 
-    async def _read_change(self) -> None:
+    async def _read_change(self, rows_min: int) -> None:
+        """Read the change up to the limits. With fewer rows than its look-back, most of the work would be repeated."""
         async for last, row_count in self._reads(np.ones(len(self._group), np.bool_), *self.change[:2]):
             self.row_count += row_count
             if self._limits is None or last == self.change.high:
                 continue
-            if self.row_count >= self._limits.rows or sum(map(len, self._ended)) >= self._limits.spans:
+            rows_max, spans_max = self._limits
+            if self.row_count >= max(rows_max, rows_min) or sum(map(len, self._ended)) >= spans_max:
                 self.change = self.change._replace(high=last)
                 self._known = self._known[self._known["start"] <= last]
                 return

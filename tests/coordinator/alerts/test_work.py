@@ -9,9 +9,12 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.common.errors import CallerError
-from iotdb_cluster.coordinator.alerts import episodes, preview, readings, slices
+from iotdb_cluster.common.time_ranges import ALL_TIME
+from iotdb_cluster.coordinator.alerts import backlog, episodes, groups, preview, readings, slices
 from iotdb_cluster.coordinator.alerts.services import AlertServices
+from iotdb_cluster.coordinator.views.changes import ViewChanges
 from iotdb_cluster.coordinator.views.trackers import TrackerClient
+from iotdb_cluster.data.changed_devices import DeviceChange
 from tests.coordinator.alerts.harness import DAY, HOOK, HOUR, MINUTE, SECOND, AlertTrial
 
 
@@ -53,6 +56,25 @@ def test_a_fill_reads_each_row_about_once(trial: AlertTrial, monkeypatch: pytest
     trial.sql("REFRESH ALERT running")
     assert trial.sql("SELECT count(end_time) FROM running") == [(0,)]
     assert sum(len(rows.readings.times) for _, rows in reads) <= 1.2 * minutes * units
+
+
+def test_a_slice_reads_as_many_rows_as_its_look_back(trial: AlertTrial, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(readings, "READ_BYTES_MAX", 1_000)
+    monkeypatch.setattr(groups, "SLICE_ROWS", 1)
+    monkeypatch.setattr(groups, "DEVICE_ROWS_MIN", 10)
+    temps = [1] * 359 + [0]
+    write_minutes(trial, "a", temps * 4)
+    reads = recorded(monkeypatch, readings.ReadingSource, "read")
+    trial.sql("CREATE ALERT stuck ON rooms WHEN temp > 0 FOR 6h")
+    trial.sql("REFRESH ALERT stuck")
+    assert trial.sql("SELECT count(*) FROM stuck") == [(0,)]
+    assert sum(len(rows.readings.times) for _, rows in reads if rows) <= 4 * len(temps * 4)
+
+
+def test_a_change_that_continues_a_fill_waits_for_it() -> None:
+    changed = ViewChanges(((100, 199),), (DeviceChange.of(((10, 19), (150, 249), (300, 309)), ["root.a"]),))
+    ranges = backlog._backlogs(changed, (), ALL_TIME, is_new=False)
+    assert [(each.low, each.high) for each in ranges] == [(10, 19), (300, 309), (100, 199), (200, 249)]
 
 
 def test_many_episodes_are_stored_and_replaced_in_batches(trial: AlertTrial, monkeypatch: pytest.MonkeyPatch) -> None:
