@@ -16,7 +16,7 @@ from pathlib import Path
 from iotdb_cluster.cluster.config import BadConfiguration, Settings
 from iotdb_cluster.cluster.config.credentials import Credentials, LoadedTls, TlsFile
 from iotdb_cluster.cluster.config.property_files import parse_password
-from iotdb_cluster.runtime.certificates import Certificate, format_time, parse_certificates
+from iotdb_cluster.runtime.certificates import format_time, parse_certificates
 from iotdb_cluster.runtime.sockets import create_context
 from iotdb_cluster.server.command_names import name_of
 
@@ -177,18 +177,12 @@ def _read_files(**paths: str) -> tuple[TlsFile, ...]:
             continue
         try:
             content = Path(path).read_bytes()
-            certificates = () if setting.endswith("_key") else _require_certificates(content)
+            certificates = () if setting.endswith("_key") else tuple(parse_certificates(content))
         except (OSError, ValueError) as error:
             reason = error.strerror if isinstance(error, OSError) else error
             raise BadConfiguration(f"{setting}={path}: {reason}") from None
         files.append(TlsFile(setting, path, hashlib.sha256(content).digest(), certificates))
     return tuple(files)
-
-
-def _require_certificates(content: bytes) -> tuple[Certificate, ...]:
-    if not (certificates := parse_certificates(content)):
-        raise ValueError("no certificates in PEM format")
-    return tuple(certificates)
 
 
 def _validity_defect(file: TlsFile) -> str:

@@ -113,8 +113,9 @@ def test_warnings_begin_30_days_before_a_certificate_or_its_authority_expires(tm
 @pytest.mark.parametrize(
     ("fault", "reason"),
     [
-        ("half of the chain", "a certificate is incomplete"),
-        ("empty", "no certificates in PEM format"),
+        ("half of the chain", "expected a certificate and its private key"),
+        ("half of a second authority", "internal_tls_ca"),
+        ("empty", "expected well-formed certificates in PEM format"),
         ("missing", "No such file"),
         ("old key", "the private key does not belong to the certificate"),
         ("half of the key", "expected a certificate and its private key"),
@@ -131,6 +132,8 @@ async def test_unusable_files_are_reported_and_the_previous_certificate_stays(
     shutil.copy(old / "ca.pem", broken)
     if fault == "half of the chain":
         (broken / "node.pem").write_bytes((broken / "node.pem").read_bytes() + (old / "ca.pem").read_bytes()[:300])
+    elif fault == "half of a second authority":
+        (broken / "ca.pem").write_bytes((old / "ca.pem").read_bytes() + (old / "ca.pem").read_bytes()[:300])
     elif fault == "empty":
         (broken / "node.pem").write_bytes(b"")
     elif fault == "missing":
