@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Generator
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -18,14 +18,12 @@ from iotdb_cluster.cli.client.connection import (
     ResultPage,
     ServerConnection,
 )
-from iotdb_cluster.cli.client.dialect_fallback import DialectFallback
 from iotdb_cluster.cli.import_export.connection_options import connection_options, connector
-from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.postgres.quoting import quote_name
 from iotdb_cluster.common.time_units import DAY_MS
 from iotdb_cluster.common.warning_text import WarningText, labeled
 from iotdb_cluster.common.wording import count_of
-from iotdb_cluster.dialects import CURRENT_DIALECT, DIALECTS_BY_NAME
+from iotdb_cluster.dialects import CURRENT_DIALECT
 from iotdb_cluster.rpc.zones import zone_info
 from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, UNREACHABLE
 from iotdb_cluster.server.local_zone import machine_zone
@@ -59,58 +57,15 @@ def _table_pages(
     return results.header_and_pages(), categories
 
 
-def _tree_pages(
-    connection: ServerConnection, sessions: ExitStack, query: str, *, checks_dialect: bool
-) -> Generator[ResultPage]:
-    """Run a query of the tree, or select the series below a path, and return the pages."""
-    from iotdb_cluster.cli.import_export.export_dialects import dialect_warning  # slow to load
-    from iotdb_cluster.cli.import_export.export_types import current_pages
+def _tree_pages(connection: ServerConnection, query: str) -> Generator[ResultPage]:
+    """Run a query of the tree, or select all series below a path, and return the pages."""
+    from iotdb_cluster.cli.import_export.export_paths import execute_path  # slow to load
 
-    statement, results = _execute(connection, sessions, query)
+    is_path = query.lower().startswith("root")
+    results = execute_path(connection, query, _warn) if is_path else connection.execute(query)
     if isinstance(results, str):
         raise click.UsageError(f"{query} does not return rows")
-    if checks_dialect and statement == query and (warning := dialect_warning(connection, query)):
-        _warn(warning)
-    return current_pages(connection, statement, results, _warn) if isinstance(results, RemoteResultSet) else results
-
-
-def _execute(
-    connection: ServerConnection, sessions: ExitStack, query: str
-) -> tuple[str, RemoteResultSet | str | Generator[ResultPage]]:
-    """Execute the QUERY argument, and return the statement and its result. A path selects all series below it."""
-    from iotdb_cluster.cli.import_export.export_paths import (  # slow to load
-        execute_by_device,
-        is_too_wide,
-        statement_by_device,
-    )
-
-    fallback = sessions.enter_context(closing(DialectFallback()))
-    if not query.lower().startswith("root"):
-        return query, fallback.execute(connection, query)
-    try:
-        return _execute_wide(connection, fallback, query)
-    except RequestRefused as error:
-        if not is_too_wide(error) or (statement := statement_by_device(connection, query)) is None:
-            raise
-    current = sessions.enter_context(closing(connection.open_another(CURRENT_DIALECT)))
-    current.fetch_rows, current.timeout_ms = connection.fetch_rows, connection.timeout_ms
-    return str(statement), execute_by_device(current, statement, _warn)
-
-
-def _execute_wide(
-    connection: ServerConnection, fallback: DialectFallback, query: str
-) -> tuple[str, RemoteResultSet | str]:
-    """Select the series below a path, with one column for each."""
-    statement = f"SELECT * FROM {query}"
-    # In the current dialect, * is one level only.
-    current = statement if query.split()[0].endswith("**") else f"SELECT ** FROM {query}"
-    if not connection.dialect.exact_patterns:
-        try:
-            return statement, connection.execute(statement)
-        except RequestRefused as error:
-            if error.code != Status.SQL_PARSE_ERROR:
-                raise
-    return current, fallback.execute(connection, current)
+    return results.header_and_pages() if isinstance(results, RemoteResultSet) else results
 
 
 @click.command("export", context_settings={"help_option_names": ["--help", "-help"], "max_content_width": 120})
@@ -126,11 +81,7 @@ def _execute_wide(
 @click.option("--zone", help="Zone for times, such as UTC (default: this machine's).")
 @click.option("--numbers", is_flag=True, help="Write times as integers in the server's precision.")
 @click.option("--formula-escape/--no-formula-escape", default=True, help="Write =1+1 in CSV as '=1+1 (default: yes).")
-@click.option(
-    "--dialect",
-    type=click.Choice(list(DIALECTS_BY_NAME)),
-    help="SQL dialect (default: 0.12, and the current one for statements that 0.12 cannot parse).",
-)
+@click.option("--dialect", type=click.Choice(["current"]), hidden=True, expose_value=False)
 @click.option("--database", help="Query the tables of this database. QUERY can then be the name of a table.")
 @connection_options
 def export_command(
@@ -141,7 +92,6 @@ def export_command(
     zone: str | None,
     numbers: bool,
     formula_escape: bool,
-    dialect: str | None,
     database: str | None,
     host: str,
     port: int,
@@ -159,18 +109,17 @@ def export_command(
         output_zone = zone_info(zone_name)
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--zone") from None
-    session_dialect = CURRENT_DIALECT if database else DIALECTS_BY_NAME[dialect or "0.12"]
-    connect = connector(host, port, user, password, compact, zone_name, session_dialect)
+    connect = connector(host, port, user, password, compact, zone_name, CURRENT_DIALECT)
     try:
         file_format = output_format(form, output, _warn)
-        with closing(connect()) as connection, ExitStack() as sessions:
+        with closing(connect()) as connection:
             connection.fetch_rows, connection.timeout_ms = FETCH_ROWS, TIMEOUT_MS
             style = ExportStyle(connection.properties.timestampPrecision, output_zone, numbers, types, formula_escape)
             if database:
                 connection.use_tables(database)
                 pages, categories = _table_pages(connection, query, has_types=types or file_format == "parquet")
             else:
-                pages, categories = _tree_pages(connection, sessions, query, checks_dialect=not dialect), {}
+                pages, categories = _tree_pages(connection, query), {}
             with closing(pages):
                 rows, escaped = write_pages(pages, output, file_format, style, categories)
     except (RequestRefused, DataFileError, OSError) as error:

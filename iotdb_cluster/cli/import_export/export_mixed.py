@@ -15,12 +15,12 @@ from iotdb_cluster.cli.client.connection import (
     ResultPage,
     ServerConnection,
 )
-from iotdb_cluster.cli.import_export.export_types import quoted_path
 from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.columns import Column
+from iotdb_cluster.common.sql_names import backquoted
 from iotdb_cluster.common.value_types import ClientType, DataType
 from iotdb_cluster.common.warning_text import WarningText
-from iotdb_cluster.schema import split_device
+from iotdb_cluster.schema import ROOT, join_path, split_device, split_path
 from iotdb_cluster.sql.names import display_node
 from iotdb_cluster.sql.request_names import parse_path
 
@@ -30,15 +30,21 @@ _MIXED_TYPES = "should be the same across devices"  # its status code is shared 
 _Measurement = tuple[str, ClientType]  # the name as results show it
 
 
+def quoted_path(path: str) -> str:
+    """Return a path or pattern with all nodes but wildcards in backquotes, because plain names can be keywords."""
+    nodes = map(display_node, split_path(path)[1:])
+    return join_path([ROOT, *(node if node.startswith("`") or "*" in node else backquoted(node) for node in nodes)])
+
+
 def has_mixed_types(error: RequestRefused) -> bool:
     return _MIXED_TYPES in error.message
 
 
 def mixed_pages(
-    current: ServerConnection, scope: str, where: str, warn: Callable[[WarningText], None]
+    connection: ServerConnection, scope: str, where: str, warn: Callable[[WarningText], None]
 ) -> Generator[ResultPage]:
     """Yield a page without rows, for its header, and then the rows of all devices in `scope`."""
-    devices = _measurements_by_device(current, scope)
+    devices = _measurements_by_device(connection, scope)
     measurements = sorted(
         {measurement for device_measurements in devices.values() for measurement in device_measurements}
     )
@@ -71,16 +77,16 @@ def mixed_pages(
     yield with_all_columns(ResultPage([PageColumn("Time", time, True), PageColumn("Device", device_column)], 0))
     for members in devices_by_types.values():
         for start in range(0, len(members), DEVICES_PER_QUERY):
-            yield from map(with_all_columns, _pages(current, members[start : start + DEVICES_PER_QUERY], where))
+            yield from map(with_all_columns, _pages(connection, members[start : start + DEVICES_PER_QUERY], where))
 
 
-def _measurements_by_device(current: ServerConnection, scope: str) -> dict[str, list[_Measurement]]:
+def _measurements_by_device(connection: ServerConnection, scope: str) -> dict[str, list[_Measurement]]:
     """List the series that have points. Unlike SHOW TIMESERIES, LAST needs no privilege beyond that of the export."""
     interned: Memo[tuple[str, bytes], _Measurement] = Memo(
         lambda key: (display_node(key[0]), ClientType[key[1].decode()])
     )
     devices: dict[str, list[_Measurement]] = {}
-    for page in _query(current, f"SELECT LAST * FROM {scope}"):
+    for page in _query(connection, f"SELECT LAST * FROM {scope}"):
         _, paths, _, types = page.columns
         for path, data_type in zip(paths.cells.tolist(), types.cells.tolist(), strict=True):
             device, name = split_device(parse_path(path.decode()))
@@ -88,19 +94,19 @@ def _measurements_by_device(current: ServerConnection, scope: str) -> dict[str, 
     return devices
 
 
-def _pages(current: ServerConnection, devices: Sequence[str], where: str) -> Iterator[ResultPage]:
+def _pages(connection: ServerConnection, devices: Sequence[str], where: str) -> Iterator[ResultPage]:
     try:
-        pages = _query(current, f"SELECT * FROM {', '.join(map(quoted_path, devices))}{where} ALIGN BY DEVICE")
+        pages = _query(connection, f"SELECT * FROM {', '.join(map(quoted_path, devices))}{where} ALIGN BY DEVICE")
     except RequestRefused as error:
         if not has_mixed_types(error) or len(devices) == 1:
             raise
         half = len(devices) // 2  # series without points can have yet other types
-        yield from _pages(current, devices[:half], where)
-        yield from _pages(current, devices[half:], where)
+        yield from _pages(connection, devices[:half], where)
+        yield from _pages(connection, devices[half:], where)
     else:
         yield from pages
 
 
-def _query(current: ServerConnection, statement: str) -> Iterator[ResultPage]:
-    results = current.execute(statement)
+def _query(connection: ServerConnection, statement: str) -> Iterator[ResultPage]:
+    results = connection.execute(statement)
     return results.pages() if isinstance(results, RemoteResultSet) else iter(())

@@ -1,14 +1,14 @@
-"""Exports a path by device if it has too many series for one column each."""
+"""Exports the series below a path: with one column each, or by device if they are too many."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Generator
-from typing import NamedTuple
+from contextlib import closing
+from typing import NamedTuple, cast
 
 from iotdb_cluster.cli.client.connection import RemoteResultSet, RequestRefused, ResultPage, ServerConnection
-from iotdb_cluster.cli.import_export.export_mixed import has_mixed_types, mixed_pages
-from iotdb_cluster.cli.import_export.export_types import parsed_select, quoted_path
+from iotdb_cluster.cli.import_export.export_mixed import has_mixed_types, mixed_pages, quoted_path
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.warning_text import WarningText
 from iotdb_cluster.dialects import CURRENT_DIALECT
@@ -16,13 +16,15 @@ from iotdb_cluster.sql import ParseContext, parse
 from iotdb_cluster.sql.ast.expressions import paths_of
 from iotdb_cluster.sql.ast.queries import Query
 
+SERIES_COLUMNS_MAX = 1_000
+_NO_ROWS = "WHERE time < 0 AND time > 0"
 # These refusals share their status codes with unrelated errors, so only the message identifies them.
 _TOO_WIDE = ("Too many paths in one query", "the wildcards of one expression")
 _PATHS_AND_WHERE = re.compile(r"""((?:[^`"]|`[^`]*`|"[^"]*")+?)(\s+WHERE\b.*)?""", re.IGNORECASE | re.DOTALL)
 
 
 class DeviceSelect(NamedTuple):
-    """A SELECT in the current dialect, without ALIGN BY DEVICE."""
+    """A SELECT without ALIGN BY DEVICE."""
 
     scope: str
     where: str  # empty, or the clause with a leading space
@@ -31,11 +33,34 @@ class DeviceSelect(NamedTuple):
         return f"SELECT * FROM {self.scope}{self.where}"
 
 
-def is_too_wide(error: RequestRefused) -> bool:
+def execute_path(
+    connection: ServerConnection, query: str, warn: Callable[[WarningText], None]
+) -> RemoteResultSet | str | Generator[ResultPage]:
+    """Select all series below the paths with which `query` begins."""
+    statement = _statement_by_device(query)
+    if statement is not None and _has_too_many_series(connection, statement.scope):
+        return _execute_by_device(connection, statement, warn)
+    columns = "*" if query.split()[0].endswith("**") else "**"
+    return connection.execute(f"SELECT {columns} FROM {query}")
+
+
+def _has_too_many_series(connection: ServerConnection, scope: str) -> bool:
+    """Count the columns of a query without rows. Unlike COUNT TIMESERIES, it needs only the export's privilege."""
+    try:
+        results = connection.execute(f"SELECT * FROM {scope} {_NO_ROWS}")
+    except RequestRefused as error:
+        if _is_too_wide(error):
+            return True
+        raise
+    with closing(cast(RemoteResultSet, results)) as header:
+        return len(header.names) > SERIES_COLUMNS_MAX
+
+
+def _is_too_wide(error: RequestRefused) -> bool:
     return any(text in error.message for text in _TOO_WIDE)
 
 
-def statement_by_device(connection: ServerConnection, query: str) -> DeviceSelect | None:
+def _statement_by_device(query: str) -> DeviceSelect | None:
     """Return a SELECT for all series below the paths of `query`.
 
     Return None if it has any clause other than a time condition, because ALIGN BY DEVICE would change its meaning.
@@ -43,8 +68,7 @@ def statement_by_device(connection: ServerConnection, query: str) -> DeviceSelec
     if (parts := _PATHS_AND_WHERE.fullmatch(query.strip())) is None:
         return None
     paths, where = parts[1], parts[2] or ""
-    select = None if connection.dialect.exact_patterns else parsed_select(f"SELECT * FROM {paths}", connection)
-    path_select = select or _try_parse_select(f"SELECT * FROM {paths}")
+    path_select = _try_parse_select(f"SELECT * FROM {paths}")
     if path_select is None or not _has_only_paths(paths):
         return None
     prefixes = [quoted_path(prefix) for prefix in path_select.from_]
@@ -70,8 +94,8 @@ def _try_parse_select(statement: str) -> Query | None:
     return parsed if isinstance(parsed, Query) else None
 
 
-def execute_by_device(
-    current: ServerConnection, statement: DeviceSelect, warn: Callable[[WarningText], None]
+def _execute_by_device(
+    connection: ServerConnection, statement: DeviceSelect, warn: Callable[[WarningText], None]
 ) -> RemoteResultSet | str | Generator[ResultPage]:
     """Run the statement with ALIGN BY DEVICE.
 
@@ -79,7 +103,7 @@ def execute_by_device(
     """
     note = "too many series for one column each. Exporting with ALIGN BY DEVICE: one row per device and time."
     try:
-        results = current.execute(f"{statement} ALIGN BY DEVICE")
+        results = connection.execute(f"{statement} ALIGN BY DEVICE")
     except RequestRefused as error:
         if not has_mixed_types(error):
             raise
@@ -87,9 +111,9 @@ def execute_by_device(
         warn(WarningText(note))
         return results
     try:
-        return current.execute(str(statement))
+        return connection.execute(str(statement))
     except RequestRefused as error:
-        if not is_too_wide(error):
+        if not _is_too_wide(error):
             raise
     warn(WarningText(f"{note} A measurement with several types has one column for each."))
-    return mixed_pages(current, *statement, warn)
+    return mixed_pages(connection, *statement, warn)

@@ -90,17 +90,17 @@ def test_export_of_many_series_aligns_by_device_and_round_trips(
     assert points(connection, path) == before
 
 
-def test_export_of_too_many_series_accepts_only_a_time_filter(port: str, connection: ServerConnection) -> None:
+def test_export_aligns_by_device_only_with_a_time_filter(port: str, connection: ServerConnection) -> None:
     add_wide_devices(connection, "root.clauses.`a-1`", 4)
-    exported = export(port, f"root.clauses.a-1 where time > {T0 + 1}", "--numbers")
+    exported = export(port, f"root.clauses.`a-1` where time > {T0 + 1}", "--numbers")
     assert [line.split(",")[:3] for line in exported.stdout.splitlines()] == [
         ["Time", "Device", "s0"],
         [str(T0 + 2), '"root.clauses.`a-1`.d2"', "2000.0"],
         [str(T0 + 3), '"root.clauses.`a-1`.d3"', "3000.0"],
     ]
-    for clause in ("LIMIT 1", "WHERE time > 0 LIMIT 1", "WHERE s0 > 0"):
-        refused = export(port, f"root.clauses.a-1.* {clause}")
-        assert (refused.exit_code, "Too many paths" in refused.stderr) == (1, True), refused.output
+    for clause in ("LIMIT 1", "WHERE time > 0 LIMIT 1"):  # by device, these would select other points
+        header, *rows = export(port, f"root.clauses.`a-1` {clause}").stdout.splitlines()
+        assert (header.count("root.clauses."), len(rows)) == (4 * 260, 1)
 
 
 def test_export_of_mixed_types_keeps_one_column_per_series(port: str, connection: ServerConnection) -> None:
@@ -138,23 +138,12 @@ def test_large_export_of_mixed_types_has_one_column_per_type(
     assert [points(connection, device) for device in devices] == before
 
 
-def test_export_notes_when_its_default_dialect_selects_deeper_series(connection: ServerConnection, port: str) -> None:
+def test_export_selects_the_same_series_as_the_shell(connection: ServerConnection, port: str) -> None:
     for device in ("root.y.a", "root.y.a.b"):
         connection.execute(f"INSERT INTO {device}(time, v) VALUES (1, 1.5)")
-    for query in ("* from root.y.a", "v from root.y.a", "v from root.y.a align by device", "last * from root.y.a"):
-        default, current, explicit = (
-            CliRunner().invoke(export_command, [f"select {query}", "-p", port, *options])
-            for options in ([], ["--dialect", "current"], ["--dialect", "0.12"])
-        )
-        assert (default.exit_code, current.stderr, explicit.stderr) == (0, "", "")
-        assert default.stdout == explicit.stdout
-        assert "root.y.a.b" not in current.stdout
-        assert (
-            ("--dialect current" in default.stderr) == ("root.y.a.b" in default.stdout) == (query != "v from root.y.a")
-        )
-
-    total = "select count(*) from root.y.a group by level = 1"
-    refused = CliRunner().invoke(export_command, [total, "-p", port])
-    assert (refused.exit_code, refused.stdout) == (1, "")
-    assert "--dialect current" in refused.stderr
-    assert CliRunner().invoke(export_command, [total, "-p", port, "--dialect", "current"]).stdout.split()[-1] == "1"
+    assert export(port, "select * from root.y.a", "--numbers").output == "Time,root.y.a.v\n1,1.5\n"
+    assert export(port, "select count(*) from root.y.a group by level = 1").output.split()[-1] == "1"
+    for query in ("select ** from root.y.a", "root.y.a"):
+        header = export(port, query, "--dialect", "current").output.splitlines()[0]  # as the console suggests it
+        assert sorted(header.split(",")) == ["Time", "root.y.a.b.v", "root.y.a.v"]
+    assert export(port, "select * from root.y.a", "--dialect", "0.12").exit_code == 2

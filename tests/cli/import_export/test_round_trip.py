@@ -122,7 +122,7 @@ def test_export_prints_csv_jsonl_and_errors_in_expected_format(port: str, connec
     assert json.loads(lines) == {"Time": 1_625_133_600_000, "root.out.d.t": 'a "b"', "root.out.d.x": 20.0}
     assert run("export", port, "select count(x) from root.out.d") == (0, "count(root.out.d.x)\n1\n")
     code, output = run("export", port, "nonsense")
-    assert (code, output[:4]) == (1, "401:")
+    assert (code, output[:4]) == (1, "700:")
 
 
 def test_import_dry_run_prints_plan_and_writes_nothing(port: str, connection: ServerConnection, tmp_path: Path) -> None:

@@ -137,21 +137,19 @@ def quoted_node(name: str) -> str:
     phases=[Phase.explicit, Phase.generate],
     suppress_health_check=list(HealthCheck),
 )
-@given(devices(), st.booleans(), st.sampled_from(["0.12", "current"]))
+@given(devices(), st.booleans())
 @example(
     ("d", [1, 2], [("a-b", ClientType.TEXT, [" lead", "null"]), ("a_b", ClientType.STRING, ["a\\,b", ""])]),
     False,
-    "0.12",
 )
-@example(("d", [1], [("root", ClientType.BLOB, [b"\xff"])]), True, "0.12")
-@example(("a-1", [1], [(f"p.{kind.name}", kind, [SAMPLES.get(kind.name, 20240229)]) for kind in VALUES]), True, "0.12")
+@example(("d", [1], [("root", ClientType.BLOB, [b"\xff"])]), True)
+@example(("a-1", [1], [(f"p.{kind.name}", kind, [SAMPLES.get(kind.name, 20240229)]) for kind in VALUES]), True)
 def test_export_and_import_preserve_names_types_and_values(
     root: ServerConnection,
     run: Callable[..., Result],
     tmp_path_factory: pytest.TempPathFactory,
     device: tuple[str, list[int], list[tuple[str, ClientType, list[Any]]]],
     by_device: bool,
-    dialect: str,
 ) -> None:
     name, times, columns = device
     prefix, folder = f"root.trip.n{next(NUMBERS)}", tmp_path_factory.mktemp("trip")
@@ -164,9 +162,7 @@ def test_export_and_import_preserve_names_types_and_values(
     query = f"SELECT * FROM {prefix}.* ALIGN BY DEVICE" if by_device else prefix
     files = {"a.csv": ["--types"], "a.jsonl.gz": ["--types"], "a.parquet": []}
     for file_name, options in files.items():
-        result = run(
-            "export", query, "-o", folder / file_name, "--dialect", dialect, "--zone", "Europe/Berlin", *options
-        )
+        result = run("export", query, "-o", folder / file_name, "--zone", "Europe/Berlin", *options)
         assert result.exit_code == 0, result.output
     points = sum(len(values) for _, values in before.values())
     read = len({timestamp for _, values in before.values() for timestamp in values}) * len(columns)
@@ -191,13 +187,8 @@ def lots(root: ServerConnection) -> None:
 
 
 @pytest.mark.usefixtures("lots")
-@pytest.mark.parametrize(
-    ("query", "falls_back"),
-    [("root.lots", False), ("root.lots.*", False), ("root.lots.**", True), ("root.lots.`a-1`", True)],
-)
-def test_export_of_path_includes_all_descendants_with_their_types(
-    run: Callable[..., Result], query: str, falls_back: bool
-) -> None:
+@pytest.mark.parametrize("query", ["root.lots", "root.lots.*", "root.lots.**", "root.lots.`a-1`"])
+def test_export_of_path_includes_all_descendants_with_their_types(run: Callable[..., Result], query: str) -> None:
     result = run("export", query, "--types", "--zone", "UTC")
     header, row = (line.split(",") for line in result.stdout.replace("root.lots.`a-1`.d.", "").splitlines())
     assert dict(zip(header, row, strict=True)) == {
@@ -207,7 +198,6 @@ def test_export_of_path_includes_all_descendants_with_their_types(
         "seen(TIMESTAMP)": "1970-01-01T00:00:00.005Z",
         "code(STRING)": '"\'=1+1"',
     }
-    assert ("current dialect" in result.stderr) is falls_back
     assert "1 strings that a spreadsheet would run as formulas were escaped" in result.stderr
 
 
@@ -216,24 +206,22 @@ def test_export_of_path_includes_all_descendants_with_their_types(
     ("query", "csv"),
     [
         (
-            "SELECT due, 'x' FROM root.lots WHERE time < now() ALIGN BY DEVICE",
-            """Time,Device(TEXT),due(DATE),'x'(TEXT)\n1,"root.lots.`a-1`.d",2024-06-30,"'x'"\n""",
+            "SELECT due FROM root.lots.** WHERE time < now() ALIGN BY DEVICE",
+            'Time,Device(TEXT),due(DATE)\n1,"root.lots.`a-1`.d",2024-06-30\n',
         ),
         ("SELECT raw AS r FROM root.lots.*.d", "Time,r(BLOB)\n1,0x00ff\n"),
         (
             "SELECT last_value(due), count(due) FROM root.lots.*.d",
-            "last_value(root.lots.a-1.d.due)(DATE),count(root.lots.a-1.d.due)(INT64)\n2024-06-30,1\n",
+            "last_value(root.lots.`a-1`.d.due)(DATE),count(root.lots.`a-1`.d.due)(INT64)\n2024-06-30,1\n",
         ),
         (
-            "SELECT code FROM root.lots ALIGN BY DEVICE",
+            "SELECT code FROM root.lots.** ALIGN BY DEVICE",
             'Time,Device(TEXT),code(STRING)\n1,"root.lots.`a-1`.d","=1+1"\n',
         ),
     ],
 )
-def test_export_in_0_12_dialect_keeps_date_blob_and_string_types(
-    run: Callable[..., Result], query: str, csv: str
-) -> None:
-    result = run("export", query, "--types", "--numbers", "--no-formula-escape", "--dialect", "0.12")
+def test_export_of_a_query_keeps_date_blob_and_string_types(run: Callable[..., Result], query: str, csv: str) -> None:
+    result = run("export", query, "--types", "--numbers", "--no-formula-escape")
     assert (result.stdout, result.stderr) == (csv, "")
 
 
