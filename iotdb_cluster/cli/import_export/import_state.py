@@ -10,8 +10,6 @@ from pathlib import Path
 
 from iotdb_cluster.cli.import_export.files.batch import ValueCounts
 
-TSFILE_POSITIONS = 1 << 32  # a position in a set of TsFiles is the file number times this, plus the device number
-
 
 @dataclass(slots=True)
 class ImportProgress:
@@ -48,8 +46,6 @@ class ResumeFile:
             stored = json.loads(self._path.read_text())
             if stored["key"] != self._key:
                 return None
-            if "files" in stored:  # saved for TsFiles before release 0.4
-                return ImportProgress(stored["files"] * TSFILE_POSITIONS + stored["devices"], refused=stored["errors"])
             return ImportProgress(**stored["progress"] | {"counts": ValueCounts(**stored["progress"]["counts"])})
         except ValueError, KeyError, TypeError:  # not a resume file, or truncated by a power failure
             return None

@@ -14,39 +14,32 @@ from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import TABLES_MAX
-from iotdb_cluster.common.postgres.quoting import quote_name
-from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.tables.catalog import Category, LineSource, TableColumn
+from iotdb_cluster.tables.catalog import LineSource, TableColumn
 from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol import requests
 from iotdb_cluster.tables.line_protocol.escapes import with_legacy_escapes
 from iotdb_cluster.tables.line_protocol.fitting import fit, table_rows
 from iotdb_cluster.tables.line_protocol.forbidden import reject_forbidden
 from iotdb_cluster.tables.line_protocol.lines import Lines, Rejections
-from iotdb_cluster.tables.line_protocol.targets import LineTarget, legacy_target
+from iotdb_cluster.tables.line_protocol.targets import LineTarget
 from iotdb_cluster.tables.rows import TableRows
 
 ATTEMPTS_MAX = 12  # limits the attempts to fit lines to a table that other clients are changing
+_UNANSWERED = "the server has refused to look up the table: check that it runs this release"
 
 
 class LineTables:
-    """Creates the tables for lines through a table session, except in a dry run.
-
-    With a server before release 0.4, the rows create their tables, and lines that need a suffixed name are rejected.
-    """
+    """Creates the tables for lines through a table session, except in a dry run."""
 
     def __init__(self, session: ImportSession, precision: str, dry_run: bool) -> None:
         self._session, self._precision, self._dry_run = session, precision, dry_run
         self._targets = Cache[tuple[LineSource, str], LineTarget]("line_targets", entries_max=TABLES_MAX)
-        self._owners: dict[tuple[str, str], LineSource] = {}  # each table's source, if the server cannot record it
 
     def create_database(self, name: str, policy: str) -> str | None:
         """Create a database with this default retention policy. Return the reason if the server refuses."""
         if self._dry_run:
             return None
-        if (response := send_request(self._session, requests.Create(name, policy))) is not None:
-            return response.refusal
-        return self._session.execute(f"CREATE DATABASE IF NOT EXISTS {quote_name(name)}")
+        return self._send(requests.Create(name, policy)).refusal
 
     def rows(
         self,
@@ -71,10 +64,7 @@ class LineTables:
                 if origin and target.imported_from not in ("", origin):  # a concurrent import has taken the table
                     target = self._find(*key, is_main)
                     continue
-                is_recorded = not (origin and target.stores_apart) or target.imported_from == origin
-                if not target.stores_apart and self._owners.setdefault(target.scope, target.source) != target.source:
-                    text = f"{target.scope} has lines of another retention policy or spelling: upgrade all nodes first"
-                    raise semantic_error(text)
+                is_recorded = not origin or target.imported_from == origin
                 attempt, misfits = replace(lines, accepted=lines.accepted.copy()), Rejections()
                 if not target.keeps_backslashes:
                     attempt, _changed = with_legacy_escapes(attempt)
@@ -108,7 +98,7 @@ class LineTables:
 
         def target_of(name: str) -> LineTarget:
             key = source.database.lower(), structs.replace(source, database=name)
-            return self._request_target(requests.FindTarget(*key)) or self._describe_legacy_target(*key)
+            return self._request_target(requests.FindTarget(*key))
 
         shared = target_of(source.database)
         if not origin or shared.imported_from == origin:
@@ -121,22 +111,16 @@ class LineTables:
 
     def _declare(self, target: LineTarget, declared: tuple[TableColumn, ...], origin: str) -> LineTarget:
         request = requests.Declare(target.scope.database, target.source, target.table_id, declared, origin)
-        if not self._dry_run and (changed := self._request_target(request)) is not None:
-            return changed
+        if not self._dry_run:
+            return self._request_target(request)
         columns = {**target.columns, **{column.name: column for column in declared}}
         return structs.replace(target, columns=columns, is_claimed=True, imported_from=origin)
 
-    def _request_target(self, request: requests.FindTarget) -> LineTarget | None:
-        response = send_request(self._session, request) or requests.Response()
-        if response.refusal is not None:
-            raise semantic_error(response.refusal)
+    def _request_target(self, request: requests.FindTarget) -> LineTarget:
+        response = self._send(request)
+        if response.target is None:
+            raise semantic_error(str(response.refusal))
         return response.target
 
-    def _describe_legacy_target(self, database: str, source: LineSource) -> LineTarget:
-        target = legacy_target(database, source, self._precision)
-        rows = self._session.query(f"DESC {'.'.join(map(quote_name, target.scope))}")
-        columns = {
-            name: TableColumn(name, ClientType[kind], Category[category])
-            for name, kind, category in ([cell.decode() for cell in row] for row in rows)
-        }
-        return structs.replace(target, columns=columns or target.columns)
+    def _send(self, request: requests.Request) -> requests.Response:
+        return send_request(self._session, request) or requests.Response(refusal=_UNANSWERED)

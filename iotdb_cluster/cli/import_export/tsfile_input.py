@@ -32,7 +32,6 @@ from iotdb_cluster.cli.import_export.files.planned_input import InputScan, NewCo
 from iotdb_cluster.cli.import_export.files.planning import device_prefix
 from iotdb_cluster.cli.import_export.files.sources import InputSource
 from iotdb_cluster.cli.import_export.import_catalog import ImportCatalog
-from iotdb_cluster.cli.import_export.import_state import TSFILE_POSITIONS
 from iotdb_cluster.cli.import_export.tablet_sender import AlignedTablet, split_rows
 from iotdb_cluster.cli.import_export.tree_rows import device_path
 from iotdb_cluster.cli.import_export.tsfile_conflicts import find_conflict, may_conflict
@@ -52,6 +51,7 @@ from iotdb_cluster.sql.names import display_path
 from iotdb_cluster.tables.catalog import Category
 
 BATCH_CELLS_MAX, BATCH_TABLETS_MAX = 100_000, 2_000
+TSFILE_POSITIONS = 1 << 32  # a position in a set of TsFiles is the file number times this, plus the device number
 _RECENT_MS = range(10**12, 4 * 10**12)  # 2001 to 2096
 _TREE = ""  # instead of a table name: the devices of the tree, which `--table` stores with their path as a tag
 _DEVICE_TAG = TsFileColumn("device", ClientType.STRING, TAG)

@@ -29,7 +29,7 @@ from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
 from iotdb_cluster.tables.catalog import Category, TableColumn
 from iotdb_cluster.tables.column_quota import ColumnQuota
-from iotdb_cluster.tables.errors import TableStatus, semantic_error, table_error
+from iotdb_cluster.tables.errors import semantic_error
 from iotdb_cluster.tables.line_protocol.field_types import (
     accepts,
     fitting_values,
@@ -40,7 +40,7 @@ from iotdb_cluster.tables.line_protocol.field_types import (
     unsigned_overflow,
 )
 from iotdb_cluster.tables.line_protocol.lines import UNSIGNED_SUFFIX, LineKey, Lines, Rejections
-from iotdb_cluster.tables.line_protocol.targets import LineTarget, add_suffix, case_conflict, first_name, numbered_names
+from iotdb_cluster.tables.line_protocol.targets import LineTarget, add_suffix, first_name, numbered_names
 from iotdb_cluster.tables.rows import TableRows
 
 CELLS_MAX = 1 << 20  # cells per `TableRows`, including nulls
@@ -379,15 +379,8 @@ class _Fitter:
             raise type_conflict(self._target, variants[0], key)
         elif key.name.endswith(UNSIGNED_SUFFIX) and key.category is Category.FIELD and key.type is ClientType.STRING:
             raise unsigned_overflow(self._target, key)
-        elif name in columns and not self._has_role(columns[name], key):
-            if not self._target.stores_apart:
-                text = f"'{name}' is a {columns[name].category.name} column, not a {key.category.name} column"
-                raise table_error(TableStatus.CATEGORY_MISMATCH, text)
-            name = add_suffix(name, key.category.name)
-        elif name not in columns and name in self._target.renamed_labels:  # the label still has a claim to it
-            name = add_suffix(name, key.category.name)
-        elif not self._target.stores_apart and not is_free(name):
-            raise case_conflict(key.name, columns[name].spelling or name)
+        elif not self._has_role(columns[name], key) if name in columns else name in self._target.renamed_labels:
+            name = add_suffix(name, key.category.name)  # a renamed label still has a claim to its earlier name
         name = first_name(filter(is_free, numbered_names(name)), key.name)
         if (unused := columns.get(name)) is None:
             return TableColumn(name, kind, key.category, spelling=key.name)

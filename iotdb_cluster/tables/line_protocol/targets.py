@@ -11,7 +11,7 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.limits import INT64_MIN, TABLE_NAME_CHARS_MAX
 from iotdb_cluster.common.value_types import ClientType
 from iotdb_cluster.dialects.write_outcomes import limit_exceeded
-from iotdb_cluster.tables.catalog import DEFAULT_POLICY, TIME_COLUMN, Category, LineSource, Table, TableColumn
+from iotdb_cluster.tables.catalog import TIME_COLUMN, Category, LineSource, Table, TableColumn
 from iotdb_cluster.tables.errors import TableStatus, table_error
 from iotdb_cluster.tables.line_protocol.escapes import legacy_name
 from iotdb_cluster.tables.senders import ANY_SENDER, Sender
@@ -29,7 +29,6 @@ class LineTarget(msgspec.Struct, frozen=True):
     precision: str
     table_id: int = 0  # 0 if the table does not exist
     is_claimed: bool = False  # the catalog already assigns the table to the source
-    stores_apart: bool = True  # names may get suffixes; false for an import into a server before 0.4.0
     keeps_backslashes: bool = True
     oldest: int = INT64_MIN  # the earliest time that the TTL admits
     imported_from: str = ""  # see `Table.imported_from`
@@ -38,13 +37,6 @@ class LineTarget(msgspec.Struct, frozen=True):
     renamed_labels: Mapping[str, TableColumn] = {}  # see `Table.renamed_labels`
     may_widen: bool = False  # the sender may change the table's columns; a server before 0.10.0 never sets it
     unwidened: Mapping[str, str] = {}  # the fields that could not be widened, each with the reason and a remedy
-
-
-def legacy_target(database: str, source: LineSource, precision: str) -> LineTarget:
-    """Return the target that a server before release 0.4 uses, without its columns."""
-    source = LineSource(source.database, source.policy or DEFAULT_POLICY, legacy_name(source.measurement))
-    scope = ObjectName(database, source.measurement.lower())
-    return LineTarget(scope, source, NEW_TABLE, precision, stores_apart=False, keeps_backslashes=False)
 
 
 def table_scope(database: str, table: str) -> ObjectName:

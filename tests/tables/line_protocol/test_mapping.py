@@ -163,9 +163,9 @@ def test_import_and_server_map_lines_to_same_table_and_column_names(trial: Trial
     assert contents(trial)["m__hourly"] == [{"w" if dry_run else "w__2": 4}]
 
 
-def test_the_import_refuses_to_merge_policies_on_an_older_server() -> None:
+def test_the_import_rejects_lines_whose_table_the_server_does_not_name() -> None:
     tables = LineTables(Mock(query=lambda _: []), "ms", dry_run=False)
-    assert [imported_names(tables, policy, "m v=1 0") for policy in ("raw", "hourly")] == [[("m", "v")], []]
+    assert imported_names(tables, "raw", "m v=1 0") == []
 
 
 def create_at_level_5(trial: Trial, definition: str) -> None:
