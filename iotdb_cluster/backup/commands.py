@@ -14,7 +14,7 @@ from iotdb_cluster.backup.archive import Archive
 from iotdb_cluster.backup.capture import BARRIER_MS, Capturer
 from iotdb_cluster.backup.creation import BackupCreation
 from iotdb_cluster.backup.destinations import check_destination
-from iotdb_cluster.backup.full_copy import FullCopy
+from iotdb_cluster.backup.full_copy import FullCopy, is_full_copy
 from iotdb_cluster.backup.job_steps import (
     BRIEF_RETRIES,
     lock_holder,
@@ -154,12 +154,14 @@ class BackupCommands:
 
     async def _open(self, request: nodetool.JobRequest, job: Job, *, is_salvage: bool = False) -> Repository:
         retries = RetryPolicy(on_outage=job.report_outage)
-        return await open_repository(self._node, request.repository or "", retries, is_salvage=is_salvage)
+        location = request.repository or (request.directory if isinstance(request, nodetool.Restore) else "")
+        return await open_repository(self._node, location, retries, is_salvage=is_salvage)
 
     async def _backup(self, request: nodetool.Backup, job: Job) -> nodetool.BackupResult:
         creation = BackupCreation(self._node, self._capturer, job)
         if request.repository is UNSET:
-            return await creation.write_full_copy(request.directory, local_replicas=request.local_replicas)
+            holder = lock_holder(self._node)
+            return await creation.write_directory(request.directory, holder, local_replicas=request.local_replicas)
         if request.local_replicas:  # a snapshot would reuse another replica's shards, which have the same log positions
             raise CallerError(Status.ILLEGAL_PARAMETER, "--local-replicas needs a DIRECTORY, not --repository")
         await check_destination(self._node, request.repository)
@@ -180,12 +182,12 @@ class BackupCommands:
         async with AsyncExitStack() as held:
             await self._remove_scratch()
             held.push_async_callback(self._remove_scratch)
-            if request.repository is not UNSET:
+            if request.directory and await blocking(world, is_full_copy, world, request.directory):
+                archive = await blocking(world, FullCopy, world, request.directory, options.is_salvage)
+            else:
                 repository = await self._open(request, job, is_salvage=options.is_salvage)
                 await held.enter_async_context(locked(repository, lock_holder(self._node), job, read_only=True))
                 archive, warnings = await self._open_snapshot(repository, request, selection)
-            else:
-                archive = await blocking(world, FullCopy, world, request.directory, options.is_salvage)
             data = DataRestore(node, self._restore_services, archive, options, job)
             if not request.merge and not request.ignore_undo:
                 check_restore(node.meta.state, archive.meta, selection)
@@ -198,7 +200,7 @@ class BackupCommands:
                 result = await restore_cluster(node, data)
                 if revoked:
                     result = structs.replace(result, warnings=[*(result.warnings or ()), *revoked])
-        if request.repository is UNSET:
+        if repository is None:
             return result
         return structs.replace(result, snapshot=archive.fingerprint, warnings=warnings + (result.warnings or []))
 

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 
 from msgspec import UNSET
 
 from iotdb_cluster.backup.capture import BARRIER_MS, Capturer, CorruptPinnedFile
 from iotdb_cluster.backup.destinations import check_destination
-from iotdb_cluster.backup.full_copy import FullCopyWriter
 from iotdb_cluster.backup.jobs import Job
-from iotdb_cluster.backup.repository.history import cluster_id_of
+from iotdb_cluster.backup.outside import outside_files
+from iotdb_cluster.backup.repository.history import claim_no_history, claim_snapshot, cluster_id_of
 from iotdb_cluster.backup.repository.layout import Repository
 from iotdb_cluster.backup.repository.locks import locked
-from iotdb_cluster.backup.repository.stores import is_shared
+from iotdb_cluster.backup.repository.stores import RetryPolicy, is_shared
 from iotdb_cluster.backup.repository.writer import SnapshotWriter
 from iotdb_cluster.backup.retries import retry_copy
 from iotdb_cluster.backup.workers import blocking
@@ -44,12 +45,19 @@ class BackupCreation:
         self._capture_warnings: list[WarningText] = []
         self._preferred_sources: dict[int, int] = {}  # nodes, by group
 
-    async def write_full_copy(self, directory: str, *, local_replicas: bool) -> BackupResult:
-        """Back up to a new directory, and return the job's result."""
-        await check_destination(self._node, directory)
-        writer = FullCopyWriter(self._node, directory, self._job)
-        await blocking(self._node.world, writer.prepare)
-        backup, groups = await self._write_capture(writer, local_replicas=local_replicas)
+    async def write_directory(self, directory: str, holder: int, *, local_replicas: bool) -> BackupResult:
+        """Back up to a new repository in an empty directory, and return the job's result.
+
+        Its snapshot belongs to no history. Later backups must not reuse its shards, because the fingerprint of a local
+        replica can equal that of a leader with other points.
+        """
+        node = self._node
+        await check_destination(node, directory)
+        repository = await blocking(node.world, self._create_repository, directory)
+        async with locked(repository, holder, self._job) as lock:
+            writer = await SnapshotWriter.prepare(node, repository, lock, self._job, claim_no_history)
+            backup, groups = await self._write_capture(writer, local_replicas=local_replicas)
+        backup = backup._replace(snapshot="")
         await self._record(backup)
         return BackupResult(
             directory=backup.location,
@@ -59,6 +67,15 @@ class BackupCreation:
             warnings=self._capture_warnings or UNSET,
         )
 
+    def _create_repository(self, directory: str) -> Repository:
+        """Create a repository in a new or empty directory. Blocks."""
+        world = self._node.world
+        files = outside_files(world.files, directory)
+        if files.exists(directory) and files.list(directory):
+            text = f"{directory} is not empty: use a new directory, or --repository for repeated backups"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text)
+        return Repository(world, directory, RetryPolicy(on_outage=self._job.report_outage), create=True)
+
     async def add_snapshot(
         self, repository: Repository, holder: int, *, allows_new_history: bool = False
     ) -> BackupResult:
@@ -66,9 +83,8 @@ class BackupCreation:
         # The lock keeps a prune from deleting objects that the snapshot will refer to. The snapshot is recorded only
         # once it is complete, because later backups trust a recorded one and reuse its shards.
         async with locked(repository, holder, self._job) as lock:
-            writer = await SnapshotWriter.prepare(
-                self._node, repository, lock, self._job, allows_new_history=allows_new_history
-            )
+            claim = partial(claim_snapshot, location=repository.location, allows_new_history=allows_new_history)
+            writer = await SnapshotWriter.prepare(self._node, repository, lock, self._job, claim)
             if self._job.is_scheduled:  # each replica has other files, so a new source means a copy of changed shards
                 self._preferred_sources = dict(writer.earlier_sources)
             backup, groups = await self._write_capture(writer)
@@ -121,7 +137,7 @@ class BackupCreation:
             return False
 
     async def _write_capture(
-        self, writer: FullCopyWriter | SnapshotWriter, *, local_replicas: bool = False
+        self, writer: SnapshotWriter, *, local_replicas: bool = False
     ) -> tuple[CompletedBackup, int]:
         """Capture the cluster and write it. Return the backup and its number of groups.
 

@@ -22,7 +22,7 @@ _SIGNATURES = (
 
 
 async def check_destination(node: NodeContext, location: str) -> None:
-    """Raise CallerError if a repository or a directory for a full copy is inside a node's data directory."""
+    """Raise CallerError if a repository is inside a node's data directory."""
     if is_shared(location):
         return
     if directory := await blocking(node.world, call_outside, location, _data_directory_around, node, location):

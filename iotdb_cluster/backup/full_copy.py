@@ -1,6 +1,6 @@
-"""The layout of `backup DIR`, which every release reads: one backup as plain files in a directory of its own.
+"""Reads a full copy, which `backup DIR` wrote before release 0.10.0: one backup as plain files in a directory.
 
-DIR/backup.json          lists the files; it is written last, so a directory without it is not a backup
+DIR/backup.json          lists the files; it was written last, so a directory without it is not a backup
 DIR/meta                 the meta state
 DIR/group-<id>/...       as in a replica's directory
 DIR/*.spare              second copies of the first two, from release 0.5.0 on; a salvage falls back on them
@@ -8,14 +8,12 @@ DIR/*.spare              second copies of the first two, from release 0.5.0 on; 
 
 from __future__ import annotations
 
-import asyncio
 import errno
 import hashlib
 import json
 import posixpath
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import closing, suppress
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -24,182 +22,33 @@ from crc32c import crc32c
 from iotdb_cluster.backup.archive import (
     ArchiveDamage,
     ArchivedFile,
-    ArchivedShard,
     ArchiveIndex,
     checked_body,
     index_group,
     index_shard,
-    is_shared_path,
     manifest_paths,
-    unpack,
     unreadable_metadata,
-    with_checksum,
 )
-from iotdb_cluster.backup.capture import PIECE_BYTES, Capture, PinnedCopy, read_piece
+from iotdb_cluster.backup.capture import PIECE_BYTES
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.outside import outside_files
-from iotdb_cluster.backup.pinned_group import PinnedGroup, open_groups
-from iotdb_cluster.backup.workers import TRANSFERS_MAX, blocking, for_each
-from iotdb_cluster.cluster.replicas import NodeContext, SpaceClaim
-from iotdb_cluster.cluster.slot_moves import ListedFile
+from iotdb_cluster.backup.workers import blocking
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
 from iotdb_cluster.data.correction_entries import PartialCorrection
 from iotdb_cluster.data.shards import ShardMap
 from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.backups import CompletedBackup
-from iotdb_cluster.runtime.world import World, make_durable_directories, replace_file
-from iotdb_cluster.storage.disk.filenames import MANIFEST, parse_shard_name
+from iotdb_cluster.runtime.world import World
+from iotdb_cluster.storage.disk.filenames import parse_shard_name
 
 BACKUP_FILE, META_FILE = "backup.json", "meta"
 SPARE_SUFFIX = ".spare"
 BACKUP_VERSION = 1
 
 
-class _GroupFiles:
-    """The files of a pinned group. Those of the checkpoint and the shared ones are `common`. The methods block."""
-
-    def __init__(self, group: PinnedGroup) -> None:
-        self.group = group
-        self.common = {path: group.listed(0, file) for path, file in group.checkpoint.items()}
-        self.sizes: list[int] = []
-        self._json_lines: list[bytes] = []  # the list of files, in pieces
-        self._list(self.common.values())
-
-    def add_section(self, index: int, packed_shards: bytes) -> None:
-        shared = {
-            path: self.group.listed(index, file)
-            for shard in unpack(packed_shards, list[ArchivedShard])
-            for path, file in shard.files.items()
-            if is_shared_path(path) and path not in self.common
-        }
-        self.common.update(shared)
-        self._list([*shared.values(), *(file for file, _ in self.own_files(index, packed_shards))])
-
-    def _list(self, files: Collection[ListedFile]) -> None:
-        self.sizes += (file.size for file in files)
-        if files:
-            self._json_lines.append(b",\n".join(msgspec.json.encode(file[1:]) for file in files))
-
-    def own_files(self, index: int, packed_shards: bytes) -> list[tuple[ListedFile, bytes]]:
-        """Return the files of a section that are not common, each with its content if it is a manifest."""
-        files = []
-        for shard in unpack(packed_shards, list[ArchivedShard]):
-            chunks = (file for path, file in shard.files.items() if not is_shared_path(path))
-            files += [(self.group.listed(index, file), b"") for file in chunks]
-            manifest = ListedFile(index, f"{shard.directory}/{MANIFEST}", len(shard.manifest), crc32c(shard.manifest))
-            files.append((manifest, shard.manifest))
-        return files
-
-    def description(self) -> dict[str, object]:
-        """Return the group's entry in `BACKUP_FILE`."""
-        copy = self.group.copy
-        return {
-            "group": copy.group,
-            "index": copy.listing.index,
-            "term": copy.listing.term,
-            "corrections": copy.listing.corrections,
-            "shard_maps": copy.listing.shard_maps,
-            "files": msgspec.Raw(b"[\n%b]" % b",\n".join(self._json_lines)),
-        }
-
-
-class FullCopyWriter:
-    """Writes a capture into a new or empty directory of this node."""
-
-    def __init__(self, node: NodeContext, directory: str, job: Job) -> None:
-        self._node = node
-        self._files = outside_files(node.world.files, directory)
-        self._directory = directory
-        self._job = job
-        self._group_directories: list[str] = []
-        self._transfers = asyncio.Semaphore(TRANSFERS_MAX)
-
-    def prepare(self) -> None:
-        """Create the directory. Blocks."""
-        if self._files.exists(self._directory) and self._files.list(self._directory):
-            text = f"{self._directory} is not empty: use a new directory, or --repository for repeated backups"
-            raise CallerError(Status.ILLEGAL_PARAMETER, text)
-        make_durable_directories(self._files, self._directory)
-
-    async def write(self, capture: Capture) -> CompletedBackup:
-        world = self._node.world
-        groups = [_GroupFiles(group) for group in await open_groups(self._node, capture.copies)]
-        await for_each(groups, self._survey, len(groups))
-        total = await blocking(world, lambda: sum(sum(files.sizes) for files in groups))
-        self._job.begin_phase("copying", total, "bytes")
-        await blocking(world, self._remove_earlier_attempt)
-        with closing(self._node.copy_space.claim(self._directory)) as claim:
-            await blocking(world, claim.require, (size for files in groups for size in files.sizes))
-            await for_each(groups, partial(self._copy_group, claim), len(groups))
-        total += await blocking(world, self._commit, capture, groups)
-        return CompletedBackup(capture.taken_ms, "", self._directory, total, total)
-
-    async def _survey(self, files: _GroupFiles) -> None:
-        for index in files.group.sections:
-            await blocking(self._node.world, files.add_section, index, await files.group.packed_shards(index))
-
-    def _remove_earlier_attempt(self) -> None:
-        for directory in self._group_directories:
-            if self._files.exists(directory):
-                self._files.remove_tree(directory)
-        self._group_directories.clear()
-
-    async def _copy_group(self, claim: SpaceClaim, files: _GroupFiles) -> None:
-        copy = files.group.copy
-
-        async def copy_section(index: int) -> None:
-            own_files = await blocking(self._node.world, files.own_files, index, await files.group.packed_shards(index))
-            await for_each(own_files, lambda item: self._copy_file(claim, copy, *item))
-
-        self._group_directories.append(f"{self._directory}/group-{copy.group}")
-        await for_each(files.common.values(), partial(self._copy_file, claim, copy))
-        await for_each(files.group.sections, copy_section)
-
-    async def _copy_file(self, claim: SpaceClaim, copy: PinnedCopy, file: ListedFile, content: bytes = b"") -> None:
-        """Write a file. It is read from the pinned copy unless its `content` is given."""
-        path, crc = f"{self._directory}/group-{copy.group}/{file.name}", 0
-        for piece in copy.pieces(file):
-            async with self._transfers:
-                data = content[piece.offset :][: piece.length] or await read_piece(self._node, copy.node, piece)
-                crc = await blocking(self._node.world, self._append, claim, path, piece.offset, data, crc)
-                del data  # it would stay in memory while this file waits for its next turn
-            self._job.done += piece.length
-        copy.check(file, crc)
-
-    def _append(self, claim: SpaceClaim, path: str, offset: int, data: bytes, crc: int) -> int:
-        """Write a piece of a file durably, and return the file's checksum so far."""
-        claim.check(len(data))
-        if not offset:
-            make_durable_directories(self._files, posixpath.dirname(path))
-        with closing(self._files.open(path, create=True)) as file:
-            file.write(offset, data)
-            file.sync()
-        claim.consume(len(data))
-        if not offset:
-            self._files.sync_directory(posixpath.dirname(path))
-        return crc32c(data, crc)
-
-    def _commit(self, capture: Capture, groups: list[_GroupFiles]) -> int:
-        """Complete the backup by writing the meta state and the list of files. Return the meta state's size."""
-        meta = capture.meta.dump(for_backup=True)
-        for name in (META_FILE, META_FILE + SPARE_SUFFIX):
-            replace_file(self._files, f"{self._directory}/{name}", meta)
-
-        description = {
-            "version": BACKUP_VERSION,
-            "settings": dict(capture.meta.settings),
-            "nodes": len(capture.meta.nodes),
-            "meta": {"bytes": len(meta), "crc32c": crc32c(meta)},
-            "groups": [files.description() for files in groups],
-            "taken_ms": capture.taken_ms,
-        }
-
-        # The list marks the backup as complete, so it is written when all other files, including its
-        # spare, are durable.
-        text = msgspec.json.encode(description)
-        replace_file(self._files, f"{self._directory}/{BACKUP_FILE}{SPARE_SUFFIX}", with_checksum(text))
-        replace_file(self._files, f"{self._directory}/{BACKUP_FILE}", text)
-        return len(meta)
+def is_full_copy(world: World, directory: str) -> bool:
+    """Return whether a directory has the list of a full copy, or its spare. Blocks."""
+    files = outside_files(world.files, directory)
+    return any(files.exists(f"{directory}/{BACKUP_FILE}{suffix}") for suffix in ("", SPARE_SUFFIX))
 
 
 def _parse_description(text: bytes) -> Any:
@@ -210,7 +59,7 @@ def _parse_description(text: bytes) -> Any:
 
 
 class FullCopy:
-    """The `Archive` in a directory that `backup DIR` of any release has written. The constructor blocks."""
+    """The `Archive` of a full copy. The constructor blocks."""
 
     def __init__(self, world: World, directory: str, is_salvage: bool = False) -> None:
         self._world = world
@@ -251,9 +100,9 @@ class FullCopy:
 
     def _description(self) -> bytes:
         if not self._files.exists(f"{self._directory}/{BACKUP_FILE}"):
-            text = f"{self._directory} has no {BACKUP_FILE}: it is not a backup, or an incomplete one"
-            advice = "try --salvage" if self._spare_description() else "for a repository, use --repository"
-            raise CallerError(Status.ILLEGAL_PARAMETER, f"{text}; {advice}")
+            advice = "use another backup" if self._is_salvage else "try --salvage"
+            text = f"{self._directory} has no {BACKUP_FILE}, so it is a damaged backup or an incomplete one: {advice}"
+            raise CallerError(Status.ILLEGAL_PARAMETER, text)
         return self._read_whole(BACKUP_FILE)
 
     def _read_meta(self, size: int, crc: int) -> MetaState:

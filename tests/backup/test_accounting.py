@@ -42,15 +42,18 @@ def test_each_snapshot_reports_its_own_size_and_what_it_has_added(fleet: Fleet) 
 
 
 @pytest.mark.parametrize("local_replicas", [False, True])
-def test_a_full_copy_reports_its_size_without_the_spares_and_the_list(fleet: Fleet, local_replicas: bool) -> None:
+def test_a_backup_to_a_directory_is_a_durable_repository_outside_the_history(
+    fleet: Fleet, local_replicas: bool
+) -> None:
     result = run_job(fleet, "backup", directory="/backup/", local_replicas=local_replicas)["result"]
-    files = {
-        path: data for path, data in files_below(fleet.disk(1), "/backup") if not path.endswith((".spare", ".json"))
-    }
+    fleet.restart_all()
+    size = size_of(dict(files_below(fleet.disk(1), "/backup/objects")))
     replicas = {"replicas_of": 1} if local_replicas else {}
-    assert result == {"directory": "/backup", "groups": 1, "bytes": size_of(files)} | replicas
+    assert result == {"directory": "/backup", "groups": 1, "bytes": size} | replicas
     (recorded,) = fleet.state().backups.completed
-    assert (recorded.location, recorded.bytes, recorded.added_bytes) == ("/backup", size_of(files), size_of(files))
+    assert recorded[1:] == ("", "/backup", size, size)
+    report = run_job(fleet, "verify", repository="/backup")["result"]
+    assert (report["ok"], report["snapshots"]) == (True, 1)
     assert "is not empty" in run_job(fleet, "backup")["failure"]
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import tarfile
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -127,6 +128,14 @@ def test_restore_rejects_missing_incomplete_and_corrupt_backups(
         tool(cluster, "backup", str(directory))
     with new_cluster(nodes=1) as other:
         assert "is not a backup" in refusal(other, "restore", str(tmp_path / "nothing"))
+        assert "all intact" in tool(other, "verify", "--repository", str(directory))
+        for path in [*directory.glob("snapshots/*"), *directory.glob("spares/*"), directory / "contents"]:
+            path.unlink()
+        assert "has no snapshots" in refusal(other, "restore", str(directory))
+
+        with tarfile.open(Path(__file__).parents[1] / "released/790dd7ff/backup.tar.xz") as sample:
+            sample.extractall(tmp_path / "released", filter="data")
+        directory = next((tmp_path / "released").rglob("backup.json")).parent
         corrupt = next(path for path in sorted(directory.rglob("*.chunk")))
         data = bytearray(corrupt.read_bytes())
         data[len(data) // 2] ^= 4

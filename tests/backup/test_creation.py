@@ -6,7 +6,7 @@ from typing import Any
 from unittest.mock import patch
 
 from iotdb_cluster.backup import creation, retries
-from iotdb_cluster.backup.full_copy import FullCopyWriter
+from iotdb_cluster.backup.repository.writer import SnapshotWriter
 from iotdb_cluster.common.errors import CallerError, CorruptData, NoRoom, Status
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.partial_restores import RestoreSubject
@@ -23,9 +23,9 @@ def test_failures_of_nodes_and_of_replicas_have_separate_limits() -> None:
             raise errors.pop(0)
         return await write(*arguments)
 
-    write = FullCopyWriter.write
+    write = SnapshotWriter.write
     node, replica = CallerError(Status.NO_CONNECTION, "node"), CallerError(Status.WRITE_PROCESS_REJECT, "replica")
-    with Plant(2, 2) as plant, patch.object(FullCopyWriter, "write", fail_first):
+    with Plant(2, 2) as plant, patch.object(SnapshotWriter, "write", fail_first):
         for errors, failure in (
             ([node, node], "node"),
             ([replica] * 3, "replica"),
@@ -33,7 +33,7 @@ def test_failures_of_nodes_and_of_replicas_have_separate_limits() -> None:
             ([CallerError(Status.ILLEGAL_PARAMETER, "option")], "option"),
             ([replica, node, NoRoom("full"), replica], ""),
         ):
-            assert (run_job(plant, "backup")["failure"], errors) == (failure, [])
+            assert (run_job(plant, "backup", repository="/backup")["failure"], errors) == (failure, [])
             assert len(plant.state().backups.completed) == (not failure)
 
 

@@ -1,4 +1,4 @@
-"""A full copy is durable, and its reader reports the damage of any file unless a spare replaces it."""
+"""The reader of a full copy reports the damage of any file unless a spare replaces it."""
 
 import errno
 from contextlib import nullcontext
@@ -7,11 +7,11 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.backup import capture, full_copy
+from iotdb_cluster.backup import full_copy
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.common.errors import CallerError, CorruptData
+from tests.backup.full_copies import full_copy_of
 from tests.backup.scenario import Fleet
-from tests.support.simulated_backups import files_below, run_job
 
 
 def is_refused(path: str, *, has_spares: bool, is_salvage: bool) -> bool:
@@ -21,17 +21,13 @@ def is_refused(path: str, *, has_spares: bool, is_salvage: bool) -> bool:
     return not (has_spares or is_salvage or "/units/" in path or "/schema-" in path)
 
 
-@patch.multiple(capture, PIECE_BYTES=200, SNAPSHOT_PIECE_BYTES=90)
 @patch.object(full_copy, "PIECE_BYTES", 150)
 def test_each_damaged_file_is_refused_reported_or_replaced_by_its_spare() -> None:
     with Fleet() as fleet:
         fleet.write([0])
-        result = run_job(fleet, "backup", directory="/backup/")["result"]
-        fleet.restart_all()
+        files = full_copy_of(fleet)
+        fleet.put_files(files)
         disk, world = fleet.disk(1), fleet.nodes[1].context.world
-        files = dict(files_below(disk, "/backup"))
-        size = sum(len(data) for path, data in files.items() if not path.endswith((".json", ".spare")))
-        assert result == {"directory": "/backup", "groups": 1, "bytes": size}
         fingerprint = full_copy.FullCopy(world, "/backup").fingerprint
 
         for has_spares in (True, False):
@@ -42,7 +38,7 @@ def test_each_damaged_file_is_refused_reported_or_replaced_by_its_spare() -> Non
                     fleet.put_files({path: files[path][::-1]})
                 else:
                     disk.fault = lambda call, name, bad=path: errno.EIO if (call, name) == ("read", bad) else None
-                advice = "try --salvage" if has_spares else "use another|--repository" if is_salvage else "--"
+                advice = "try --salvage" if has_spares else "use another" if is_salvage else "--"
                 refusal = pytest.raises((CallerError, CorruptData), match=advice)
                 with refusal if is_refused(path, has_spares=has_spares, is_salvage=is_salvage) else nullcontext():
                     archive = full_copy.FullCopy(world, "/backup", is_salvage)

@@ -11,6 +11,7 @@ from iotdb_cluster.backup.restore.metadata import INCOMPLETE, MetadataRestore
 from iotdb_cluster.cluster.replicas import barrier_at_leader
 from iotdb_cluster.data.group import DataGroup
 from iotdb_cluster.meta import MetaState
+from tests.backup.full_copies import snapshot_archive
 from tests.simulator.client import SimulatedClient
 from tests.simulator.nodes import CLIENT_PORT
 from tests.support.simulated_backups import SETTINGS, Files, files_below, run_job, target_with
@@ -70,8 +71,8 @@ def progress(state: MetaState) -> int:
 def test_interrupted_restore_pauses_expiry_and_continuous_queries_until_resumed(
     backup: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    source = MetaState.load(backup["/backup/meta"])
     with target_with(backup, nodes=3) as trial:
+        source = snapshot_archive(trial, "/backup").meta
         with monkeypatch.context() as patch:
             patch.setattr(MetadataRestore, "differences", lambda _: asyncio.Event().wait())
             trial.send_command(1, "restore", directory="/backup")

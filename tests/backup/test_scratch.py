@@ -11,12 +11,12 @@ from unittest.mock import patch
 import pytest
 
 from iotdb_cluster.backup.archive import ArchiveDamage, ArchivedFile, ArchivedShard
-from iotdb_cluster.backup.full_copy import FullCopy
 from iotdb_cluster.backup.restore import scratch
 from iotdb_cluster.backup.restore.scratch import ScratchFiles, remove_scratch, scratch_directory
 from iotdb_cluster.common.errors import CorruptData, NoRoom
 from iotdb_cluster.storage.maintenance import sharing
 from iotdb_cluster.storage.read.point_count import count_points
+from tests.backup.full_copies import snapshot_archive
 from tests.backup.test_load_order import History
 from tests.support.simulated_backups import files_below, run_job
 
@@ -42,7 +42,7 @@ class Downloads:
     def __init__(self, history: History) -> None:
         self._history = history
         self.node = history.nodes[1].context
-        self._archive = FullCopy(self.node.world, "/backup")
+        self._archive = snapshot_archive(history, "/backup")
         self.shards = self._archive.index.shards
         self.damage = ArchiveDamage()
         self.reads = Counter[ArchivedFile]()

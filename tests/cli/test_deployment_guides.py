@@ -52,11 +52,11 @@ def block_with(text: str) -> str:
 
 
 def operations_blocks() -> list[str]:
-    """Return the commands of the operations guide, with a full copy and an upgrade before it stops its cluster."""
+    """Return the commands of the operations guide, with a backup and an upgrade before it stops its cluster."""
     *routine, stop = BLOCK.findall((ROOT / "docs/operations.md").read_text())
-    full_copy = (ROOT / "docs/backup.md").read_text().partition("## A full copy")[2].partition("\n## ")[0]
+    single = (ROOT / "docs/backup.md").read_text().partition("## A single backup")[2].partition("\n## ")[0]
     (upgrade,) = BLOCK.findall((ROOT / "docs/upgrading.md").read_text())
-    return [*routine, *BLOCK.findall(full_copy), upgrade, stop]
+    return [*routine, *BLOCK.findall(single), upgrade, stop]
 
 
 def replay(machine: Machine, block: str, source: Path) -> None:

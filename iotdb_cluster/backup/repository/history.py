@@ -6,7 +6,7 @@ and if at least one of its nodes still has the very files that it had then.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import takewhile
 from typing import NamedTuple
 
@@ -32,6 +32,9 @@ class SnapshotClaim(NamedTuple):
     suffix: str
     inodes: dict[int, list[int]]
     is_new_history: bool = False
+
+
+type ClaimMaker = Callable[[NodeContext, Sequence[BackupSnapshot]], Awaitable[SnapshotClaim]]
 
 
 def cluster_id_of(state: MetaState) -> str:
@@ -63,13 +66,22 @@ def serve_inodes(node: NodeContext) -> None:
     node.calls.serve(BACKUP_INODES, respond)
 
 
+async def claim_no_history(node: NodeContext, _snapshots: Sequence[BackupSnapshot]) -> SnapshotClaim:
+    """Return the claim for a snapshot that the cluster does not record in advance."""
+    return SnapshotClaim(cluster_id_of(node.meta.state), _new_suffix(node), {})
+
+
+def _new_suffix(node: NodeContext) -> str:
+    return f"{node.world.random.getrandbits(32):08x}"
+
+
 async def claim_snapshot(
-    node: NodeContext, location: str, snapshots: Sequence[BackupSnapshot], *, allows_new_history: bool
+    node: NodeContext, snapshots: Sequence[BackupSnapshot], *, location: str, allows_new_history: bool
 ) -> SnapshotClaim:
     """Record the cluster's next snapshot, given those of its repository. Raises CallerError if it may not add one."""
-    suffix = f"{node.world.random.getrandbits(32):08x}"
     if not node.meta.state.features.backup_histories:
-        return SnapshotClaim(cluster_id_of(node.meta.state), suffix, {})
+        return await claim_no_history(node, snapshots)
+    suffix = _new_suffix(node)
     inodes = await _current_inodes(node)
     await node.meta.barrier(node.deadline(BARRIER_MS))  # another node may have begun one of the snapshots just now
     state = node.meta.state

@@ -204,7 +204,7 @@ class Repository:
             if not is_shared(location):
                 text += "; check that its volume is mounted"
             if self._get_record("", BACKUP_FILE) is not None:
-                text = f"{location} is a full copy, not a repository: use `restore DIRECTORY`, without --repository"
+                text = f"{location} is a full copy of an earlier release: use `restore DIRECTORY`, without --repository"
             raise CallerError(Status.ILLEGAL_PARAMETER, text)
         elif not is_salvage:
             raise CorruptData(

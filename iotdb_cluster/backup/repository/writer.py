@@ -15,7 +15,7 @@ from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.backup.pinned_group import PinnedGroup, open_groups
 from iotdb_cluster.backup.repository.base_snapshot import BaseSnapshot
 from iotdb_cluster.backup.repository.comparison import Comparison, SectionPlan
-from iotdb_cluster.backup.repository.history import SnapshotClaim, check_rivals, claim_snapshot
+from iotdb_cluster.backup.repository.history import ClaimMaker, SnapshotClaim, check_rivals
 from iotdb_cluster.backup.repository.index import Inventory, SectionEntry
 from iotdb_cluster.backup.repository.index_writer import IndexWriter
 from iotdb_cluster.backup.repository.layout import PENDING, SNAPSHOTS, SPARES, BackupSnapshot, Repository, time_label
@@ -126,7 +126,7 @@ class SnapshotWriter:
 
     @classmethod
     async def prepare(
-        cls, node: NodeContext, repository: Repository, lock: str, job: Job, *, allows_new_history: bool = False
+        cls, node: NodeContext, repository: Repository, lock: str, job: Job, make_claim: ClaimMaker
     ) -> SnapshotWriter:
         """Read the previous snapshot. In a large repository, that can take longer than unused files stay pinned."""
         job.begin_phase("reading the repository", 1, "snapshots")
@@ -136,7 +136,7 @@ class SnapshotWriter:
         names = await blocking(world, repository.snapshot_names)
         snapshots, _ = await blocking(world, repository.snapshots, names)
         await node.meta.barrier(node.deadline(BARRIER_MS))
-        claim = await claim_snapshot(node, repository.location, snapshots, allows_new_history=allows_new_history)
+        claim = await make_claim(node, snapshots)
 
         snapshot_ids = [snapshot.id for snapshot in snapshots]
         if not names.recorded:  # a prune may then delete the leftovers of a first backup that fails

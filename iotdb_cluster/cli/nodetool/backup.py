@@ -21,7 +21,6 @@ from iotdb_cluster.cli.nodetool.backup_options import (
     time_option,
 )
 from iotdb_cluster.common import nodetool
-from iotdb_cluster.common.errors import Status
 from iotdb_cluster.common.warning_text import WarningText, labeled
 from iotdb_cluster.common.wording import format_size, format_utc
 from iotdb_cluster.server.exit_codes import REFUSED
@@ -59,8 +58,6 @@ def _backup_report(result: nodetool.BackupResult, request: nodetool.Backup) -> l
     lines = [f"created a new repository in {location}"] if result.created else []
     lines.append(f"backup of {groups}, {format_size(result.bytes)}, in {location}")
     if request.local_replicas:
-        if not result.replicas_of:
-            exit_with("error: the node has copied the leaders' replicas: upgrade it for --local-replicas", REFUSED)
         lines.append(f"it has the metadata and the replicas of node {result.replicas_of}")
     if result.snapshot:
         lines.append(f"snapshot {result.snapshot} added {format_size(result.added_bytes or 0)}")
@@ -114,8 +111,6 @@ def _verify_report(result: nodetool.VerifyResult) -> list[str]:
 @click.pass_obj
 def prune(client: NodetoolClient, /, **options: Any) -> None:
     """Remove old snapshots and unused objects from a backup repository"""
-    if options["keep_within_ms"]:
-        _require_support(client, "--keep-within")
     _run_job(client, nodetool.Prune, options)
 
 
@@ -155,12 +150,8 @@ def restore(client: NodetoolClient, /, abort: bool, **options: Any) -> None:
     _require_one_location(options)
     if options["snapshot"] and not options["repository"]:
         raise click.UsageError("--snapshot needs --repository")
-    if options["before_ms"]:
-        if options["snapshot"] or not options["repository"]:
-            raise click.UsageError("--before needs --repository, and excludes --snapshot")
-        _require_support(client, "--before")
-    if options["merge"]:
-        _require_support(client, "--merge")
+    if options["before_ms"] and (options["snapshot"] or not options["repository"]):
+        raise click.UsageError("--before needs --repository, and excludes --snapshot")
     _run_job(client, nodetool.Restore, options)
 
 
@@ -252,13 +243,6 @@ COMMANDS = (backup, backups, verify, prune, restore, job, content)
 _JOB_REQUESTS = {kind.command(): kind for kind in nodetool.JobRequest.__subclasses__()}
 
 
-def _require_support(client: NodetoolClient, option: str) -> None:
-    """Exit if the node would ignore an option. The releases that do also lack the backup schedule."""
-    response = client.send_or_exit_if_unreachable(nodetool.GetSchedule())
-    if isinstance(response, nodetool.Failure) and response.code == Status.UNSUPPORTED_OPERATION:
-        exit_with(f"error: the node runs an older release, which would ignore {option}: upgrade it first", REFUSED)
-
-
 def _run_job(client: NodetoolClient, kind: type[nodetool.JobRequest], options: dict[str, Any]) -> None:
     request = kind(**given(options))
     _follow_job(client, client(request, forming_exit_code=REFUSED), request)
@@ -303,9 +287,6 @@ def _wait_for_job(client: NodetoolClient, state: nodetool.JobProgress) -> nodeto
                 click.echo(state.note, err=True)
             time.sleep(POLL_S)
             state = client(nodetool.GetJob(job_id), POLL_TIMEOUT_S, forming_exit_code=REFUSED, advice=advice)
-            if state.job != job_id:  # older nodes report only their latest job
-                text = f"error: another {state.name} has started since, so the result of this one is unknown"
-                exit_with(text, REFUSED)
     return state
 
 

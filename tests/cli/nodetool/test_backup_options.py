@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from iotdb_cluster.cli.client import admin_client
-from iotdb_cluster.common.errors import Status
-from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS, REFUSED
+from iotdb_cluster.server.exit_codes import BAD_ARGUMENTS
 from tests.support.commands import run_iotdb
 
 MARCH_MS = 1_772_353_800_000  # 2026-03-01T08:30:00Z
@@ -63,13 +62,6 @@ def test_options_become_milliseconds(monkeypatch: pytest.MonkeyPatch, words: str
 def test_a_bad_option_sends_nothing(monkeypatch: pytest.MonkeyPatch, words: str, error: str) -> None:
     exit_code, output, requests = run(monkeypatch, f"{words}|--repository|/r", {})
     assert (exit_code, error in output, requests) == (BAD_ARGUMENTS, True, []), output
-
-
-@pytest.mark.parametrize("words", ["restore|--before|2026-03-01T08:30Z", "prune|--keep-last|1|--keep-within|7d"])
-def test_a_node_that_would_ignore_an_option_gets_no_job(monkeypatch: pytest.MonkeyPatch, words: str) -> None:
-    unknown = {"error": "unknown command 'schedule'", "code": int(Status.UNSUPPORTED_OPERATION)}
-    exit_code, output, requests = run(monkeypatch, f"{words}|--repository|/r", unknown)
-    assert (exit_code, "upgrade it first" in output, requests) == (REFUSED, True, [{"command": "schedule"}])
 
 
 def test_the_report_of_a_failing_schedule_has_its_age_and_errors(monkeypatch: pytest.MonkeyPatch) -> None:
