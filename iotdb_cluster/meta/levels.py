@@ -45,7 +45,6 @@ class Features(NamedTuple):
     repeatable_revokes: bool  # revoking a grouped privilege that is not granted succeeds
     cluster_id: bool  # the meta group stores a random identity of the cluster
     shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
-    file_summaries: bool  # chunk files have version 5, with summaries and a device directory in blocks
     exclusive_restores: bool  # clients cannot write until a full restore is complete
     changes_by_device: bool  # the trackers of materialized views record which devices have changed
     earlier_labels: bool  # a table records the earlier names of its tags and attributes
@@ -85,7 +84,6 @@ FEATURE_LEVELS: Final = {
     "repeatable_revokes": 9,
     "cluster_id": 9,
     "shard_spills": 9,
-    "file_summaries": 9,
     "exclusive_restores": 10,
     "changes_by_device": 10,
     "earlier_labels": 10,

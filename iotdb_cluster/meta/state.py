@@ -884,9 +884,7 @@ class MetaState:
         )
         if for_backup and self.auth.has_secrets:
             return _ENVELOPE.seal(state, _SECRETS_VERSION)
-        return _ENVELOPE.seal(
-            state, _BACKUP_VERSION if for_backup and self.features.file_summaries else _SNAPSHOT_VERSION
-        )
+        return _ENVELOPE.seal(state, _BACKUP_VERSION if for_backup else _SNAPSHOT_VERSION)
 
     @classmethod
     def load(cls, data: bytes | memoryview) -> MetaState:

@@ -20,7 +20,6 @@ from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN, SHARED_MEMTABLE_BY
 from iotdb_cluster.common.shard_keys import key_bucket
 from iotdb_cluster.runtime.world import FileSystem, read_file
 from iotdb_cluster.storage.chunk.caches import FileCache
-from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION, VERSIONS
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.disk.durable import disk_faults, make_directory, replace_atomically
 from iotdb_cluster.storage.disk.filenames import (
@@ -86,7 +85,6 @@ class Store:
         # The number of a database's sparse shards from which a flush writes a shared file. 0 disables sharing, for
         # older releases.
         self.shared_shards_min = 0
-        self.file_version = SUMMARIES_VERSION  # of new chunk files; every node of the cluster must be able to read it
         self.ticks_per_second = 1_000  # the unit of the timestamps
         self.summary_zone: tzinfo = UTC  # the segments of new files also end at its midnights
         self.current_partition: float = -math.inf  # by the clock; earlier time partitions get only late rows or imports
@@ -1013,15 +1011,6 @@ class Store:
         return CompactionJob(self, shard, files, self._open_reader(shard, files, ()))
 
     # --- compaction ---------------------------------------------------------------------------------------------------
-
-    @property
-    def writes_latest_version(self) -> bool:
-        return self.file_version == VERSIONS[-1]
-
-    @property
-    def first_open_partition(self) -> float:
-        """Earlier time partitions get their final form. None does while that would have to be converted later."""
-        return self.current_partition if self.writes_latest_version else -math.inf
 
     def may_compact(self, shard: Shard) -> bool:
         is_paused = shard.id in self.compaction_paused or shard.id in self.kept_for_snapshot

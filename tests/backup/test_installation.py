@@ -24,6 +24,7 @@ from iotdb_cluster.meta import MetaState
 from iotdb_cluster.schema import PathPattern
 from iotdb_cluster.storage.chunk.renaming import DeviceRenamer
 from tests.backup.scenario import WEEK_MS, Fleet
+from tests.storage.old_files import WITHOUT_ROW_GROUPS, old_files
 from tests.support.simulated_backups import wait_for_job
 
 INSTALL = ShardDelivery, "install"
@@ -65,6 +66,19 @@ def test_old_deletes_stay_applied_and_new_changes_win_in_a_shorter_log() -> None
         fleet.delete(3)
         fleet.restart_all()
         fleet.sql("FLUSH")
+        fleet.check()
+
+
+def test_files_of_an_earlier_version_are_inserted_as_rows_under_a_new_name() -> None:
+    with old_files(WITHOUT_ROW_GROUPS), Fleet() as source:
+        source.write([0], 24)
+        source.job("backup")
+        files = source.files("")
+    with Fleet(seed=2) as fleet:
+        fleet.put_files(files)
+        fleet.model = source.model
+        fleet.sql("DROP TABLE m")
+        assert inserted(fleet.job("restore", database="plant")) == {InsertReason.OLD_FILES: 24}
         fleet.check()
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from random import Random
@@ -11,16 +12,19 @@ from typing import Any
 from unittest.mock import patch
 
 import lz4.block
+import msgspec
 import numpy as np
 from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native, offsets_of
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.storage.chunk import layout
+from iotdb_cluster.storage.chunk import layout, multi_device_writer
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
+from iotdb_cluster.storage.chunk.multi_device_writer import MultiDeviceWriter
 from iotdb_cluster.storage.chunk.writer import ChunkWriter
+from iotdb_cluster.storage.codecs.compression import encode_bytes
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, pack_nested
-from iotdb_cluster.storage.codecs.pages import encode_bits, encode_values
+from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits, encode_values
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
 from iotdb_cluster.storage.statistics.blocks import (
@@ -55,12 +59,17 @@ class OldFormat:
         return cls(random.choice([2, 3, 4, 4]), lambda device: Random(f"{seed} {device}").random() < share)
 
 
+WITHOUT_ROW_GROUPS = OldFormat(has_row_groups=lambda _: False)
+
+
 @contextmanager
 def old_files(form: OldFormat) -> Iterator[None]:
     """Make all stores of this process write their files in an old format, and not try to convert them."""
     with (
-        patch("iotdb_cluster.storage.maintenance.jobs.ChunkWriter", partial(_OldWriter, form)),
+        patch("iotdb_cluster.storage.maintenance.jobs.ChunkWriter", partial(OldWriter, form)),
         patch("iotdb_cluster.storage.chunk.reader.ChunkFile.is_outdated", return_value=False),
+        patch("iotdb_cluster.storage.maintenance.rewrite.untouched_devices", return_value=[]),
+        nullcontext() if form.version == 4 else patch.object(multi_device_writer, "encode_lines", return_value=None),
     ):
         yield
 
@@ -113,9 +122,45 @@ class _TotalsWriter:
         return bytes([layout.HAS_TOTALS]) + np.array(records, layout.SECTION).tobytes()
 
 
-class _OldWriter(ChunkWriter):
+class _NoStatistics:
+    """Stands for the statistics of a group before version 4, which has none."""
+
+    summaries = None
+
+    def add_time_page(self, *_: Any) -> None:
+        pass
+
+    add_value_page = add_time_page
+
+    def finish(self, *_: Any) -> bytes:
+        return b""
+
+
+def _old_group_writer(*arguments: Any) -> MultiDeviceWriter:
+    """Return a writer of a multi-device group without byte codes, whose head does not end in the level."""
+    with patch.object(multi_device_writer, "PageEncoder", _without_byte_codes):
+        group = MultiDeviceWriter(*arguments)
+    group._head_end = b""
+    return group
+
+
+def _without_byte_codes(*arguments: Any, **options: Any) -> PageEncoder:
+    return PageEncoder(*arguments, **options | {"byte_codes": False})
+
+
+def _whole_directory(names: Sequence[str], devices: Int64Array, counts: Int64Array, _: Any) -> tuple[bytes, bytes]:
+    text = msgspec.json.encode(list(names))
+    parts = [encode_bytes(text, LEVEL), *(encode_values(DataType.INT64, part, LEVEL) for part in (devices, counts))]
+    return struct.pack("<Q", len(text)) + b"".join(map(pack_nested, parts)), b""
+
+
+class OldWriter(ChunkWriter):
+    _new_group = staticmethod(_old_group_writer)
+    _encode_directory = staticmethod(_whole_directory)
+
     def __init__(self, form: OldFormat, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options | {"version": form.version, "page_filters": form.version == 4})
+        self.version = form.version
+        super().__init__(*arguments, **options | {"page_filters": form.version == 4})
         self._form = form
         self._device_numbers: dict[str, int] = {}
         self._row_groups: list[tuple[int, ...]] = []
@@ -156,7 +201,7 @@ class _OldWriter(ChunkWriter):
     def _statistics_writer(self, series: Sequence[SeriesKey], with_summaries: bool, density: float) -> Any:
         del density
         if self.version < layout.STATISTICS_VERSION:
-            return None
+            return _NoStatistics()
         return StatisticsWriter(series, _TotalsWriter() if with_summaries else None)
 
     def _page(self, count: int, codec: int = 0, data: bytes = b"") -> tuple[int, ...]:

@@ -18,6 +18,7 @@ from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.maintenance import compaction_policy, jobs
 from iotdb_cluster.storage.read.device_scan import scan_devices
 from tests.simulator.disk import SimulatedDisk
+from tests.storage.old_files import WITHOUT_ROW_GROUPS, old_files
 from tests.storage.store_model import flush
 from tests.support.store_contents import all_files
 
@@ -229,16 +230,13 @@ def test_consolidation_stays_within_the_size_limit_and_waits_for_disk_space() ->
     assert [len(job.input_paths) for job in replica.jobs] == [3, 3]
 
 
-def test_old_files_are_converted_newest_first_in_one_pass_once_the_version_allows() -> None:
+def test_old_files_are_converted_newest_first_in_one_pass() -> None:
     replica = Replica()
+    with old_files(WITHOUT_ROW_GROUPS):
+        for partition, count in ((2, 3), (CURRENT_PARTITION, 2), (1, 1)):
+            replica.add_files(partition, count)
+    replica.restart()
     store = replica.store
-    store.file_version = layout.STATISTICS_VERSION
-    for partition, count in ((2, 3), (CURRENT_PARTITION, 2), (1, 1)):
-        replica.add_files(partition, count)
-    replica.wait(24 * HOUR_MS)
-    assert store.compaction.pick_conversion() is None
-    assert store.compaction.outdated_bytes == 0
-    store.file_version = layout.SUMMARIES_VERSION
     replica.wait(24 * HOUR_MS)
     assert not replica.jobs
     assert store.compaction.outdated_bytes == sum(info.bytes for _, info in all_files(store))
@@ -255,11 +253,11 @@ def test_old_files_are_converted_newest_first_in_one_pass_once_the_version_allow
 def test_shared_files_are_converted_into_a_shared_file_without_dropped_shards() -> None:
     replica = Replica()
     replica.store.shared_shards_min = 4
-    replica.store.file_version = layout.STATISTICS_VERSION
-    for _ in range(2):
-        for partition in range(10):
-            replica.write(partition, 20)
-        flush(replica.store)
+    with old_files(WITHOUT_ROW_GROUPS):
+        for _ in range(2):
+            for partition in range(10):
+                replica.write(partition, 20)
+            flush(replica.store)
     replica.restart()
     replica.store.shared_shards_min = 4
     replica.wait(0)

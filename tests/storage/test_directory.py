@@ -3,6 +3,7 @@
 import os
 import random
 from collections import Counter
+from functools import partial
 from types import SimpleNamespace
 
 import numpy as np
@@ -27,6 +28,7 @@ from iotdb_cluster.storage.store import Store
 from iotdb_cluster.storage.types import NO_POSITION, ExpectedShard, FileInfo, ShardId
 from tests.simulator.disk import SimulatedDisk
 from tests.storage import store_model
+from tests.storage.old_files import WITHOUT_ROW_GROUPS, OldWriter
 
 SHARD = ShardId(1, 0)
 FLEET = [f"root.grid.t.s{number // 1_000:02}.m{number:06}" for number in range(100_000)]
@@ -42,7 +44,8 @@ def write(tmp_path):
         path = str(tmp_path / f"{len(opened)}.chunk")
         names = names or sorted({name: None for group in groups for name in group})
         numbers = {name: number for number, name in enumerate(names)}
-        writer = ChunkWriter(RealFileSystem(), path, 0, 8_192, version=version)
+        new_writer = ChunkWriter if version == ChunkWriter.version else partial(OldWriter, WITHOUT_ROW_GROUPS)
+        writer = new_writer(RealFileSystem(), path, 0, 8_192)
         for number, group in enumerate(groups):
             counts = np.array(list(group.values()))
             times = np.arange(counts.sum())

@@ -119,11 +119,9 @@ def test_finding_a_device_that_is_ahead_does_not_read_the_rows_of_the_others() -
     assert 0 < disk_reads(400) <= disk_reads(100) + 1  # the device's rows may span two pages
 
 
-@pytest.mark.parametrize("version", [4, 5])
-def test_a_flush_writes_the_chunk_version_of_its_store(fleet: Fleet, version: int) -> None:
-    fleet.store.file_version = version
+def test_a_flush_writes_the_latest_chunk_version(fleet: Fleet) -> None:
     fleet.write(names(5) * 100, np.arange(500) // 5, ["a"])
-    assert [file["version"] for file in fleet.flushed("file")] == [version]
+    assert [file["version"] for file in fleet.flushed("file")] == [5]
     assert any(page["codec"] == "LINES" for page in fleet.flushed("page"))
 
 

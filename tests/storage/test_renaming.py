@@ -1,4 +1,4 @@
-"""Renaming the devices of a chunk file changes nothing else, in the files of every release."""
+"""Renaming the devices of a chunk file changes nothing else, and is refused for the files of earlier versions."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from crc32c import crc32c
 
 from iotdb_cluster.runtime.world import read_file, replace_file
 from iotdb_cluster.storage.chunk.caches import FileCache
+from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION
 from iotdb_cluster.storage.chunk.reader import ChunkFile
 from iotdb_cluster.storage.chunk.renaming import DeviceRenamer
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo
@@ -43,6 +44,9 @@ def test_files_of_a_release_keep_their_rows_under_another_path(archive: Path) ->
         replace_file(disk, "/shard/file", data)
         info = FileInfo("file", "/shard/file", len(data), crc32c(data), NO_POSITION, NO_POSITION, NO_POSITION, 0, 0)
         original = ChunkFile(disk, info, FileCache(1 << 20))
+        assert renamer.can_rename(original) == (original.index.version == SUMMARIES_VERSION)
+        if not renamer.can_rename(original):
+            continue
         expected = content(original, "root")
         renamed = ChunkFile(disk, renamer.rename(original), FileCache(1 << 20))
         assert renamed.info.crc32c == crc32c(read_file(disk, renamed.info.path))

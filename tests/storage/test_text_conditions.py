@@ -240,14 +240,12 @@ def test_an_index_of_rare_strings_serves_only_its_own_patterns(serials: TextHist
         assert list(serials.search(one_of([f"SN-1-{time}"]))[0]) == [(1, time)]
 
 
-@pytest.mark.parametrize("version", [4, 5])
-def test_only_files_of_version_5_have_byte_codes(version: int) -> None:
+def test_new_files_have_byte_codes() -> None:
     history = TextHistory()
-    history.store.file_version = version
     history.write_text([(n, t, f"status {n}", 1.0) for t in range(500) for n in range(3)])
     with patch("iotdb_cluster.storage.codecs.pages.encode_strings", wraps=encode_strings) as encoded:
         history.flush()
-    assert {call.kwargs["byte_codes"] for call in encoded.call_args_list} == {version == 5}
+    assert {call.kwargs["byte_codes"] for call in encoded.call_args_list} == {True}
     assert len(history.search(one_of(["status 1"]))[0]) == 500
 
 

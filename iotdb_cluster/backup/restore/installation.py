@@ -225,6 +225,8 @@ class FileInstallation:
         """Turn a downloaded shard into the files to install, and count their points. Blocks."""
         bucket = key_bucket(reader.snapshot.shard.shard_key)
         with standalone_files(store, content) as files:
+            if not all(map(self._renamer.can_rename, files)):
+                return InsertReason.OLD_FILES
             groups = self._inspector.groups_of(files)
             if not all(group.is_declared() for group in groups):
                 return InsertReason.UNDECLARED

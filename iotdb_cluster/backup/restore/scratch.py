@@ -90,7 +90,7 @@ class ScratchFiles:
         first = shards[0].id
         directory = f"{scratch_directory(node)}/{first.database_id}.{first.shard_key}"
         store = Store(self._files, directory, StoreOptions())
-        set_file_format(store, node.meta.state, node.settings, node.world)
+        set_file_format(store, node.settings, node.world)
         by_shard = await blocking(node.world, lambda: [self._downloads_of(shard, directory) for shard in shards])
         downloads = list(dict.fromkeys(download for files in by_shard for download in files.values()))
 

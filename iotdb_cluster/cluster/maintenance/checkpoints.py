@@ -218,7 +218,7 @@ class Checkpointer:
         self._free_pinned()
         for machine in self._node.machines.values():
             machine.data.store.shared_shards_min = self._node.settings.shared_shards_min
-            set_file_format(machine.data.store, self._node.meta.state, self._node.settings, self._node.world)
+            set_file_format(machine.data.store, self._node.settings, self._node.world)
         self._log_usage = self._measure_log_usage()
         self._track_log_growth()
         await self._maintain_meta()

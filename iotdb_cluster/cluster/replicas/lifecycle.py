@@ -327,7 +327,7 @@ class Replicas:
             await submit_and_wait(self._log, InstallRecord(replica, 1, 1, initial_members), configuration)
         base = await self._world.workers.run(self._directory_prefix, record, replica)
         data = await self._world.workers.run(self._load, record, base, view.first_index() - 1)
-        set_file_format(data.store, None if self._meta is None else self._meta.state, self._settings, self._world)
+        set_file_format(data.store, self._settings, self._world)
         data.replay_end = view.last_index()
         data.meta_epoch_of = self._slot_epoch
         data.is_set_aside = self._is_set_aside

@@ -594,7 +594,7 @@ class SnapshotReceiver:
                 return data
 
             data = await self._run_on_worker(incoming, finish)
-            set_file_format(data.store, self._node.meta.state, self._node.settings, self._node.world)
+            set_file_format(data.store, self._node.settings, self._node.world)
             if index > group.raw.commit:
                 machine.set_candidate(data, term)
             else:  # the replica has caught up through the log in the meantime

@@ -66,13 +66,11 @@ class MultiDeviceWriter:
         keys: Sequence[SeriesKey],
         level: int,
         hints: EncodingHints,
-        statistics: StatisticsWriter | None,
+        statistics: StatisticsWriter,
         density: float,
         text_pages: TextPages,
         long_pages: LongPages,
-        byte_codes: bool,
     ) -> None:
-        """Start an empty group. Without `statistics`, it is written in the format of file version 3."""
         self._statistics = statistics
         self._text_pages = text_pages
         self._long_pages = long_pages
@@ -88,10 +86,9 @@ class MultiDeviceWriter:
         self._write = write
         self._keys = keys
         self._level = level
+        self._head_end = bytes([level])
         self._time_encoder = PageEncoder(DataType.INT64, level)
-        self._encoders = [
-            PageEncoder(kind, level, hints, name, fast=True, byte_codes=byte_codes) for name, kind in keys
-        ]
+        self._encoders = [PageEncoder(kind, level, hints, name, fast=True, byte_codes=True) for name, kind in keys]
         self._devices: list[Int64Array] = []
         self._counts: list[Int64Array] = []
         self._bounds: list[int] = []
@@ -105,7 +102,7 @@ class MultiDeviceWriter:
     def append(self, devices: Int64Array, counts: Int64Array, rows: RowSet) -> None:
         """Append `counts[i]` rows for each `devices[i]`. The first device may be the last of the previous call."""
         continues = self.rows > 0 and self.continues(int(devices[0]))
-        if self._statistics is not None and self._statistics.summaries is not None:
+        if self._statistics.summaries is not None:
             self._statistics.summaries.add(counts, rows)
         if continues:
             self._counts[-1][-1] += counts[0]
@@ -130,7 +127,7 @@ class MultiDeviceWriter:
         Only the pages that also have rows of other devices are decoded.
         """
         head = stored.group.head
-        if self._statistics is None or head.statistics is None:
+        if head.statistics is None:
             raise InvariantViolation("pages without statistics are copied")
 
         # Encoded summaries describe a whole group. They can be kept as they are only if no other rows
@@ -230,11 +227,10 @@ class MultiDeviceWriter:
         self._pending_rows, self._pending_bytes = sum(map(len, self._pending)), sum(t.nbytes for t in self._pending)
 
     def _write_page(self, rows: RowSet) -> None:
-        times, lines = np.ascontiguousarray(rows.times), None
+        times = np.ascontiguousarray(rows.times)
         bytes_before = self._page_bytes
-        if self._statistics is not None:
-            self._statistics.add_time_page(times)
-            lines = encode_lines(times, self._level)
+        self._statistics.add_time_page(times)
+        lines = encode_lines(times, self._level)
         self._times.append(self._write_encoded(len(rows), *(lines or self._time_encoder.encode(times))))
         self._page_bitmaps.clear()
         for number, column in enumerate(rows.columns):
@@ -257,7 +253,7 @@ class MultiDeviceWriter:
             return NO_PAGE, NO_PAGE, 0
         codec, data = self._encoders[number].encode(native(values))
         bitmap = NO_PAGE if len(values) == len(column) else self._write_bitmap(column, len(values), len(data))
-        if self._statistics is not None and column.type.is_numeric:
+        if column.type.is_numeric:
             self._statistics.add_value_page(number, np.asarray(values))
         if isinstance(values, TextColumn):
             self._text_pages.add(values, (codec, data), self._values[number])
@@ -282,7 +278,7 @@ class MultiDeviceWriter:
         self._page_bytes += len(data)
         return PageRecord(self._write(data), len(data), crc32c(data), count, int(codec), CODEC_VERSION, 0)
 
-    def finish(self, version: int) -> tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]:
+    def finish(self) -> tuple[layout.MultiDeviceRecord, Int64Array, Int64Array]:
         """Write the remaining pages and the head; return the group's record, its devices and their row counts."""
         if self._pending:
             self._write_pages(final=True)
@@ -301,8 +297,8 @@ class MultiDeviceWriter:
                 bytes([self._keys[number][1] for number in used]),
                 np.array(pages, layout.PAGE).tobytes(),
                 np.array(sizes, "<i8").tobytes(),
-                b"" if self._statistics is None else self._statistics.finish(self._write, used),
-                bytes([self._level]) if version >= layout.SUMMARIES_VERSION else b"",
+                self._statistics.finish(self._write, used),
+                self._head_end,
             )
         )
 

@@ -9,31 +9,15 @@ from hashlib import sha256
 import msgspec
 import numpy as np
 
-from iotdb_cluster.common.columns import Int64Array, offsets_of
+from iotdb_cluster.common.columns import offsets_of
 from iotdb_cluster.common.errors import CorruptData
-from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.runtime.cancellation import Abandoned, is_inline
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.directory import DirectoryIndex, encode_directory
 from iotdb_cluster.storage.chunk.directory_blocks import ENTRY_BYTES
 from iotdb_cluster.storage.chunk.file_names import INLINE_DEVICES_MAX, encode_names
 from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader
-from iotdb_cluster.storage.codecs.compression import THOROUGH_LEVEL, decode_bytes, encode_bytes
-from iotdb_cluster.storage.codecs.ids import pack_nested
-from iotdb_cluster.storage.codecs.pages import encode_values
-from iotdb_cluster.storage.rows.name_lists import NAMES_PER_STEP
-
-
-def encode_whole_names(names: Sequence[str]) -> bytes:
-    """Serialize the sorted names with which a device directory begins."""
-    steps = (names[begin : begin + NAMES_PER_STEP] for begin in range(0, len(names), NAMES_PER_STEP))
-    text = b"[%b]" % b",".join([msgspec.json.encode(step)[1:-1] for step in steps])  # other threads run in between
-    return struct.pack("<Q", len(text)) + pack_nested(encode_bytes(text, THOROUGH_LEVEL))
-
-
-def encode_whole_directory(names: bytes, devices: Int64Array, counts: Int64Array, level: int) -> bytes:
-    """Serialize a device directory: the encoded names, then the device numbers and row counts of all groups."""
-    return names + b"".join(pack_nested(encode_values(DataType.INT64, part, level)) for part in (devices, counts))
+from iotdb_cluster.storage.codecs.compression import decode_bytes
 
 
 def convert_whole_directory(

@@ -26,7 +26,6 @@ from iotdb_cluster.storage.chunk.multi_device_writer import (
 from iotdb_cluster.storage.chunk.page_filters import TextPages
 from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.chunk.summary_writer import SummaryWriter
-from iotdb_cluster.storage.chunk.whole_directory import encode_whole_directory, encode_whole_names
 from iotdb_cluster.storage.codecs.numbers import EncodingHints
 from iotdb_cluster.storage.disk.durable import SyncedWriter
 
@@ -56,6 +55,9 @@ class ChunkWriter:
     With `page_filters`, pages of strings get filters. `page_rows` limits the pages of devices that write often.
     """
 
+    version = layout.VERSIONS[-1]
+    _new_group = MultiDeviceWriter
+
     def __init__(
         self,
         files: FileSystem,
@@ -63,12 +65,10 @@ class ChunkWriter:
         level: int,
         page_rows: int,
         *,
-        version: int = layout.SUMMARIES_VERSION,
         ticks_per_second: int = 1_000,
         summary_zone: tzinfo = UTC,
         page_filters: bool = False,
     ) -> None:
-        self.version = version
         self.ticks_per_second = ticks_per_second  # the unit of the timestamps
         self._summary_zone = summary_zone
         self._long_pages = LongPages(page_rows, LONG_PAGE_SECONDS_MAX * ticks_per_second)
@@ -113,11 +113,11 @@ class ChunkWriter:
         group: MultiDeviceWriter | None = None
         for piece in slices:
             if group is not None and group.ends_before(piece):
-                self._multi_device_groups.append(group.finish(self.version))
+                self._multi_device_groups.append(group.finish())
                 group = None
             # A group is started only when there is a slice for it, because an empty one would have no time range.
             if group is None:
-                group = MultiDeviceWriter(
+                group = self._new_group(
                     self._out.append,
                     series,
                     self.level,
@@ -126,7 +126,6 @@ class ChunkWriter:
                     density,
                     self.text_pages,
                     self._long_pages,
-                    byte_codes=self.version >= layout.SUMMARIES_VERSION,
                 )
 
             if isinstance(piece, StoredDevices):
@@ -136,7 +135,7 @@ class ChunkWriter:
             yield
 
         if group is not None:
-            self._multi_device_groups.append(group.finish(self.version))
+            self._multi_device_groups.append(group.finish())
 
     def pad_to(self, size: int) -> None:
         """Extend the file to at least this size, with bytes that nothing refers to."""
@@ -144,8 +143,8 @@ class ChunkWriter:
 
     def _statistics_writer(
         self, series: Sequence[tuple[str, DataType]], with_summaries: bool, density: float
-    ) -> StatisticsWriter | None:
-        if with_summaries and self.version >= layout.SUMMARIES_VERSION:
+    ) -> StatisticsWriter:
+        if with_summaries:
             summaries = SummaryWriter(series, self.ticks_per_second, self._summary_zone, density, self._summary_hints)
             return StatisticsWriter(series, summaries)
         return StatisticsWriter(series, None)
@@ -159,12 +158,14 @@ class ChunkWriter:
         used = np.bincount(numbers, minlength=len(self._directory_names)) > 0
         names = self._directory_names if used.all() else list(compress(self._directory_names, used.tolist()))
         entries = (np.cumsum(used) - 1)[numbers], np.concatenate(counts)
-        if self.version >= layout.SUMMARIES_VERSION:
-            data, index = encode_directory(encode_names(names), *entries, list(map(len, devices)))
-        else:
-            data, index = encode_whole_directory(encode_whole_names(names), *entries, self.level), b""
+        data, index = self._encode_directory(names, *entries, list(map(len, devices)))
         head = layout.DIRECTORY.pack(len(records), self._out.append(data), len(data), crc32c(data))
         return head + b"".join([layout.MULTI_DEVICE_RECORD.pack(*record) for record in records]) + index
+
+    def _encode_directory(
+        self, names: Sequence[str], devices: Int64Array, counts: Int64Array, sizes: list[int]
+    ) -> tuple[bytes, bytes]:
+        return encode_directory(encode_names(names), devices, counts, sizes)
 
     def _encode_index(self) -> bytes:
         return layout.INDEX.pack(0, 0, 0) + self._write_directory()  # no row groups

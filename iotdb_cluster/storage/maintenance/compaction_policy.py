@@ -57,8 +57,7 @@ class Conditions(NamedTuple):
     options: StoreOptions
     now_ms: float  # from any monotonic clock
     room_bytes: float  # disk space that a consolidation may use
-    first_open_partition: float  # earlier time partitions are finished
-    writes_latest_version: bool  # if not, a consolidated file would have to be converted later
+    current_partition: float  # earlier time partitions are finished
 
 
 class CompactionInput(NamedTuple):
@@ -209,18 +208,18 @@ def _has_room(shard: Shard, files: Sequence[ShardFile], conditions: Conditions) 
     return size <= conditions.room_bytes
 
 
-def is_scattered(shard: Shard, first_open_partition: float) -> bool:
+def is_scattered(shard: Shard, current_partition: float) -> bool:
     """Return whether a grown shard is in shared files, or in overlapping files of a finished partition.
 
     A load that goes device by device leaves it like that, and a restore would have to decode its rows.
     """
-    is_finished = key_partition(shard.id.shard_key) < first_open_partition
+    is_finished = key_partition(shard.id.shard_key) < current_partition
     return bool(outgrown_run(shard)) or (is_finished and has_grown(shard) and not overlap_only_slightly(shard.files))
 
 
 def _choose_for_backup(shard: Shard, conditions: Conditions) -> CompactionInput | None:
     """Choose the work on a scattered shard that would otherwise wait for the end of its load."""
-    if not is_scattered(shard, conditions.first_open_partition):
+    if not is_scattered(shard, conditions.current_partition):
         return None
     merge = _choose_consolidation(shard, conditions) if _is_finished(shard, conditions) else None
     return merge or _choose_separation(shard, conditions)
@@ -246,7 +245,7 @@ def first_merge(files: list[ShardFile]) -> CompactionInput:
 
 
 def _is_finished(shard: Shard, conditions: Conditions) -> bool:
-    return key_partition(shard.id.shard_key) < conditions.first_open_partition
+    return key_partition(shard.id.shard_key) < conditions.current_partition
 
 
 def _backoff(shard: Shard) -> float:
@@ -255,7 +254,7 @@ def _backoff(shard: Shard) -> float:
 
 def _consolidation_runs(shard: Shard, conditions: Conditions) -> list[list[ShardFile]]:
     """Return the runs of files that should each become one file, as far as the disk has room."""
-    if any(shard.outdated.values()) and conditions.writes_latest_version:
+    if any(shard.outdated.values()):
         return []  # their conversion merges them, at its own rate
     bytes_max = min(conditions.options.compaction_bytes_max, conditions.room_bytes)
     if outgrown_run(shard) and not _has_room(shard, parts_of(shard), conditions):
@@ -263,7 +262,7 @@ def _consolidation_runs(shard: Shard, conditions: Conditions) -> list[list[Shard
     if conditions.room_bytes < total_bytes(shard.files):
         shard.activity.due_ms = min(shard.activity.due_ms, conditions.now_ms + IDLE_MS)
     # Thousands of small tables that are idle between their writes would each cost a job for every flush.
-    if conditions.writes_latest_version and (_is_finished(shard, conditions) or not is_small(shard)):
+    if _is_finished(shard, conditions) or not is_small(shard):
         return [run for run in bounded_runs(shard.files, bytes_max) if len(run) > 1]
     return list(filter(None, [overlapping_run(shard.files, bytes_max)]))
 
@@ -323,7 +322,7 @@ def _choose_when_idle(shard: Shard, oldest: ShardFile, conditions: Conditions) -
         chosen = CompactionInput(list(shard.files), sparse=True)
         wait_ms = IDLE_MS
     else:
-        awaits_end = conditions.writes_latest_version and len(shard.files) > 1 and not _is_finished(shard, conditions)
+        awaits_end = len(shard.files) > 1 and not _is_finished(shard, conditions)
         shard.is_compacted = shard.activity.due_ms == math.inf and not awaits_end
         return None
     return chosen if shard.activity.is_idle_for(wait_ms, conditions.now_ms) else None

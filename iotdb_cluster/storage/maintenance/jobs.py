@@ -36,12 +36,10 @@ class JobStore(Protocol):
     options: StoreOptions
     cache: FileCache
     shared: SharedFiles
-    file_version: int
     ticks_per_second: int
     summary_zone: tzinfo
+    current_partition: float
 
-    @property
-    def first_open_partition(self) -> float: ...
     def flush_finished(self, shard: Shard, upto: SealedMemtable) -> None: ...
     def compaction_finished(self, shard: Shard, old: Sequence[ShardFile], new: ShardFile | None) -> None: ...
     def discard(self, path: str) -> None: ...
@@ -90,7 +88,6 @@ def write_files(
     """Write several chunk files at the same time, each as `write_file` does. A failure discards all of them."""
     new_writer = partial(
         ChunkWriter,
-        version=store.file_version,
         ticks_per_second=store.ticks_per_second,
         summary_zone=store.summary_zone,
         page_filters=True,
@@ -223,7 +220,7 @@ class FlushJob(_FileJob):
         sealed.has_job = True
         # The files of a load into a finished partition are merged as soon as it ends, so their size matters little.
         is_interim = (
-            key_partition(shard.id.shard_key) < store.first_open_partition
+            key_partition(shard.id.shard_key) < store.current_partition
             and sealed.memtable.bytes >= INTERIM_MEMTABLE_BYTES_MIN
             and len(shard.files) + len(shard.sealed) > 1
         )

@@ -10,7 +10,6 @@ import numpy as np
 
 from iotdb_cluster.common.columns import Int64Array
 from iotdb_cluster.common.tunables import tunable
-from iotdb_cluster.storage.chunk.layout import SUMMARIES_VERSION
 from iotdb_cluster.storage.chunk.multi_device_writer import DeviceSlice
 from iotdb_cluster.storage.chunk.stored_devices import StoredDevices
 from iotdb_cluster.storage.chunk.summary_writer import are_summaries_worthwhile
@@ -51,7 +50,7 @@ def rewrite(
             done = begin + len(stored.devices)
         yield from merged(group, group.positions[done:])
 
-    may_copy = on_rows is None and writer.version >= SUMMARIES_VERSION
+    may_copy = on_rows is None
     row_counts = inventory.row_counts()
     for group, with_summaries in _divide_by_rate(inventory.groups(), row_counts):
         untouched = untouched_devices(group, writer.level, with_summaries=with_summaries) if may_copy else []

@@ -59,10 +59,7 @@ class ScheduledStore(JobStore, Protocol):
 
     corrupt: dict[ShardId, str]
     shared_shards_min: int
-    current_partition: float
 
-    @property
-    def writes_latest_version(self) -> bool: ...
     def shards_of(self, database_id: int) -> list[ShardId]: ...
     def may_compact(self, shard: Shard) -> bool: ...
     def pin_for_job(self, shard: Shard, files: Sequence[ShardFile]) -> ShardReader: ...
@@ -112,7 +109,7 @@ class CompactionScheduler:
     @property
     def outdated_bytes(self) -> int:
         """The size of the surveyed files that await conversion to the latest version."""
-        return self.backlog.outdated.bytes if self._store.writes_latest_version else 0
+        return self.backlog.outdated.bytes
 
     def newest_outdated_partition(self) -> float:
         """Return the latest time partition that awaits conversion, or minus infinity."""
@@ -143,10 +140,8 @@ class CompactionScheduler:
         """
         self._note_shrunk_files()
         has_unwoken = self._stranded.wake(now_ms)
-        conditions = Conditions(
-            self._store.options, now_ms, room_bytes, self._store.first_open_partition, self._store.writes_latest_version
-        )
-        settings = self._store.shared_shards_min, self._store.current_partition, self._store.file_version
+        conditions = Conditions(self._store.options, now_ms, room_bytes, self._store.current_partition)
+        settings = self._store.shared_shards_min, self._store.current_partition
         if self._postponed_under != settings:
             self._postponed_under = settings
             self.backlog.make_all_due()
@@ -303,7 +298,7 @@ class CompactionScheduler:
     def hasten_for_backup(self, shard_id: ShardId) -> None:
         """Let compaction merge a shard without its usual wait, if its present files would be slow to restore."""
         shard = self._shards.unpacked.get(shard_id)
-        if shard is not None and is_scattered(shard, self._store.first_open_partition):
+        if shard is not None and is_scattered(shard, self._store.current_partition):
             shard.delays_backup = True
             shard.mark_changed()
 

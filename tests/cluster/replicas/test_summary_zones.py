@@ -29,7 +29,7 @@ class ZonedTrial(Trial):
 def test_the_key_overrides_the_zone_of_the_machine(configured: str, used: str) -> None:
     store = SimpleNamespace()
     settings = load([], {"summary_time_zone": configured}, "/home").settings
-    set_file_format(store, None, settings, SimpleNamespace(time_zone="Asia/Tokyo"))
+    set_file_format(store, settings, SimpleNamespace(time_zone="Asia/Tokyo"))
     assert store.summary_zone == zone_info(used)
 
 
