@@ -18,9 +18,8 @@ Every release supports a level. The level of a cluster is the highest one that a
 11. Release 0.9.0: alerts, undo, the backup schedule, backups in sections and the last readings of views.
 12. Release 0.10.0: the flags of that level in `FEATURE_LEVELS`.
 
-`FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster, and
-remains for one of two reasons. It changes how a meta command is applied, and old logs must replay to the same state.
-Or it holds back a background task, which starts before a full restart has raised the level.
+`FEATURE_LEVELS` gives each flag its level. A flag at or below `PREVIOUS_LEVEL` is true in every running cluster. It
+remains only if it changes how a meta command is applied, because old logs must replay to the same state.
 """
 
 from __future__ import annotations
@@ -39,17 +38,10 @@ class Features(NamedTuple):
     atomic_ttl_rules: bool  # a TTL command that exceeds the rule limit adds none of its rules
     expiry_grace: bool  # shortened TTLs and clock steps erase points only after a grace period
     line_sources: bool  # the catalog records retention policies and the exact names of line protocol
-    suspect_windows: bool  # a materialized view records the windows that 0.6.0 may have miscomputed
-    link_selections: bool  # links record what their statements select, and centers hold deletes without such a record
     column_bindings: bool  # a center records the columns of each site, and counts their renames
     repeatable_revokes: bool  # revoking a grouped privilege that is not granted succeeds
-    cluster_id: bool  # the meta group stores a random identity of the cluster
-    shard_spills: bool  # the changes to a corrupt shard can leave the log, and replicas salvage it together
     exclusive_restores: bool  # clients cannot write until a full restore is complete
-    changes_by_device: bool  # the trackers of materialized views record which devices have changed
     earlier_labels: bool  # a table records the earlier names of its tags and attributes
-    kept_readings: bool  # a view with counters has a table of last readings, and records the rows that have stalled
-    link_site_tags: bool  # a link records the column in which its center stores the site's name
     backup_histories: bool  # a cluster records each snapshot in advance, and so recognizes those of its copies
     kept_payloads: bool  # the payloads of MQTT messages that no replay can store are kept too
     saved_packet_ids: bool  # a persistent MQTT session records its QoS 2 messages until PUBREL
@@ -78,17 +70,10 @@ FEATURE_LEVELS: Final = {
     "atomic_ttl_rules": 6,
     "expiry_grace": 7,
     "line_sources": 6,
-    "suspect_windows": 9,
-    "link_selections": 9,
     "column_bindings": 9,
     "repeatable_revokes": 9,
-    "cluster_id": 9,
-    "shard_spills": 9,
     "exclusive_restores": 10,
-    "changes_by_device": 10,
     "earlier_labels": 10,
-    "kept_readings": 11,
-    "link_site_tags": 11,
     "backup_histories": 12,
     "kept_payloads": 12,
     "saved_packet_ids": 12,

@@ -463,9 +463,7 @@ class Checkpointer:
         if data.store.is_repairing:
             return False
         if data.number not in self._node.driver.groups:
-            return True  # a forced recovery discards the log, and its dead node may hold back the cluster level
-        if not self._node.meta.state.features.shard_spills:
-            return False
+            return True  # a forced recovery discards the log
         held_bytes = sum(map(data.store.shard_memory, list(data.store.corrupt)))
         bytes_max = min(IDLE_FLUSH_BYTES_MIN, self._node.settings.memtable_flush_bytes)
         if held_bytes > (0 if self._is_memory_low() else bytes_max):

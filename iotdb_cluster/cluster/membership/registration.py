@@ -94,9 +94,9 @@ class Registration:
         return info.labels if info.name == address.name else Domain()
 
     async def identify_cluster(self) -> None:
-        """As the leader of the meta group, give the cluster its identity once all members support that."""
+        """As the leader of the meta group, give the cluster its identity, unless it has one."""
         meta = self._node.meta
-        if meta.leads and meta.state.features.cluster_id and not meta.state.cluster.id:
+        if meta.leads and not meta.state.cluster.id:
             # An identity whose entry was lost is used again, since other members may know it too.
             cluster_id = self._known_nodes.cluster_id or self._node.world.random.randbytes(CLUSTER_ID_BYTES).hex()
             await meta.propose(commands.IdentifyCluster(cluster_id), self._node.deadline(STEP_TIMEOUT_MS))

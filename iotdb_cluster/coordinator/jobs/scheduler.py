@@ -9,6 +9,7 @@ from iotdb_cluster.cluster.replicas import NodeContext, leader_replica
 from iotdb_cluster.cluster.transport import Deadline
 from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.common.findings import Finding
+from iotdb_cluster.compat.upgrades import needs_full_restart
 from iotdb_cluster.coordinator.read.remote_cursors import QueryInterrupted
 from iotdb_cluster.dialects.write_outcomes import WriteOutcome, outcome_of
 from iotdb_cluster.meta import META_GROUP
@@ -61,8 +62,12 @@ class JobScheduler:
 
     @property
     def may_read(self) -> bool:
-        """Whether the jobs that write no rows may run on this node now."""
-        return self._node.meta.leads and not self._node.meta.state.restoring
+        """Whether the jobs that write no rows may run on this node now.
+
+        After a full restart they wait until a registration has raised the level, so they need no flags of older levels.
+        """
+        state = self._node.meta.state
+        return self._node.meta.leads and not state.restoring and not needs_full_restart(state)
 
     async def require_leadership(self, deadline: Deadline) -> None:
         """Raise CallerError unless this node leads the meta group, and then start the jobs that are due."""

@@ -145,8 +145,9 @@ class CenterConnection:
         if self._connection not in (None, link.accepted):  # the work in progress belongs to another history
             raise LinkSuperseded
         precision = node.settings.timestamp_precision
-        wants_site_tag = node.meta.state.features.link_site_tags
-        hello = messages.Hello(HIGHEST_VERSION, link.identity, link.accepted, link.offered, precision, wants_site_tag)
+        hello = messages.Hello(
+            HIGHEST_VERSION, link.identity, link.accepted, link.offered, precision, wants_site_tag=True
+        )
         try:
             response, elapsed_ms = await self._post(messages.encode(hello, messages.VERSION_1), HELLO_TIMEOUT_MS)
             welcome = _expected_response(hello, response, Welcome)
@@ -159,7 +160,7 @@ class CenterConnection:
         if not messages.VERSION_1 <= welcome.version <= hello.version:
             raise ChannelError("the center has chosen a version of messages that was not offered", is_lasting=True)
         # Of two leaders that offered the same token, only one may use it.
-        site_tag = welcome.site_tag if wants_site_tag and welcome.site_tag else UNSET
+        site_tag = welcome.site_tag or UNSET
         confirmation = commands.ConfirmConnection(link.id, welcome.connection, site_tag)
         if not await node.meta.propose(confirmation, node.write_deadline()):
             raise LinkSuperseded

@@ -41,8 +41,6 @@ class LinkJobs:
         self._node.calls.serve(LINK_STATUS, self._serve_status)
 
     def _jobs(self) -> list[RecurringJob]:
-        if not self._node.meta.state.features.link_selections:  # a full restart has not raised the level yet
-            return []
         links = {link.id: link for link in self._node.meta.state.links.all()}
         running = links if self._scheduler.may_read else {}
         oldest_ms = self._node.world.clock.monotonic_ms() - WAITER_LEASE_MS

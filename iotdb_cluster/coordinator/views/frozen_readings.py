@@ -43,7 +43,7 @@ class FrozenReadings:
     async def define(self) -> None:
         """Create, change or drop the table of last readings if the query needs that, and raise `RefreshSuperseded`."""
         node, binding, plan = self._node, self._writer.binding, self._reads.plan
-        if node.meta.state.features.kept_readings and not is_defined_for(plan, binding.internal_table):
+        if not is_defined_for(plan, binding.internal_table):
             change = DefineInternalTable(binding.table.database, binding.table.id, reading_columns(plan))
             await change_catalog(node, change, node.write_deadline())
             await node.meta.settle(node.write_deadline())

@@ -44,7 +44,7 @@ async def update_stalled(node: NodeContext, view: Table, added: Intervals, remov
     """Add and remove windows that have a stalled row. Nothing is logged if that changes nothing."""
     recorded = current_derived_table(node.meta.state, view.database, view.id)[1].stalled or ()
     change = RecordStalled(view.database, view.id, subtract(added, recorded), intersect([removed, recorded]))
-    if (change.added or change.removed) and node.meta.state.features.kept_readings:
+    if change.added or change.removed:
         await change_catalog(node, change, node.write_deadline())
 
 

@@ -152,7 +152,7 @@ class DerivedTableJobs:
             stale_since_ms = view.derivation.stale_since_ms if view.derivation else None
             progress = self.progress.get(view.id) or RefreshProgress(view, stale_since_ms or self._clock.wall_ms())
             current[view.id], progress.table = progress, view
-            if progress.failure is None and needs_assessment(self._node, view):  # it must not pass as current meanwhile
+            if progress.failure is None and needs_assessment(view):  # it must not pass as current meanwhile
                 progress.completed = 0
                 progress.due_ms = 0
             if progress.timely_ms == math.inf or not self._services.scheduler.is_active:

@@ -25,15 +25,15 @@ def suspect_windows(node: NodeContext, view: Table) -> Intervals:
     return current_derived_table(node.meta.state, view.database, view.id)[1].suspect or ()
 
 
-def needs_assessment(node: NodeContext, view: Table) -> bool:
-    return view.derivation is not None and view.derivation.suspect is UNSET and node.meta.state.features.suspect_windows
+def needs_assessment(view: Table) -> bool:
+    return view.derivation is not None and view.derivation.suspect is UNSET
 
 
 async def assess_view(services: RefreshServices, view: Table) -> None:
     """Decide once, when no node runs 0.6.0 any more, whether the windows of an older view are suspect."""
     node = services.node
     view, _ = current_derived_table(node.meta.state, view.database, view.id)
-    if not needs_assessment(node, view):
+    if not needs_assessment(view):
         return
     queries = [item.derivation.query for item in refresh_order(node, view) if item.derivation is not None]
 

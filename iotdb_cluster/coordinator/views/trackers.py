@@ -83,7 +83,7 @@ class TrackerClient:
         """Claim the pending changes."""
         state = self._node.meta.state
         step = min(from_ms(STEP_MS, self._node.settings.timestamp_precision), source.width // STEPS_PER_CELL_MIN)
-        body = ClaimChanges(source, max(1, step) if state.features.changes_by_device else 0)
+        body = ClaimChanges(source, max(1, step))
         groups = [group.id for group in state.groups]
         trackers = await gather_all(self._propose(group, body) for group in groups)
         return ViewClaim(dict(zip(groups, trackers, strict=True)))

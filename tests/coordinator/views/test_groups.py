@@ -7,11 +7,10 @@ import pytest
 
 from iotdb_cluster.common.errors import OutcomeUnknown
 from iotdb_cluster.coordinator.jobs.time_shares import SharedClock, fair_share
-from iotdb_cluster.coordinator.views import parts, ranges
+from iotdb_cluster.coordinator.views import parts, ranges, trackers
 from iotdb_cluster.coordinator.views.reads import RollupReads
 from iotdb_cluster.coordinator.views.trackers import TrackerClient
-from iotdb_cluster.meta import MetaState
-from iotdb_cluster.meta.levels import ALL_FEATURES
+from iotdb_cluster.data.change_tracking import ClaimChanges
 from tests.coordinator.views.support import (
     CREATE_HOURLY,
     HOUR,
@@ -122,7 +121,7 @@ def test_devices_of_the_tree_are_selected_by_their_levels(trial: Trial, sql: Sql
 def test_view_continues_without_a_fill_when_devices_begin_to_be_tracked(
     trial: Trial, sql: SqlSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(MetaState, "features", ALL_FEATURES._replace(changes_by_device=False))
+    monkeypatch.setattr(trackers, "ClaimChanges", lambda source, _: ClaimChanges(source, 0))  # as release 0.7.0 claims
     insert(sql, [(week * WEEK, meter, 1) for week in range(3) for meter in "ab"])
     sql(CREATE_HOURLY)
     refreshed(sql)

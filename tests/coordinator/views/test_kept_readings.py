@@ -6,8 +6,9 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.meta.levels import features_at
+from iotdb_cluster.coordinator.views import frozen_readings, gaps
 from iotdb_cluster.tables.catalog import Table
+from iotdb_cluster.tables.changes import RecordStalled
 from tests.coordinator.views.support import (
     DAY,
     HOUR,
@@ -39,8 +40,12 @@ def internal_tables(trial: Trial) -> list[Table]:
 
 
 @contextmanager
-def earlier_release(trial: Trial) -> Iterator[None]:
-    with patch.object(type(trial.state()), "features", features_at(10)):
+def earlier_release() -> Iterator[None]:
+    """Keep views from defining their table of last readings, and from recording stalled rows."""
+    with (
+        patch.object(frozen_readings, "is_defined_for", return_value=True),
+        patch.object(gaps, "RecordStalled", lambda database, view, *_: RecordStalled(database, view, (), ())),
+    ):
         yield
 
 
@@ -198,7 +203,7 @@ def test_reading_outlives_its_source_row_by_the_ttl_of_the_view(trial: Trial, sq
 
 
 def test_upgraded_view_keeps_the_readings_that_its_source_still_has(trial: Trial, sql: SqlSession) -> None:
-    with earlier_release(trial):
+    with earlier_release():
         insert(sql, [(0, "a", 10), (HOUR, "b", 10)])
         sql(CREATE_ENERGY)
         sql(f"ALTER MATERIALIZED VIEW hourly FREEZE BEFORE {HOUR}")
@@ -213,7 +218,7 @@ def test_upgraded_view_keeps_the_readings_that_its_source_still_has(trial: Trial
 def test_row_that_an_earlier_release_has_stopped_is_a_gap(
     trial: Trial, sql: SqlSession, repair: str, energy: int
 ) -> None:
-    with earlier_release(trial):
+    with earlier_release():
         insert(sql, [(0, "a", 110), (HOUR, "a", 120)])
         sql(CREATE_ENERGY)
         purge(sql, HOUR)
