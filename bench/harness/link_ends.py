@@ -100,9 +100,8 @@ class Node:
 class Network(ExitStack):
     """A center, and the edges and relays that are added to it. They stop at the end of a `with` block."""
 
-    def __init__(self, center_checkout: Path | None = None) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self._center_checkout = center_checkout
         self._nodes: list[Node] = []
         self._sites = 0
 
@@ -110,7 +109,7 @@ class Network(ExitStack):
         with ExitStack() as stack:
             keys = make_certificate(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="iotdb-bench-"))))
             self._certificate = keys["rpc_tls_certificate"]
-            self.center = Node(stack, "fleet", checkout=self._center_checkout, rpc_tls_optional="true", **keys)
+            self.center = Node(stack, "fleet", rpc_tls_optional="true", **keys)
             self.push(stack.pop_all())
         self._nodes.append(self.center)
         return self

@@ -1,4 +1,4 @@
-"""Links between real nodes of this release and of 0.6.0, the first release with links, in both directions."""
+"""A link from a real edge of 0.6.0, the first release with links, to a center of this release."""
 
 import time
 from collections.abc import Callable
@@ -29,14 +29,12 @@ def wait_for(condition: Callable[[], bool]) -> None:
         time.sleep(0.1)
 
 
-@pytest.mark.parametrize("old_end", ["edge", "center"])
-def test_rows_corrections_and_verifications_pass_between_releases(old_end: str, tmp_path: Path) -> None:
-    checkouts = {old_end: extract(FIRST_RELEASE, tmp_path)}
+def test_rows_corrections_and_verifications_pass_between_releases(tmp_path: Path) -> None:
     meters = Meters(20, seed=1)
     first_ms = now_ms() - 3_600_000
-    with Network(checkouts.get("center")) as network:
+    with Network() as network:
         center = network.center
-        edge = network.edge(checkouts.get("edge"))
+        edge = network.edge(extract(FIRST_RELEASE, tmp_path))
         relay = network.relay()
 
         def assert_equal(rows: int) -> None:
@@ -60,15 +58,13 @@ def test_rows_corrections_and_verifications_pass_between_releases(old_end: str, 
         assert_equal(10_020)
 
         edge.sql(f"DELETE FROM meters WHERE time < {first_ms + 10_000}")
-        if old_end == "edge":  # it cannot say which rows its statement selected
-            with pytest.raises(RequestFailed, match="holds the deletion of 200 rows"):
-                edge.sql(f"FLUSH LINK {site}")
-            assert center.count("meters") == 10_020
-            center.sql(f"ALTER SITE {site} ACCEPT DELETES")
+        with pytest.raises(RequestFailed, match="holds the deletion of 200 rows"):
+            edge.sql(f"FLUSH LINK {site}")  # it cannot say which rows its statement selected
+        assert center.count("meters") == 10_020
+        center.sql(f"ALTER SITE {site} ACCEPT DELETES")
         assert_equal(9_820)
 
         center.sql("DROP TABLE meters")
-        if old_end == "edge":
-            assert center.sql("SHOW SITES")["state"].tolist() == [b"CATCHING_UP"]
+        assert center.sql("SHOW SITES")["state"].tolist() == [b"CATCHING_UP"]
         assert_equal(9_820)
         network.check(edge, site)

@@ -71,7 +71,6 @@ class TableVerification(PeerMessage, frozen=True):
     kept: int
     changing: Intervals
     error: str | None
-    has_uncounted_rows: bool = False  # a center of release 0.6.0 may have kept deleted rows, and cannot count them
 
 
 class AwaitLink(PeerMessage, frozen=True):

@@ -140,7 +140,7 @@ class Comparer:
         await table.confirm_read()
         # Time in which the edge has no rows matters only where the center must have none either.
         starts = [] if first_row is None else [first_row]
-        if mode.counts_surplus and (first_complete := table.first_complete()) <= high:
+        if mode.counts_surplus and (first_complete := table.first_unexpired()) <= high:
             starts.append(max(low, first_complete))
         if first_row is not None:
             high = min(high, (first_row // interval + queue.partitions) * interval - 1)
@@ -164,7 +164,7 @@ class Comparer:
         if mode.written is not None:
             rows = await node.world.workers.run(mode.written.narrow, mapping, piece, rows, pool=Pool.LONG)
         # This must follow the read, because expiry may have erased rows during it.
-        complete_from = INT64_MIN if piece.of_attributes else table.first_complete()
+        complete_from = INT64_MIN if piece.of_attributes else table.first_unexpired()
         counts_surplus = mode.counts_surplus and complete_from <= piece.high
         if not (len(rows) or counts_surplus):
             return Compared(piece, 0, Repaired(), 0)
@@ -201,7 +201,7 @@ class Comparer:
         return outcome
 
     async def _scope(self, table: DeclaredTable, mapping: TableMapping, piece: Slice, mode: Mode) -> Scope | None:
-        if mode.deleted is None or not table.has_scopes:
+        if mode.deleted is None:
             return None
         bytes_max = self._connection.sizes.preferred_bytes
         scope = await self._node.world.workers.run(mode.deleted.scope, mapping, piece, bytes_max, pool=Pool.LONG)

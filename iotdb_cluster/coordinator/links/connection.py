@@ -81,7 +81,7 @@ class CenterConnection:
         self._connection: Connection | None = None
         self.precision = node.settings.timestamp_precision
         self.time_factor = 1  # converts this cluster's timestamps to the center's
-        self.version = messages.VERSION_1  # of the messages; it does not change after the first `open`
+        self.version = HIGHEST_VERSION  # of the messages
         self.opened_ms = self._clock.monotonic_ms()
         self.sizes = sizes
         self.bundler = Bundler(sizes, self._send_bundle)
@@ -157,17 +157,18 @@ class CenterConnection:
             raise LinkSuperseded from None
         if welcome.connection.token != link.offered or PER_MS[welcome.precision] < PER_MS[precision]:
             raise ChannelError("the center has accepted another connection than the offered one", is_lasting=True)
-        if not messages.VERSION_1 <= welcome.version <= hello.version:
+        if welcome.version < hello.version:
+            raise ChannelError("the center runs a release before 0.7.0: upgrade it", is_lasting=True)
+        if welcome.version > hello.version:
             raise ChannelError("the center has chosen a version of messages that was not offered", is_lasting=True)
         # Of two leaders that offered the same token, only one may use it.
         site_tag = welcome.site_tag or UNSET
         confirmation = commands.ConfirmConnection(link.id, welcome.connection, site_tag)
         if not await node.meta.propose(confirmation, node.write_deadline()):
             raise LinkSuperseded
-        if self._connection is not None and (welcome.version, welcome.precision) != (self.version, self.precision):
-            raise LinkSuperseded  # the declarations and the work in progress depend on both
+        if self._connection is not None and welcome.precision != self.precision:
+            raise LinkSuperseded  # the declarations and the work in progress depend on it
         self._connection = welcome.connection
-        self.version = welcome.version
         self.precision = welcome.precision
         self.time_factor = PER_MS[welcome.precision] // PER_MS[precision]
         self.opened_ms = self._clock.monotonic_ms()
@@ -191,7 +192,7 @@ class CenterConnection:
         return _expected_response(request, response, expected), size
 
     async def _send_bundle(self, requests: Sequence[Compare | Repair]) -> Sequence[Response]:
-        if len(requests) == 1 or self.version < messages.VERSION_2:
+        if len(requests) == 1:
             response, _ = await self._deliver(requests[0])
             return [response]
         bundled, _ = await self.request(messages.Bundle(self.token, tuple(requests)), messages.Bundled)

@@ -21,7 +21,6 @@ from iotdb_cluster.coordinator.links.kept_rows import kept_findings
 from iotdb_cluster.coordinator.links.trackers import LinkTrackers, complete_from
 from iotdb_cluster.data.link_tracking import TrackedTable
 from iotdb_cluster.links.messages import (
-    VERSION_2,
     Declaration,
     Declarations,
     Declare,
@@ -207,11 +206,6 @@ class DeclaredTable:
         """The table's declared origin, and the version of the center's copy."""
         return self._origin, self._record.center_version
 
-    @property
-    def has_scopes(self) -> bool:
-        """Whether the center limits removals to a `Scope`."""
-        return self._connection.version >= VERSION_2
-
     async def _change_copy(self, command: commands.CopyCommand) -> None:
         await self._node.meta.propose(command, self._node.write_deadline())
         await self._connection.confirm()
@@ -281,12 +275,6 @@ class DeclaredTable:
     def first_unexpired(self) -> int:
         """Return the earliest time at which either end still has the rows of some device."""
         return max(self._scaled(self._cutoffs().earliest), self.first_wanted())
-
-    def first_complete(self) -> int:
-        """Return the time from which the center looks for surplus rows. Without a scope, it holds for all devices."""
-        if self.has_scopes:
-            return self.first_unexpired()
-        return max(self.horizon, self.source_horizon, self._scaled(self._cutoffs().latest), self.first_wanted())
 
     def limited(self, mapping: TableMapping, scope: Scope) -> Scope:
         """Return a scope of rows with the horizon of the table's sources, and the times at which its devices expire."""

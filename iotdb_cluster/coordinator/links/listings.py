@@ -140,7 +140,7 @@ def _verdict(table: TableVerification, precision: str) -> str:
     if table.surplus or table.kept:
         return "DIFFERENT"
     skipped = sum(high - low + 1 for low, high in table.changing)
-    if table.has_uncounted_rows or skipped > (NOT_COMPARED_MS_MAX * PER_MS[precision] if table.rows else 0):
+    if skipped > (NOT_COMPARED_MS_MAX * PER_MS[precision] if table.rows else 0):
         return "INCOMPLETE"
     return "REPAIRED" if table.repaired else "EQUAL"
 

@@ -8,15 +8,14 @@ from dataclasses import dataclass, field
 
 from iotdb_cluster.cluster.replicas import NodeContext
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
-from iotdb_cluster.common.time_ranges import Intervals, intersect, subtract, unite
+from iotdb_cluster.common.time_ranges import intersect, unite
 from iotdb_cluster.coordinator.links.comparison import Compared, Comparer, Mode, SliceQueue
 from iotdb_cluster.coordinator.links.connection import CenterConnection
 from iotdb_cluster.coordinator.links.linked_table import DeclaredTable
 from iotdb_cluster.coordinator.links.progress import TableProgress
 from iotdb_cluster.coordinator.links.selected_cells import SelectedCells, SelectionSet, device_slices
-from iotdb_cluster.coordinator.links.unscoped_deletes import plan_unscoped
 from iotdb_cluster.data.link_tracking import NO_CHANGES, TableChanges
-from iotdb_cluster.links.messages import VERSION_2, Announce, Decision, Repaired
+from iotdb_cluster.links.messages import Announce, Decision, Repaired
 from iotdb_cluster.links.rows import TableMapping
 from iotdb_cluster.links.slices import PARTS_MAX, Slice
 from iotdb_cluster.runtime.world import Pool
@@ -25,7 +24,6 @@ logger = logging.getLogger(__name__)
 
 PAUSE_PER_COUNT = 10  # times the duration of a count, before held deletes are counted again
 RECOUNT_MS_MIN = 60_000
-_UPGRADE_ADVICE = "release 0.6.0 could also remove other rows, so upgrade both ends, or delete the rows at the center"
 
 
 @dataclass(slots=True)
@@ -36,11 +34,8 @@ class _Count:
     horizons: tuple[int, int]  # of the table and of its sources; the count is void if either moves
     versions: tuple[str, str]  # of the table at both ends; unless one changes, only a rejection moves a horizon
     began_ms: float
-    selected: SelectionSet | None = None  # None in version 1 of the messages
+    selected: SelectionSet
     uncounted: SliceQueue = field(default_factory=SliceQueue)
-    choices: list[tuple[Slice, ...]] = field(default_factory=list)  # in version 1, as in `UnscopedPlan`
-    deferred: TableChanges = NO_CHANGES  # the same; `uncounted` then has their times
-    deferred_rows: int = 0
     surplus: SliceQueue = field(default_factory=SliceQueue)  # where `rows` are left to remove
     rows: int = 0
     newest: int = INT64_MIN
@@ -77,7 +72,6 @@ class Removal:
         self._sources = sources
         self._waiting = NO_CHANGES  # recorded since the count began
         self._count: _Count | None = None
-        self._deferred = NO_CHANGES  # they need version 2 of the messages, and join each count
         self._has_asked = False  # in this round
         self._recount_ms = 0.0
         self.held_rows = 0
@@ -85,7 +79,7 @@ class Removal:
 
     @property
     def outstanding(self) -> TableChanges:
-        return self._waiting | self._deferred | (self._count.deletes if self._count else NO_CHANGES)
+        return self._waiting | (self._count.deletes if self._count else NO_CHANGES)
 
     @property
     def has_work(self) -> bool:
@@ -108,8 +102,6 @@ class Removal:
             # Unproven rows may have been sorted out at the center.
             if self._has_asked and is_due and (count.is_outdated or count.is_unproven):
                 count.is_recount_due = True
-        elif is_due:
-            self._waiting |= self._deferred
         self._has_asked = False
 
     def _start_again(self) -> None:
@@ -124,8 +116,8 @@ class Removal:
     async def step(self) -> Compared | None:
         mapping = await self._table.declare()
         count = self._count = self._count or await self._begin_count(mapping)
-        if count.uncounted or count.choices:
-            compared = await (self._count_choice(count) if count.choices else self._count_slice(count))
+        if count.uncounted:
+            compared = await self._count_slice(count)
             now_ms = self._clock.monotonic_ms()
             self._recount_ms = now_ms + max(RECOUNT_MS_MIN, PAUSE_PER_COUNT * (now_ms - count.began_ms))
             return compared
@@ -134,45 +126,33 @@ class Removal:
         elif count.surplus:
             return await self._remove(count)
         if count.is_allowed and not count.surplus:
-            self._finish(count)
+            self._finish()
         return None
 
     async def _begin_count(self, mapping: TableMapping) -> _Count:
         table = self._table
         await table.confirm_read()  # the mapping must have every column that the deletes name
         deletes = self.outstanding
-        count = _Count(deletes, self._horizons(), table.versions, self._clock.monotonic_ms())
-        times: Intervals
-        if self._connection.version >= VERSION_2:
-            count.selected = SelectionSet(deletes.selections, table.center_ranges(deletes.deleted))
-            cells = await self._workers.run(count.selected.cells, mapping, pool=Pool.LONG)
-            times = unite([cells.times, count.selected.unspecified])
-            if not deletes.deleted and (slices := await self._device_slices(cells)):
-                count.uncounted.slices = slices
-                times = ()
+        selected = SelectionSet(deletes.selections, table.center_ranges(deletes.deleted))
+        count = _Count(deletes, self._horizons(), table.versions, self._clock.monotonic_ms(), selected)
+        cells = await self._workers.run(selected.cells, mapping, pool=Pool.LONG)
+        if not deletes.deleted and (slices := await self._device_slices(cells)):
+            count.uncounted.slices = slices
         else:
-            first = table.first_complete()
-            plan = await self._workers.run(plan_unscoped, mapping, deletes, first, pool=Pool.LONG)
-            count.choices = plan.choices
-            count.deferred = plan.deferred
-            times = table.center_ranges(plan.deferred.times)
-            unexpired = intersect([unite([times, plan.times]), ((table.first_unexpired(), INT64_MAX),)])
-            await table.record_kept(deletes=subtract(unexpired, ((first, INT64_MAX),)))
-        count.uncounted.add(intersect([times, ((table.first_complete(), INT64_MAX),)]))
-        self._waiting = self._deferred = NO_CHANGES
+            times = unite([cells.times, selected.unspecified])
+            count.uncounted.add(intersect([times, ((table.first_unexpired(), INT64_MAX),)]))
+        self._waiting = NO_CHANGES
         return count
 
     async def _device_slices(self, cells: SelectedCells) -> list[Slice] | None:
         """Return slices of only the deleted devices, if one time range has all deletes."""
-        first = max(self._table.first_complete(), self._table.first_wanted())
+        first = max(self._table.first_unexpired(), self._table.first_wanted())
         times = intersect([cells.times, ((first, INT64_MAX),)])
         return await self._workers.run(device_slices, cells, *times[0], pool=Pool.LONG) if len(times) == 1 else None
 
     async def _count_slice(self, count: _Count) -> Compared | None:
         compared = await self._comparer.step(self._table, count.uncounted, Mode(False, True, deleted=count.selected))
-        if compared is not None and count.selected is None:
-            count.deferred_rows += compared.repaired.surplus
-        elif compared is not None and compared.repaired.surplus:
+        if compared is not None and compared.repaired.surplus:
             if compared.piece.parts == PARTS_MAX:
                 count.surplus.slices.append(compared.piece)
             else:
@@ -180,28 +160,12 @@ class Removal:
             count.add(compared.repaired)
         return compared
 
-    async def _count_choice(self, count: _Count) -> Compared | None:
-        compared = None
-        counts: dict[Slice, list[Repaired]] = {piece: [] for piece in count.choices[-1]}
-        for piece, responses in counts.items():
-            queue = SliceQueue(slices=[piece])
-            while queue:
-                if (compared := await self._comparer.step(self._table, queue, Mode(False, True))) is not None:
-                    responses.append(compared.repaired)
-        count.choices.pop()
-        piece = min(counts, key=lambda piece: sum(response.surplus for response in counts[piece]))
-        for response in counts[piece]:
-            count.add(response)
-        if any(response.surplus for response in counts[piece]):
-            count.surplus.slices.append(piece)
-        return compared
-
     async def _ask(self, count: _Count) -> None:
         table = self._table
         source = next((item._table.name for item in self._sources() if count.rows and item.outstanding), None)
         is_allowed = source is None
         if is_allowed and (count.rows or table.holds_deletes) and self._horizons()[1] == count.horizons[1]:
-            counted = count.rows, count.newest, count.horizons[0], count.is_unproven or count.selected is None
+            counted = count.rows, count.newest, count.horizons[0], count.is_unproven
             decision, _ = await self._connection.request(
                 Announce(self._connection.token, table.key, *counted), Decision
             )
@@ -211,7 +175,7 @@ class Removal:
         if self._horizons() != count.horizons:
             self._hold(0, None)
             if count.is_held and table.versions == count.versions:  # the center has rejected the deletes
-                self._finish(count)
+                self._finish()
             else:
                 self._start_again()
         elif count.is_recount_due and not is_allowed:
@@ -230,10 +194,9 @@ class Removal:
             count.rows = max(0, count.rows - compared.repaired.surplus)
         return compared
 
-    def _finish(self, count: _Count) -> None:
+    def _finish(self) -> None:
         self._count = None
-        self._deferred = count.deferred if count.deferred_rows else NO_CHANGES
-        self._hold(count.deferred_rows, _UPGRADE_ADVICE)
+        self._hold(0, None)
 
     def _hold(self, rows: int, advice: str | None) -> None:
         if rows and rows != self._progress.held_rows:

@@ -28,7 +28,7 @@ from iotdb_cluster.coordinator.links.tables import TableRowStore
 from iotdb_cluster.coordinator.links.trackers import LinkTrackers
 from iotdb_cluster.coordinator.links.verification import Verification
 from iotdb_cluster.data.link_tracking import TableChanges, TrackedTable
-from iotdb_cluster.links.messages import BUNDLED_REQUESTS_MAX, VERSION_2
+from iotdb_cluster.links.messages import BUNDLED_REQUESTS_MAX
 from iotdb_cluster.links.schemas import table_names
 from iotdb_cluster.meta import commands
 from iotdb_cluster.meta.links import linked_tables
@@ -77,7 +77,6 @@ class Sender:
         self._checked_token = connection.token
         self._renewed_rows = 0  # the total of the sent rows at the last renewal of the connection
         # The remaining fields are monotonic times.
-        self._checked_ms = self._clock.monotonic_ms()  # of the last check of the declarations
         self._round_due_ms = 0.0  # of the next round, unless a statement or a changed table needs it sooner
         self._rows_sent_ms = -math.inf  # of the last read of the buffers; -inf makes the next one due at once
         self._recorded_ms = -math.inf  # of the last record of the progress in the meta group
@@ -153,12 +152,10 @@ class Sender:
     async def _check_declarations(self) -> None:
         await self._new_rows.check_declarations()
         self._checked_token = self._connection.token
-        self._checked_ms = self._clock.monotonic_ms()
 
     def _is_check_due(self) -> bool:
-        """Return whether the center may have lost a table without saying so. From version 2 on, it checks reports."""
-        is_old = self._clock.monotonic_ms() - self._checked_ms >= max(IDLE_REPORT_MS, self._interval_ms)
-        return self._checked_token != self._connection.token or (is_old and self._connection.version < VERSION_2)
+        """Return whether the center may have lost a table without saying so, as between two connections."""
+        return self._checked_token != self._connection.token
 
     # --- rounds -------------------------------------------------------------------------------------------------------
 
@@ -229,7 +226,7 @@ class Sender:
         end_bytes = self._comparer.read_bytes + min(BUNDLED_BYTES_MAX, BUNDLED_BYTES_PER_SENT * sizes.preferred_bytes)
         for step in islice(steps, BUNDLED_REQUESTS_MAX):
             yield step
-            if patience.passed or self._comparer.read_bytes >= end_bytes or self._connection.version < VERSION_2:
+            if patience.passed or self._comparer.read_bytes >= end_bytes:
                 return
 
     async def _verify(self) -> bool:

@@ -34,7 +34,6 @@ class _VerifiedTable:
     # The times with a warning about kept rows at the start, except those in which such rows were found again.
     resolved_deletes: Intervals = ()
     resolved_values: Intervals = ()
-    has_uncounted_rows: bool = False
     is_compared: bool = False
     result: TableVerification | None = None
 
@@ -86,11 +85,8 @@ class Verification:
         if first > INT64_MIN and (first_row := await self._comparer.first_row_time(declared, first)) is not None:
             first = first_row
         relevant = unite([((first, INT64_MAX),), declared.center_ranges(copy.kept_deletes)])
-        verified.resolved_deletes = intersect([copy.kept_deletes, self._ranges]) if declared.has_scopes else ()
+        verified.resolved_deletes = intersect([copy.kept_deletes, self._ranges])
         verified.resolved_values = intersect([copy.kept_values, self._ranges])
-        if not declared.has_scopes:  # such a center cannot count the rows before its horizon
-            verified.changing = intersect([copy.kept_deletes, self._ranges])
-            verified.has_uncounted_rows = bool(verified.changing)
         retained = ((declared.first_retained(), INT64_MAX),)
         return SliceQueue(intersect([declared.center_ranges(self._ranges), relevant, retained]), attributes)
 
@@ -139,4 +135,4 @@ def _finish_table(table: TableBacklog, verified: _VerifiedTable) -> TableVerific
         table.progress.surplus_rows = surplus - verified.counts["held"]  # those have a finding that ends by itself
     if repaired or surplus:
         logger.warning("verified %s: %d rows were repaired, and %d are only at the center", name, repaired, surplus)
-    return TableVerification(name, rows, repaired, surplus, kept, verified.changing, error, verified.has_uncounted_rows)
+    return TableVerification(name, rows, repaired, surplus, kept, verified.changing, error)

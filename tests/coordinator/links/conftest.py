@@ -2,13 +2,10 @@
 
 import logging
 from collections.abc import Iterator
-from types import SimpleNamespace
 
 import pytest
 
-from iotdb_cluster.coordinator.links import linked_table, receiver, reconnection, sender, site_tables
-from iotdb_cluster.links import messages
-from iotdb_cluster.meta import commands
+from iotdb_cluster.coordinator.links import linked_table, reconnection, sender, site_tables
 from iotdb_cluster.runtime.tasks import cancel_and_wait
 from tests.coordinator.links.memory_link import MemoryLink
 from tests.coordinator.links.memory_nodes import MemoryTrackers
@@ -24,26 +21,17 @@ def no_internal_errors(caplog: pytest.LogCaptureFixture) -> Iterator[None]:
 
 
 @pytest.fixture
-def version() -> int:
-    return messages.VERSION
-
-
-@pytest.fixture
 def precision() -> str:
     return "ms"
 
 
 @pytest.fixture
-def link(monkeypatch: pytest.MonkeyPatch, version: int, precision: str) -> Iterator[MemoryLink]:
-    """A link that has not started, to a center with this version and precision."""
+def link(monkeypatch: pytest.MonkeyPatch, precision: str) -> Iterator[MemoryLink]:
+    """A link that has not started, to a center with this precision."""
     for module in (sender, reconnection, linked_table):
         monkeypatch.setattr(module, "LinkTrackers", MemoryTrackers)
     for module in (sender, site_tables):
         monkeypatch.setattr(module, "TableRowStore", lambda services: services.refreshing.node.store)
-    monkeypatch.setattr(receiver, "HIGHEST_VERSION", version)
-    if version == messages.VERSION_1:  # release 0.6.0 does not hold unproven deletes
-        released = SimpleNamespace(**vars(commands) | {"ChargeUnprovenDeletes": commands.ChargeDeletes})
-        monkeypatch.setattr(site_tables, "commands", released)
     with Simulation(1) as simulation:
         yield (link := MemoryLink(simulation, precision))
         simulation.run(cancel_and_wait(*link.edge.jobs.values()))

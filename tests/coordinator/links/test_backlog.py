@@ -43,11 +43,11 @@ def random_fault(rng: random.Random, request: messages.Request) -> object:
     return rng.choice(faults) if rng.random() < 0.1 else None
 
 
-@pytest.mark.parametrize(("version", "precision", "seed"), [(1, "ms", 0), (1, "us", 2), (2, "us", 0), (2, "ms", 1)])
+@pytest.mark.parametrize(("precision", "seed"), [("ms", 0), ("us", 2), ("us", 0), ("ms", 1)])
 def test_a_change_is_at_the_center_or_in_a_tracker(
-    link: MemoryLink, version: int, precision: str, seed: int, monkeypatch: pytest.MonkeyPatch
+    link: MemoryLink, precision: str, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    rng = random.Random(f"{version} {precision} {seed}")
+    rng = random.Random(f"2 {precision} {seed}")
     times = [-101, -100, -1, 0, 1, 2, 99, 100, 101, 299, 300, 5_000]  # around the bounds of partitions
     if seed:
         monkeypatch.setattr([comparison, site_tables][seed - 1], "SLICE_BYTES_MAX", 400)

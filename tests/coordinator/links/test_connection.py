@@ -26,7 +26,7 @@ CUT = ChannelError("cut")
     ("kind", "outcome", "state", "error"),
     [
         (Hello, lambda welcome: replace(welcome, connection=Connection(1, "x")), "FAILING", "another connection"),
-        (Hello, lambda welcome: replace(welcome, version=0), "FAILING", "not offered"),
+        (Hello, lambda welcome: replace(welcome, version=1), "FAILING", "upgrade it"),
         (Hello, lambda welcome: replace(welcome, version=3), "FAILING", "not offered"),
         (Hello, Refusal(Reason.INCOMPATIBLE, "why"), "FAILING", "why"),
         (Hello, Refusal(Reason.TABLE, "why"), "CONNECTING", "why"),
@@ -83,7 +83,7 @@ def test_a_request_is_repeated_eight_times_before_the_sender_starts_again(curren
         current.assert_equal()
 
 
-@pytest.mark.parametrize("change", [{}, {"version": 1}, {"precision": "us"}])
+@pytest.mark.parametrize("change", [{}, {"precision": "us"}])
 def test_work_continues_only_on_an_equal_connection(current: MemoryLink, change: dict) -> None:
     current.respond_to(object, CUT, lambda welcome: replace(welcome, **change))
     current.flush()

@@ -191,7 +191,7 @@ def test_changes_that_were_claimed_during_an_outage_arrive(pair: LinkedClusters)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("obstacle", ["proxy", "slow center", "older center"])
+@pytest.mark.parametrize("obstacle", ["proxy", "slow center"])
 def test_all_tables_arrive_if_their_requests_cannot_be_sent_together(pair: LinkedClusters, obstacle: str) -> None:
     tables = [f"t{number}" for number in range(8)]
     for table in tables:
@@ -201,7 +201,6 @@ def test_all_tables_arrive_if_their_requests_cannot_be_sent_together(pair: Linke
     with {
         "proxy": patch.object(pair.wan, "body_bytes_max", 2_000),
         "slow center": patch.object(receiver, "BUNDLE_MS", 0),
-        "older center": patch.object(receiver, "HIGHEST_VERSION", messages.VERSION_1),
     }[obstacle]:
         pair.link()
         catch_up(pair, 60, tables)

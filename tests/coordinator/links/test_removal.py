@@ -10,8 +10,6 @@ from iotdb_cluster.links.messages import Announce, Compare
 from iotdb_cluster.meta import commands
 from tests.coordinator.links.memory_link import DELETES_PER_DAY, MemoryLink
 
-pytestmark = pytest.mark.parametrize("version", [messages.VERSION_1, messages.VERSION_2])
-
 
 def held_rows(link: MemoryLink) -> tuple[int, int]:
     return link.show()["held_deletes"], link.show(listings.sites_result)["held_deletes"]
@@ -50,8 +48,7 @@ def test_held_deletes_are_counted_again_a_minute_after_a_change(current: MemoryL
     assert current.sent(Compare) == []
     current.wait(20)
     assert held_rows(current) == (rows, rows)
-    if current.sent(Announce)[0].is_unproven is False:
-        assert bool(current.sent(Compare)) == (rows != 15)
+    assert bool(current.sent(Compare)) == (rows != 15)
     current.decide(accepts=True)
     current.assert_equal()
 
@@ -82,9 +79,9 @@ def test_rows_that_appear_after_the_count_are_counted_again(current: MemoryLink)
 
 
 @pytest.mark.parametrize("is_recorded", [False, True])
-def test_a_hold_ends_when_the_center_has_removed_the_rows(current: MemoryLink, is_recorded: bool, version: int) -> None:
+def test_a_hold_ends_when_the_center_has_removed_the_rows(current: MemoryLink, is_recorded: bool) -> None:
     current.delete(0, 19, is_recorded=is_recorded)
-    assert ("upgrade both ends" in current.flush().error) == (version == 1 and not is_recorded)
+    assert "accept or reject" in current.flush().error
     assert current.show()["held_deletes"] == 20
     current.rows(current.center).clear()
     if is_recorded:

@@ -89,8 +89,8 @@ def test_a_link_shows_its_record_if_the_leader_does_not_respond(current: MemoryL
 def test_the_result_of_a_verification_follows_from_its_counts(link: MemoryLink, unit: int) -> None:
     for fields, verdict in [
         ({"error": "stopped", "kept": 1}, "FAILED"),
-        ({"surplus": 1, "has_uncounted_rows": True}, "DIFFERENT"),
-        ({"repaired": 1, "has_uncounted_rows": True}, "INCOMPLETE"),
+        ({"surplus": 1, "changing": ((1, 400_000 * unit),)}, "DIFFERENT"),
+        ({"repaired": 1, "changing": ((1, 400_000 * unit),)}, "INCOMPLETE"),
         ({"changing": ((1, 300_000 * unit),)}, "EQUAL"),
         ({"changing": ((1, 300_000 * unit + 1),)}, "INCOMPLETE"),
         ({"changing": ((1, 1),), "rows": 0}, "INCOMPLETE"),

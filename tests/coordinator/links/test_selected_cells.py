@@ -8,13 +8,10 @@ import numpy as np
 import pytest
 
 from iotdb_cluster.common.blocks import Devices, Tablet
-from iotdb_cluster.common.limits import INT64_MAX
 from iotdb_cluster.common.value_types import ClientType
-from iotdb_cluster.coordinator.links import unscoped_deletes
 from iotdb_cluster.coordinator.links.connection import SliceTooLarge
 from iotdb_cluster.coordinator.links.selected_cells import SelectionSet, device_slices, hashes_of_rows
 from iotdb_cluster.data.link_selections import CellSelection, deleted_series, removed_cells
-from iotdb_cluster.data.link_tracking import TableChanges
 from iotdb_cluster.links.messages import (
     Scope,
 )
@@ -98,10 +95,7 @@ def cells_in(scope: Scope, mapping: TableMapping) -> set[tuple]:
 
 @pytest.mark.parametrize("factor", [1, 1_000])
 @pytest.mark.parametrize("view", TREES)
-def test_scopes_and_slices_have_exactly_the_selected_cells(
-    view: TreeSource | None, factor: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(unscoped_deletes, "JOINED_RANGES_MAX", 2)
+def test_scopes_and_slices_have_exactly_the_selected_cells(view: TreeSource | None, factor: int) -> None:
     rng = random.Random(factor)
     mapping = mapping_of(table := table_of(view), factor=factor)
     names = [stored_path(table, tags) for tags in paths_of(table)]
@@ -124,15 +118,6 @@ def test_scopes_and_slices_have_exactly_the_selected_cells(
         assert all(covers(selections.cells(mapping).times, time * factor) for _, time, _ in expected)
         if (slices := device_slices(selections.cells(mapping), low, high)) is not None:
             assert expected & cells_of(Slice(low, high)) <= cells_of(*slices)
-
-        # Version 1 removes whole rows. A table has selections of single series only for dropped columns.
-        plan = unscoped_deletes.plan_unscoped(mapping, TableChanges(selections=tuple(deletes)), low)
-        assert not any(item.devices for item in plan.deferred.selections)
-        sent = {cell for item in deletes.keys() - plan.deferred.selections for cell in deletes[item]}
-        if view is None:
-            sent = {(tags, time, field) for tags, time, _ in sent for field in FIELDS}
-        for alternative in (0, -1):
-            assert cells_of(*(choice[alternative] for choice in plan.choices)) == sent & cells_of(Slice(low, INT64_MAX))
 
 
 @pytest.mark.parametrize("rows", [1, 2, 300])

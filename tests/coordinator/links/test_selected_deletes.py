@@ -2,7 +2,6 @@
 
 import logging
 from collections.abc import Iterator
-from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -12,14 +11,10 @@ from iotdb_cluster.common.errors import CallerError
 from iotdb_cluster.coordinator.links import (
     comparison,
     linked_table,
-    receiver,
     reconnection,
     selected_cells,
-    site_tables,
 )
 from iotdb_cluster.data import link_tracking
-from iotdb_cluster.links import messages
-from iotdb_cluster.meta import commands
 from tests.support.linked_clusters import LinkedClusters
 from tests.support.linked_meters import HOUR_MS, center_rows, create_meters, insert, link_status, verify
 
@@ -148,25 +143,6 @@ def test_a_delete_without_a_selection_is_held(pair: LinkedClusters, cause: str, 
     pair.flush()
     assert before - keys(pair) == ({(0, "b"), (2, "b"), (2, "z")} if decision == "ACCEPT" else set())
     assert link_status(pair.edge)["error"] is None
-
-
-def test_a_center_of_version_1_gets_the_deletes_that_slices_can_describe(pair: LinkedClusters) -> None:
-    commands_of_0_6 = SimpleNamespace(**vars(commands) | {"ChargeUnprovenDeletes": commands.ChargeDeletes})
-    with (
-        patch.object(receiver, "HIGHEST_VERSION", messages.VERSION_1),
-        patch.object(site_tables, "commands", commands_of_0_6),
-    ):
-        before = link_with_other_rows(pair)
-        send(pair, "DELETE FROM meters WHERE kw = 1 AND time = 2", "DELETE FROM meters WHERE meter IN ('b', 'none')")
-        assert before > keys(pair) == {(0, "a"), (1, "a"), (2, "z"), (4, "a")}
-        pair.edge("ALTER TABLE meters ADD COLUMN hall TAG")
-        with pytest.raises(CallerError, match="upgrade both ends"):
-            send(pair, "DELETE FROM meters WHERE meter = 'a' AND time > 1", "DELETE FROM meters WHERE time = 0")
-        assert keys(pair) == {(1, "a"), (2, "z"), (4, "a")}
-        assert link_status(pair.edge)["state"] == "HELD"
-    pair.edge.restart()
-    pair.flush()
-    assert keys(pair) == {(1, "a"), (2, "z")}
 
 
 # --- views over the tree ----------------------------------------------------------------------------------------------
