@@ -185,7 +185,7 @@ sim-zones: env   ## NODES=48 simulated nodes in three zones form a cluster, grow
 failover: env    ## write downtime when a node is killed or paused: TRIALS=100 kills, PAUSE=60 seconds; HOSTS=1: whole hosts
 	$(PY) -m tests.cluster.failover --trials $(TRIALS) --pause-s $(PAUSE) --seed $(SEED) $(if $(HOSTS),--hosts)
 
-upgrade: env     ## a rolling upgrade of six nodes from 0.2.0 through 0.9.0, under queries, materialized views and backups
+upgrade: env     ## a rolling upgrade of six nodes from the previous release, under queries, materialized views and backups
 	$(PY) -m pytest -q tests/released/upgrade_six_nodes.py
 
 compare-releases: env ## the same inputs on the previous release and the working tree: each difference needs a reason; PARTS="commands lenient statements writes files"; ARGS=--help
