@@ -14,7 +14,6 @@ from iotdb_cluster.backup.archive import Archive
 from iotdb_cluster.backup.capture import BARRIER_MS, Capturer
 from iotdb_cluster.backup.creation import BackupCreation
 from iotdb_cluster.backup.destinations import check_destination
-from iotdb_cluster.backup.full_copy import FullCopy, is_full_copy
 from iotdb_cluster.backup.job_steps import (
     BRIEF_RETRIES,
     lock_holder,
@@ -59,6 +58,7 @@ from iotdb_cluster.coordinator.access.audit import AuditLog
 from iotdb_cluster.coordinator.jobs.scheduler import JobScheduler
 from iotdb_cluster.coordinator.undo.progress import UndoServices
 from iotdb_cluster.meta import MetaState
+from iotdb_cluster.old_formats.full_copy import FullCopy, is_full_copy
 
 logger = logging.getLogger(__name__)
 

@@ -7,9 +7,9 @@ from unittest.mock import patch
 
 import pytest
 
-from iotdb_cluster.backup import full_copy
 from iotdb_cluster.backup.jobs import Job
 from iotdb_cluster.common.errors import CallerError, CorruptData
+from iotdb_cluster.old_formats import full_copy
 from tests.backup.full_copies import full_copy_of
 from tests.backup.scenario import Fleet
 

@@ -18,6 +18,15 @@ from crc32c import crc32c
 
 from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native, offsets_of
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.old_formats.statistics_blocks import (
+    BLOCK,
+    BLOCKS_PACKED,
+    BLOCKS_PLAIN,
+    DESCRIPTION,
+    block_fields,
+    block_statistics,
+    from_bits,
+)
 from iotdb_cluster.storage.chunk import layout, multi_device_writer
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
 from iotdb_cluster.storage.chunk.multi_device_writer import MultiDeviceWriter
@@ -27,15 +36,6 @@ from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, pack_nested
 from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits, encode_values
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
-from iotdb_cluster.storage.statistics.blocks import (
-    BLOCK,
-    BLOCKS_PACKED,
-    BLOCKS_PLAIN,
-    DESCRIPTION,
-    block_fields,
-    block_statistics,
-    from_bits,
-)
 
 LEVEL = 4
 PACKED_BLOCKS_MIN = 5

@@ -20,12 +20,12 @@ from crc32c import crc32c
 
 from iotdb_cluster.backup.archive import ArchivedFile, checked_body, with_checksum
 from iotdb_cluster.backup.capture import PIECE_BYTES
-from iotdb_cluster.backup.full_copy import BACKUP_FILE
 from iotdb_cluster.backup.repository.index import IndexObject, Inventory, object_key
 from iotdb_cluster.backup.repository.objects import ObjectFolder
 from iotdb_cluster.backup.repository.stores import FORMAT_FILE, OBJECT_NAME, RetryPolicy, is_shared, open_store
 from iotdb_cluster.common.cache import Cache
 from iotdb_cluster.common.errors import CallerError, CorruptData, Status
+from iotdb_cluster.old_formats.full_copy import BACKUP_FILE
 from iotdb_cluster.runtime.world import World
 
 logger = logging.getLogger(__name__)

@@ -12,6 +12,8 @@ from iotdb_cluster.common.columns import Array, Column, TextColumn
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.old_formats.row_groups import RowGroup
+from iotdb_cluster.old_formats.statistics_blocks import BLOCK, block_statistics, from_bits, largest_magnitude
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.directory_check import check_directory
@@ -19,13 +21,11 @@ from iotdb_cluster.storage.chunk.multi_device_reader import MultiDeviceGroup
 from iotdb_cluster.storage.chunk.page_filters import WORD_BYTES, filter_admits, probes_of
 from iotdb_cluster.storage.chunk.pages import page_record
 from iotdb_cluster.storage.chunk.reader import ChunkFile, text_presence
-from iotdb_cluster.storage.chunk.row_groups import RowGroup
 from iotdb_cluster.storage.chunk.summaries import Summaries
 from iotdb_cluster.storage.chunk.summary_writer import segment_states
 from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.disk.durable import open_file
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.statistics.blocks import BLOCK, block_statistics, from_bits, largest_magnitude
 from iotdb_cluster.storage.statistics.states import Partials, sparse, stored_needs
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo
 

@@ -11,6 +11,8 @@ import numpy as np
 from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.old_formats.row_groups import RowGroups
+from iotdb_cluster.old_formats.whole_directory import convert_whole_directory
 from iotdb_cluster.runtime.cancellation import Abandoned, interruptible
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
@@ -22,8 +24,6 @@ from iotdb_cluster.storage.chunk.extents import EXTENT_BYTES, Extent, find_exten
 from iotdb_cluster.storage.chunk.index import FileIndex, load_index
 from iotdb_cluster.storage.chunk.multi_device_reader import DeviceSource, MultiDeviceGroup, MultiDeviceHead, cached_head
 from iotdb_cluster.storage.chunk.pages import PageReader
-from iotdb_cluster.storage.chunk.row_groups import RowGroups
-from iotdb_cluster.storage.chunk.whole_directory import convert_whole_directory
 from iotdb_cluster.storage.disk.durable import open_listed_file
 from iotdb_cluster.storage.rows.device_set import device_shape
 from iotdb_cluster.storage.rows.grouping import SeriesKey

@@ -15,11 +15,11 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, Int64Array, offsets_of, spread
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.old_formats.statistics_blocks import BLOCK, block_states, has_exact_sums, unpack_blocks
 from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES
 from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, page_record
 from iotdb_cluster.storage.rows.device_set import RowIndex
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.statistics.blocks import BLOCK, block_states, has_exact_sums, unpack_blocks
 from iotdb_cluster.storage.statistics.states import Needs, Partials, state_kind
 from iotdb_cluster.storage.statistics.sums import normalized_sums
 

@@ -13,6 +13,7 @@ from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS
 from iotdb_cluster.common.value_types import DataType
+from iotdb_cluster.old_formats.statistics_blocks import from_bits, unpack_blocks
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.directory import GroupDevices, GroupEntries
@@ -23,7 +24,6 @@ from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader, page_reco
 from iotdb_cluster.storage.chunk.summaries import BlockSummaries, Segments, Summaries
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.grouping import SeriesKey
-from iotdb_cluster.storage.statistics.blocks import from_bits, unpack_blocks
 from iotdb_cluster.storage.types import Position
 
 SKIPPED_LOOKUPS_MIN = 1_000  # opening a row group costs about as much as looking up this many names
