@@ -13,7 +13,7 @@ from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.sparse_columns import SPARSE_VALUE_CELLS
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.old_formats.statistics_blocks import from_bits, unpack_blocks
+from iotdb_cluster.old_formats import statistics_blocks
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.chunk import layout
 from iotdb_cluster.storage.chunk.directory import GroupDevices, GroupEntries
@@ -24,6 +24,7 @@ from iotdb_cluster.storage.chunk.pages import FieldReader, PageReader, page_reco
 from iotdb_cluster.storage.chunk.summaries import BlockSummaries, Segments, Summaries
 from iotdb_cluster.storage.rows.device_names import DeviceNames
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.statistics.bit_patterns import from_bits
 from iotdb_cluster.storage.types import Position
 
 SKIPPED_LOOKUPS_MIN = 1_000  # opening a row group costs about as much as looking up this many names
@@ -95,7 +96,7 @@ class ColumnDescriptions(NamedTuple):
         """Return the statistics blocks of a column, as BLOCK records."""
         _, data = self._read(self.head.numbers[key])
         try:
-            return unpack_blocks(key[1], data, *self.head.block_times)
+            return statistics_blocks.unpack_blocks(key[1], data, *self.head.block_times)
         except CorruptData as error:
             raise CorruptData(f"{self.pages.path}: {error}") from error
 

@@ -6,14 +6,14 @@ import struct
 from typing import Any
 
 import numpy as np
-import numpy.typing as npt
 
 from iotdb_cluster.common.columns import Array, Int64Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
 from iotdb_cluster.storage.codecs.ids import take_nested
 from iotdb_cluster.storage.codecs.pages import decode_values
-from iotdb_cluster.storage.statistics.extremes import segment_bounds
+from iotdb_cluster.storage.statistics.bit_patterns import from_bits, to_bits
+from iotdb_cluster.storage.statistics.extremes import largest_magnitude, segment_bounds, smallest_magnitude
 from iotdb_cluster.storage.statistics.states import Needs, Partials, state_kind
 from iotdb_cluster.storage.statistics.sums import exact_sums, segment_sums
 
@@ -38,29 +38,6 @@ BLOCK = np.dtype(
         ("sum_lo", "<f8"),
     ]
 )
-
-
-def to_bits(values: Array) -> Array:
-    """Return the bit patterns of fixed-width native values, zero-extended to uint64."""
-    return values.view(np.dtype(f"u{values.dtype.itemsize}")).astype(np.uint64)
-
-
-def from_bits(kind: DataType, bits: Array) -> Array:
-    """Convert uint64 bit patterns back to values of the given type."""
-    dtype = kind.dtype
-    return bits.astype(f"u{dtype.itemsize}", order="C").view(dtype)
-
-
-def largest_magnitude(least: Array, greatest: Array) -> npt.NDArray[np.float64]:
-    """Return the largest magnitude between each pair of bounds as a double, or NaN if a bound is NaN."""
-    return np.maximum(np.abs(least.astype(np.float64)), np.abs(greatest.astype(np.float64)))
-
-
-def smallest_magnitude(least: Array, greatest: Array) -> npt.NDArray[np.float64]:
-    """Return the smallest magnitude between each pair of bounds as a double, or 0 if their signs differ."""
-    low, high = least.astype(np.float64), greatest.astype(np.float64)
-    magnitude: npt.NDArray[np.float64] = np.maximum(np.maximum(low, -high), 0.0)
-    return magnitude
 
 
 def block_statistics(kind: DataType, values: Array | None, times: Int64Array, starts: Int64Array) -> Array:

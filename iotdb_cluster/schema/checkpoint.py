@@ -7,7 +7,7 @@ are described in docs/design/schema.md. Version 2 lists each set once. Version 1
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, pairwise
+from itertools import chain
 from sys import intern
 from typing import Any, NamedTuple
 
@@ -20,6 +20,7 @@ from iotdb_cluster.common.cache import Memo
 from iotdb_cluster.common.columns import Array
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import Compressor, DataType, Encoding
+from iotdb_cluster.old_formats import schema_version_1
 from iotdb_cluster.schema.device_index import StoredPage
 from iotdb_cluster.schema.measurement_sets import LabelSet, MeasurementSet
 from iotdb_cluster.schema.series_declaration import (
@@ -38,8 +39,6 @@ _ENVELOPE = packing.ChecksumEnvelope("a schema checkpoint", b"TREE", 1, 2)
 type _Measurement = tuple[str, DataType, Encoding, Compressor, str | None, Pairs]
 _SET = msgspec.json.Decoder(list[_Measurement])
 _LABELS = msgspec.json.Decoder(list[tuple[Pairs, Pairs, list[str]]])
-_PLAIN_DECLARATION = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor])
-_FULL_DECLARATION = msgspec.json.Decoder(tuple[DataType, Encoding, Compressor, str | None, Pairs, Pairs, Pairs])
 
 
 class DecodedSchema(NamedTuple):
@@ -65,16 +64,13 @@ def decode_schema(data: bytes | memoryview) -> DecodedSchema:
     """Decode a schema checkpoint of any version. Raises CorruptData for a bad checksum or an unknown version."""
     version, content = _ENVELOPE.open(data)
     head, buffers = packing.unpack(content)
-    return _decode_v2(head, buffers) if version == 2 else _decode_v1(head, buffers)
+    return _decode_v2(head, buffers) if version == 2 else DecodedSchema(*schema_version_1.decode(head, buffers))
 
 
 def _numbering() -> Memo[Any, int]:
     """Return a map that numbers its keys in the order of their first use."""
     numbers: Memo[Any, int] = Memo(lambda _: len(numbers))
     return numbers
-
-
-# --- version 2 --------------------------------------------------------------------------------------------------------
 
 
 def _set_line(measurements: MeasurementSet) -> bytes:
@@ -164,38 +160,3 @@ def _decode_labels(line: bytes) -> dict[str, Labels]:
     for tags, attributes, names in _LABELS.decode(line):
         labels |= dict.fromkeys(map(intern, names), interned_labels(tags, attributes))
     return labels
-
-
-# --- version 1 --------------------------------------------------------------------------------------------------------
-
-
-def _parse_declaration(text: str) -> tuple[SeriesDeclaration, Labels | None]:
-    if not text.endswith("]]"):
-        return interned_declaration(*_PLAIN_DECLARATION.decode(text), None, ()), None
-    kind, encoding, compressor, alias, tags, attributes, properties = _FULL_DECLARATION.decode(text)
-    labels = interned_labels(tags, attributes) if tags or attributes else None
-    return interned_declaration(kind, encoding, compressor, alias, properties), labels
-
-
-def _decode_v1(head: Any, buffers: list[memoryview]) -> DecodedSchema:
-    names, declarations = list(map(intern, head["names"])), list(map(_parse_declaration, head.pop("facts")))
-    name_buffer, declaration_buffer = bytes(buffers[1]), bytes(buffers[2])
-    offsets = [0, *(np.cumsum(np.frombuffer(buffers[0], "<u4"), dtype=np.int64) * 4).tolist()]
-    distinct = _numbering()
-    numbers = [distinct[name_buffer[start:stop], declaration_buffer[start:stop]] for start, stop in pairwise(offsets)]
-    number_of = dict(zip(head["devices"], numbers, strict=True))
-    devices = sorted(number_of)
-
-    def maps(part: int) -> Iterator[dict[str, Any]]:
-        for name_numbers, declaration_numbers in distinct:
-            pairs = zip(
-                *(np.frombuffer(data, "<u4").tolist() for data in (name_numbers, declaration_numbers)), strict=True
-            )
-            yield {
-                names[name]: declarations[declaration][part]
-                for name, declaration in pairs
-                if declarations[declaration][part]
-            }
-
-    numbers = [number_of[device] for device in devices]
-    return DecodedSchema(head["storage_group"], devices, numbers, numbers, maps(0), maps(1))

@@ -1,6 +1,7 @@
 """The import rules between packages (docs/design/README.md), checked against the source."""
 
 import ast
+import re
 from collections.abc import Iterator
 from functools import cache
 from graphlib import TopologicalSorter
@@ -82,7 +83,19 @@ LAYERS: dict[str, set[str]] = {
         WORLD,
     },
 }
+OLD_FORMATS = {
+    "old_formats": "common",
+    "old_formats.full_copy": "backup",
+    "old_formats.row_groups": "storage",
+    "old_formats.schema_version_1": "schema",
+    "old_formats.statistics_blocks": "storage",
+    "old_formats.whole_directory": "storage",
+}
+# The methods of files and file systems that can change something, and the modules and functions that call them.
+WRITING_METHODS = {"open", "write", "truncate", "make_directories", "rename", "remove", "remove_tree", "link"}
+WRITING_IMPORTS = re.compile(r"writer|durable|renaming|replace_file|maintenance", re.IGNORECASE)
 OTHER_LAYER = {
+    **OLD_FORMATS,
     "server.mqtt.listener": "server",
     "runtime.offload": WORLD,
     "runtime.job_activity": WORLD,
@@ -302,6 +315,17 @@ def test_stages_of_a_table_query_import_one_way() -> None:
     for stage, imported in graph.items():
         assert imported <= QUERY_STAGES[stage] | {"errors", "expressions"}, stage
     TopologicalSorter(graph).prepare()
+
+
+def test_the_readers_of_old_formats_cannot_write() -> None:
+    violations = [
+        f"{path.name}:{node.lineno}"
+        for path in (PACKAGE / "old_formats").glob("*.py")
+        for node in nodes_of(path)
+        if (isinstance(node, ast.Attribute) and node.attr in WRITING_METHODS)
+        or (isinstance(node, ast.Import | ast.ImportFrom) and WRITING_IMPORTS.search(ast.unparse(node)))
+    ]
+    assert not violations, violations
 
 
 def test_common_imports_no_other_package() -> None:

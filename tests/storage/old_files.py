@@ -25,7 +25,6 @@ from iotdb_cluster.old_formats.statistics_blocks import (
     DESCRIPTION,
     block_fields,
     block_statistics,
-    from_bits,
 )
 from iotdb_cluster.storage.chunk import layout, multi_device_writer
 from iotdb_cluster.storage.chunk.multi_device_statistics import StatisticsWriter
@@ -36,6 +35,7 @@ from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, pack_nested
 from iotdb_cluster.storage.codecs.pages import PageEncoder, encode_bits, encode_values
 from iotdb_cluster.storage.rows.grouping import SeriesKey
 from iotdb_cluster.storage.rows.row_set import RowSet, concat_row_sets
+from iotdb_cluster.storage.statistics.bit_patterns import from_bits
 
 LEVEL = 4
 PACKED_BLOCKS_MIN = 5

@@ -14,7 +14,6 @@ from hypothesis.extra.numpy import arrays
 from iotdb_cluster.common.columns import TextColumn
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.old_formats.statistics_blocks import from_bits, largest_magnitude, smallest_magnitude, to_bits
 from iotdb_cluster.storage import round_values
 from iotdb_cluster.storage.codecs.ids import CODEC_VERSION, Codec
 from iotdb_cluster.storage.codecs.numbers import decode_slice
@@ -26,7 +25,8 @@ from iotdb_cluster.storage.codecs.pages import (
     encode_marks,
     encode_values,
 )
-from iotdb_cluster.storage.statistics.extremes import segment_bounds
+from iotdb_cluster.storage.statistics.bit_patterns import from_bits, to_bits
+from iotdb_cluster.storage.statistics.extremes import largest_magnitude, segment_bounds, smallest_magnitude
 from iotdb_cluster.storage.statistics.sums import segment_sums
 
 

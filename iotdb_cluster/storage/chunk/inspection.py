@@ -12,8 +12,7 @@ from iotdb_cluster.common.columns import Array, Column, TextColumn
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.limits import MIB
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.old_formats.row_groups import RowGroup
-from iotdb_cluster.old_formats.statistics_blocks import BLOCK, block_statistics, from_bits, largest_magnitude
+from iotdb_cluster.old_formats import row_groups, statistics_blocks
 from iotdb_cluster.runtime.world import FileSystem, file_checksum
 from iotdb_cluster.storage.chunk.caches import FileCache
 from iotdb_cluster.storage.chunk.directory_check import check_directory
@@ -26,6 +25,8 @@ from iotdb_cluster.storage.chunk.summary_writer import segment_states
 from iotdb_cluster.storage.codecs.ids import Codec
 from iotdb_cluster.storage.disk.durable import open_file
 from iotdb_cluster.storage.rows.grouping import SeriesKey
+from iotdb_cluster.storage.statistics.bit_patterns import from_bits
+from iotdb_cluster.storage.statistics.extremes import largest_magnitude
 from iotdb_cluster.storage.statistics.states import Partials, sparse, stored_needs
 from iotdb_cluster.storage.types import NO_POSITION, FileInfo
 
@@ -49,8 +50,8 @@ def describe_chunk_file(
 
     try:
         groups = sorted(file.multi_device_groups(), key=lambda group: group.number)
-        row_groups = [group for group in groups if isinstance(group, RowGroup)]
-        multi_device_groups = [group for group in groups if not isinstance(group, RowGroup)]
+        old_groups = [group for group in groups if isinstance(group, row_groups.RowGroup)]
+        multi_device_groups = [group for group in groups if not isinstance(group, row_groups.RowGroup)]
         yield {
             "what": "file",
             "path": path,
@@ -58,14 +59,14 @@ def describe_chunk_file(
             "crc32c": f"{crc:08x}",
             "version": file.index.version,
             "devices": len(file.index.row_groups) + (len(multi_device_groups[0].names) if multi_device_groups else 0),
-            "row_groups": len(row_groups),
+            "row_groups": len(old_groups),
             "table_groups": len(multi_device_groups),
         }
 
         # Each check raises an error if it fails, so the final record means that all have passed.
         if check and multi_device_groups:
             check_directory(file.directory(), file.index)
-        for number, row_group in enumerate(row_groups):
+        for number, row_group in enumerate(old_groups):
             yield from _describe_row_group(row_group, number, check, blocks)
         for group in multi_device_groups:
             yield from _describe_multi_device_group(group, check, blocks)
@@ -75,7 +76,9 @@ def describe_chunk_file(
         file.close()
 
 
-def _describe_row_group(group: RowGroup, group_number: int, check: bool, blocks: bool) -> Iterator[dict[str, Any]]:
+def _describe_row_group(
+    group: row_groups.RowGroup, group_number: int, check: bool, blocks: bool
+) -> Iterator[dict[str, Any]]:
     head = group.descriptions.head
     yield {
         "what": "row group",
@@ -284,7 +287,7 @@ def _mismatch(group: MultiDeviceGroup, what: str) -> CorruptData:
     return CorruptData(f"{group.pages.path}: the {what} in table group {group.number} do not match its rows")
 
 
-def _check_times(group: RowGroup, number: int) -> None:
+def _check_times(group: row_groups.RowGroup, number: int) -> None:
     head = group.descriptions.head
     times = group.times(slice(0, group.starts.item(-1)))
     starts = np.arange(0, len(times), head.block_rows)
@@ -294,13 +297,13 @@ def _check_times(group: RowGroup, number: int) -> None:
         raise CorruptData(f"{group.pages.path}: the timestamps of row group {number} do not match its header")
 
 
-def _check_column(group: RowGroup, number: int, key: SeriesKey) -> None:
+def _check_column(group: row_groups.RowGroup, number: int, key: SeriesKey) -> None:
     head = group.descriptions.head
     blocks = group.descriptions.blocks(key)
     for page, (begin, end) in enumerate(pairwise(group.head.page_starts)):
         mismatch = f"in row group {number} does not match the page's content"
         stored = blocks[begin // head.block_rows : -(-end // head.block_rows)]
-        expected = np.zeros(len(stored), BLOCK)
+        expected = np.zeros(len(stored), statistics_blocks.BLOCK)
         column = group.page_cells(key[1], head.numbers[key], page, end - begin)
         if column is not None:
             if not _is_covered(
@@ -312,8 +315,10 @@ def _check_column(group: RowGroup, number: int, key: SeriesKey) -> None:
             used = np.flatnonzero(np.diff(begins, append=len(present)))
             cells = column.values[present]
             matrix = None if isinstance(cells, TextColumn) else np.ascontiguousarray(cells)[None, :]
-            expected[used] = block_statistics(key[1], matrix, group.times(present + begin), begins[used])[0]
+            expected[used] = statistics_blocks.block_statistics(
+                key[1], matrix, group.times(present + begin), begins[used]
+            )[0]
         counted = (stored["count"] > 0) | (expected["count"] > 0)
-        for field in BLOCK.names or ():
+        for field in statistics_blocks.BLOCK.names or ():
             if not np.array_equal(stored[field][counted], expected[field][counted], equal_nan=field.startswith("sum")):
                 raise CorruptData(f"{group.pages.path}: {field} of page {page} of {key[0]} {mismatch}")

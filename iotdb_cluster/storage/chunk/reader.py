@@ -11,8 +11,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Column, TextColumn
 from iotdb_cluster.common.limits import INT64_MAX, INT64_MIN
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.old_formats.row_groups import RowGroups
-from iotdb_cluster.old_formats.whole_directory import convert_whole_directory
+from iotdb_cluster.old_formats import row_groups, whole_directory
 from iotdb_cluster.runtime.cancellation import Abandoned, interruptible
 from iotdb_cluster.runtime.world import FileSystem
 from iotdb_cluster.storage.chunk import layout
@@ -75,8 +74,8 @@ class ChunkFile:
             return file.read(0, layout.HEADER.size) != layout.HEADER.pack(layout.MAGIC, layout.VERSIONS[-1])
 
     @cached_property
-    def _row_groups(self) -> RowGroups:
-        return RowGroups(self.pages, self.index)
+    def _row_groups(self) -> row_groups.RowGroups:
+        return row_groups.RowGroups(self.pages, self.index)
 
     def has_device(self, device: str) -> bool:
         index = self.index
@@ -111,7 +110,7 @@ class ChunkFile:
         index = self.index
         directory_index = index.directory_index or self.cache.get(
             (self.info.path, "directory"),
-            lambda: convert_whole_directory(self.pages, index.directory, index.multi_device_groups),
+            lambda: whole_directory.convert_whole_directory(self.pages, index.directory, index.multi_device_groups),
         )
         return DeviceDirectory(directory_index, BlockReader(self.pages, directory_index.section, on_corruption))
 

@@ -15,7 +15,7 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, Int64Array, offsets_of, spread
 from iotdb_cluster.common.errors import CorruptData
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.old_formats.statistics_blocks import BLOCK, block_states, has_exact_sums, unpack_blocks
+from iotdb_cluster.old_formats import statistics_blocks
 from iotdb_cluster.storage.chunk.caches import PAGE_OVERHEAD_BYTES
 from iotdb_cluster.storage.chunk.pages import NO_BITMAP, FieldReader, PageReader, page_record
 from iotdb_cluster.storage.rows.device_set import RowIndex
@@ -163,10 +163,10 @@ class BlockSummaries:
         return self._load()
 
     def has_exact_sums(self, key: SeriesKey) -> bool:
-        return key[1] is not DataType.INT64 or has_exact_sums(self._blocks_of(key))
+        return key[1] is not DataType.INT64 or statistics_blocks.has_exact_sums(self._blocks_of(key))
 
     def states(self, key: SeriesKey, needs: Needs, numbers: RowIndex) -> Partials:
-        return block_states(key[1], self._blocks_of(key)[numbers], needs)
+        return statistics_blocks.block_states(key[1], self._blocks_of(key)[numbers], needs)
 
 
 def device_totals(
@@ -177,7 +177,7 @@ def device_totals(
 
     def cached(number: int, decode: Callable[[bytes], Array]) -> Array:
         offset, length, crc = sections.item(number)
-        size = count * (BLOCK.itemsize if number else 16)
+        size = count * (statistics_blocks.BLOCK.itemsize if number else 16)
         return _cached(
             pages, offset, size, lambda: decode(pages.read(offset, length, crc, "a section of device totals"))
         )
@@ -187,7 +187,9 @@ def device_totals(
         return np.stack((fields.integers(count), fields.integers(count)))
 
     def blocks_of(key: SeriesKey) -> Array:
-        return cached(1 + columns[key], lambda data: unpack_blocks(key[1], data, *cached(0, decode_spans)))
+        return cached(
+            1 + columns[key], lambda data: statistics_blocks.unpack_blocks(key[1], data, *cached(0, decode_spans))
+        )
 
     return BlockSummaries(count, lambda: Segments(starts, *cached(0, decode_spans)), blocks_of)
 

@@ -14,11 +14,11 @@ import numpy as np
 from iotdb_cluster.common.columns import Array, Column, Int64Array, TextColumn, native, offsets_of
 from iotdb_cluster.common.tunables import tunable
 from iotdb_cluster.common.value_types import DataType
-from iotdb_cluster.old_formats.statistics_blocks import to_bits
 from iotdb_cluster.runtime.cancellation import interruptible
 from iotdb_cluster.storage.read.inventory import Inventory, InventoryGroup
 from iotdb_cluster.storage.read.sources import ScanPiece
 from iotdb_cluster.storage.shards.snapshot import SnapshotReader
+from iotdb_cluster.storage.statistics.bit_patterns import to_bits
 
 Series = tuple[str, str, DataType]
 DEVICES_PER_STEP = tunable(4_096, tiny_pages=3)  # devices whose hash states are held at a time

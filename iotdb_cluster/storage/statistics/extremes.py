@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import numpy as np
+import numpy.typing as npt
 
 from iotdb_cluster.common.columns import Array, Int64Array
 
@@ -34,3 +35,15 @@ def _with_signed_zeros(extremes: Array, values: Array, starts: Int64Array, prefe
         return extremes
     has_preferred = np.logical_or.reduceat(bits == zero.view(bits.dtype), starts, axis=-1)
     return np.where(extremes == 0, np.where(has_preferred, zero, -zero), extremes)
+
+
+def largest_magnitude(least: Array, greatest: Array) -> npt.NDArray[np.float64]:
+    """Return the largest magnitude between each pair of bounds as a double, or NaN if a bound is NaN."""
+    return np.maximum(np.abs(least.astype(np.float64)), np.abs(greatest.astype(np.float64)))
+
+
+def smallest_magnitude(least: Array, greatest: Array) -> npt.NDArray[np.float64]:
+    """Return the smallest magnitude between each pair of bounds as a double, or 0 if their signs differ."""
+    low, high = least.astype(np.float64), greatest.astype(np.float64)
+    magnitude: npt.NDArray[np.float64] = np.maximum(np.maximum(low, -high), 0.0)
+    return magnitude
