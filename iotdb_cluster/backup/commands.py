@@ -182,7 +182,7 @@ class BackupCommands:
         async with AsyncExitStack() as held:
             await self._remove_scratch()
             held.push_async_callback(self._remove_scratch)
-            if request.directory and await blocking(world, is_full_copy, world, request.directory):
+            if request.repository is UNSET and await blocking(world, is_full_copy, world, request.directory):
                 archive = await blocking(world, FullCopy, world, request.directory, options.is_salvage)
             else:
                 repository = await self._open(request, job, is_salvage=options.is_salvage)

@@ -136,12 +136,13 @@ class _NoStatistics:
         return b""
 
 
-def _old_group_writer(*arguments: Any) -> MultiDeviceWriter:
-    """Return a writer of a multi-device group without byte codes, whose head does not end in the level."""
-    with patch.object(multi_device_writer, "PageEncoder", _without_byte_codes):
-        group = MultiDeviceWriter(*arguments)
-    group._head_end = b""
-    return group
+class _OldGroupWriter(MultiDeviceWriter):
+    """Writes a multi-device group without byte codes, whose head does not end in the level."""
+
+    def __init__(self, *arguments: Any) -> None:
+        with patch.object(multi_device_writer, "PageEncoder", _without_byte_codes):
+            super().__init__(*arguments)
+        self._head_end = b""
 
 
 def _without_byte_codes(*arguments: Any, **options: Any) -> PageEncoder:
@@ -155,7 +156,7 @@ def _whole_directory(names: Sequence[str], devices: Int64Array, counts: Int64Arr
 
 
 class OldWriter(ChunkWriter):
-    _new_group = staticmethod(_old_group_writer)
+    _new_group = _OldGroupWriter
     _encode_directory = staticmethod(_whole_directory)
 
     def __init__(self, form: OldFormat, *arguments: Any, **options: Any) -> None:
