@@ -200,7 +200,7 @@ class BackupCommands:
                 result = await restore_cluster(node, data)
                 if revoked:
                     result = structs.replace(result, warnings=[*(result.warnings or ()), *revoked])
-        if repository is None:
+        if request.repository is UNSET:
             return result
         return structs.replace(result, snapshot=archive.fingerprint, warnings=warnings + (result.warnings or []))
 
@@ -220,6 +220,8 @@ class BackupCommands:
         self, repository: Repository, request: nodetool.Restore, selection: RestoreSelection
     ) -> tuple[Archive, list[WarningText]]:
         """Open the snapshot to restore. Also return warnings about its choice."""
+        if request.directory and len((await blocking(self._world, repository.snapshot_names)).all) > 1:
+            raise CallerError(Status.ILLEGAL_PARAMETER, f"{request.directory} has several snapshots: use --repository")
         state = self._node.meta.state
         incomplete = selection.resumable_snapshots(state)
         if state.restore_attempt is not None:

@@ -55,6 +55,8 @@ def test_a_backup_to_a_directory_is_a_durable_repository_outside_the_history(
     report = run_job(fleet, "verify", repository="/backup")["result"]
     assert (report["ok"], report["snapshots"]) == (True, 1)
     assert "is not empty" in run_job(fleet, "backup")["failure"]
+    assert not run_job(fleet, "backup", repository="/backup")["failure"]
+    assert "several snapshots" in run_job(fleet, "restore", directory="/backup", database="plant")["failure"]
 
 
 def test_a_backup_replaces_the_unreadable_index_of_its_predecessor(fleet: Fleet) -> None:

@@ -128,7 +128,7 @@ def test_restore_rejects_missing_incomplete_and_corrupt_backups(
         tool(cluster, "backup", str(directory))
     with new_cluster(nodes=1) as other:
         assert "is not a backup" in refusal(other, "restore", str(tmp_path / "nothing"))
-        assert "all intact" in tool(other, "verify", "--repository", str(directory))
+        assert tool(other, "verify", "--repository", str(directory))["ok"]
         for path in [*directory.glob("snapshots/*"), *directory.glob("spares/*"), directory / "contents"]:
             path.unlink()
         assert "has no snapshots" in refusal(other, "restore", str(directory))
