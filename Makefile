@@ -61,7 +61,7 @@ docs:            ## build the manual into build/site; fails on a broken link
 			--requirement requirements/docs.txt && \
 		cp requirements/docs.txt $(DOCS_VENV)/.installed; }
 	@rm -rf build/pages && mkdir -p build/pages
-	@cp --parents README.md CONTRIBUTING.md LICENSE NOTICE bench/*.md tests/README.md docs/*.* docs/design/*.* build/pages
+	@cp --parents README.md CONTRIBUTING.md LICENSE NOTICE bench/*.md tests/README.md tests/conformance/README.md docs/*.* docs/design/*.* build/pages
 	$(DOCS_VENV)/bin/python -m mkdocs build --config-file docs/site/mkdocs.yml
 	@echo "To read and search it: python3 -m http.server --bind 127.0.0.1 --directory build/site"
 

@@ -58,8 +58,8 @@ def test_replication_guide_commands_run_as_written(tmp_path: Path) -> None:
     assert {section: rows_of(outputs[section])[-1] for section in last_rows} == last_rows
 
 
-def test_replication_guide_quotes_real_messages() -> None:
-    quoted = re.findall(r'^\| "([^"]+)"', PAGE, re.MULTILINE)
+def test_replication_reference_quotes_real_messages() -> None:
+    quoted = re.findall(r'^\| "([^"]+)"', (ROOT / "docs" / "replication-reference.md").read_text(), re.MULTILINE)
     source = "".join(path.read_text() for path in (ROOT / "iotdb_cluster").rglob("*link*/*.py"))
     source += "".join(path.read_text() for path in (ROOT / "iotdb_cluster").rglob("link_*.py"))
     assert len(quoted) > 10

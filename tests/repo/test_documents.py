@@ -12,7 +12,7 @@ from iotdb_cluster.dialects import V1_0
 
 ROOT = Path(__file__).parents[2]
 DOCUMENTS = [
-    *(ROOT / name for name in ("README.md", "CONTRIBUTING.md", "tests/README.md")),
+    *(ROOT / name for name in ("README.md", "CONTRIBUTING.md", "tests/README.md", "tests/conformance/README.md")),
     *sorted((ROOT / "bench").glob("*.md")),
     *sorted((ROOT / "docs").rglob("*.md")),
 ]

@@ -42,7 +42,7 @@ QUOTED_CHARS_MAX = 200
 _NO_CENTER = "check the URL, which must lead to the web_port of a center, and upgrade a center that has no CREATE SITE"
 _LASTING_ADVICE = {
     401: "check the user and the password, and set it with ALTER LINK ... PASSWORD",
-    403: "see docs/replication.md, Troubleshooting",
+    403: "see docs/replication-reference.md, Troubleshooting",
     407: "add USER:PASSWORD@ to the link's proxy",
     413: "let the reverse proxy in front of the center accept bodies of 16 MiB",
 }
